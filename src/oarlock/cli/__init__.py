@@ -1,10 +1,10 @@
 """The command line: `oarlock serve`, `put`, `get`, `watch`, `member`, `doctor` and others.
 
-`_COMMANDS` lists all commands. A command's module is imported only when it runs, which keeps `oarlock --help`
-fast. Errors are reported in one line on standard error.
+`_COMMANDS` lists all commands. A command's module is imported only when the command runs, which keeps
+`oarlock --help` fast. Errors are reported in one line on standard error.
 
-Exit codes: 0 success, 1 the request failed, 2 usage error. Commands shared with etcdctl use etcdctl's exit
-codes instead: see `oarlock.cli.failure`.
+Exit codes: 0 success, 1 the request failed, 2 usage error. Commands that also exist in etcdctl use etcdctl's
+exit codes instead: see `oarlock.cli.failure`.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class _LazyGroup(click.Group):
         return super().parse_args(ctx, self._command_first(ctx, args))
 
     def _command_first(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Move options from before the command name to after it, because etcdctl accepts both positions."""
+        """Move leading options behind the command name, because etcdctl accepts options in both positions."""
         options: list[str] = []
         words: list[str] = []
         command: click.Command | None = self

@@ -1,4 +1,4 @@
-"""`python -m oarlock.cli`: the `oarlock` command, for when it is not on the PATH."""
+"""`python -m oarlock.cli`: runs the command line when the `oarlock` script is not on the PATH."""
 
 from oarlock.cli import main
 

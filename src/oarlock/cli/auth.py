@@ -28,8 +28,8 @@ def auth_command() -> None:
 def enable_command(**options: Any) -> None:
     """Enable authentication.
 
-    Every request must then come from a user with the required permission. A user named root must exist, and
-    is granted the root role, which has every permission.
+    Once authentication is enabled, every request must come from a user with the required permission. A user
+    named root must already exist. That user is granted the root role, which has every permission.
     """
 
     async def enable(client: Client) -> None:

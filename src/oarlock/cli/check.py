@@ -61,7 +61,7 @@ check_command.add_command(datascale_command)
 def history_command(file: Path, model: str | None, timeout: float, html: Path | None, write_out: str) -> int:
     """Check whether the history in FILE is linearizable.
 
-    FILE has one JSON object per line; - reads standard input.
+    FILE has one JSON object per line. If FILE is -, the history is read from standard input.
 
     Exit codes: 0 linearizable, 1 not linearizable, 2 invalid history, 3 undecided within the timeout.
     """
@@ -104,7 +104,7 @@ def _read(path: Path) -> History:
 
 
 def _lines(file: Any) -> Iterator[bytes | str]:
-    """Yield the lines of a history file, reading at most the parser's maximum line length at a time."""
+    """Yield the lines of a history file, limiting each read to the parser's maximum line length."""
     from oarlock.host import marked_encoding
     from oarlock.linearizability.history import LINE_BYTES_MAX
 

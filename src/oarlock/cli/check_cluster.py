@@ -83,7 +83,7 @@ def perf_command(load: str, duration: float, **options: Any) -> int:
 def datascale_command(load: str, **options: Any) -> int:
     """Measure the memory used to store keys.
 
-    Writes keys and reports how much the memory of the first endpoint grows.
+    Writes keys, and reports how much the first endpoint's memory usage grows.
 
     \b
     --load s   10,000 keys of 1 kB
@@ -138,7 +138,7 @@ async def _measure(load: Load, options: dict[str, Any], cleanup: bool) -> Report
 
 
 async def _clean_up(options: dict[str, Any]) -> None:
-    """Delete the keys, then compact and defragment if requested."""
+    """Delete the test keys, then compact and defragment if requested."""
     from oarlock.client import Client
 
     ssl = tls_context(options)

@@ -59,7 +59,10 @@ def endpoints_of(options: dict[str, Any]) -> tuple[str, ...]:
 
 
 def make_client(options: dict[str, Any], endpoint: str = "") -> Client:
-    """Build a client from the global options. If `endpoint` is given, use only that one, without retries."""
+    """Build a client from the global options.
+
+    If `endpoint` is given, the client uses only that endpoint, without retries.
+    """
     from oarlock.client import Client
 
     token = options["auth_jwt_token"] or ""
@@ -100,7 +103,7 @@ async def call(
 
     Args:
         method: A method such as `KV/Range`.
-        request: The request message. If omitted, the message is built from `fields`.
+        request: The request message. If `request` is omitted, the message is built from `fields`.
         write: Whether the call modifies state and must not be executed twice.
     """
     from oarlock.client.calls import messages_of
@@ -115,5 +118,8 @@ def ask(options: dict[str, Any], method: str, request: Message | None = None, /,
 
 
 def change(options: dict[str, Any], method: str, done: Text, /, **fields: Any) -> None:
-    """Send one write request and print its response. The simple output format prints the text `done`."""
+    """Send one write request and print its response.
+
+    The `simple` output format prints the argument `done`.
+    """
     show(options, ask(options, method, write=True, **fields), done)

@@ -1,7 +1,7 @@
 """`oarlock demo`: runs three members as real processes in a temporary directory.
 
-Without options, the command prints the members' addresses and commands to try, and runs until Ctrl-C. With
-`--check`, the demo kills the members under load, verifies that no write was lost, and exits: see
+Without options, the command prints the members' addresses and some example commands, and runs until Ctrl-C.
+With `--check`, the demo kills the members under load, verifies that no write was lost, and exits: see
 `oarlock.cli.demo_check`. With `--lab`, a page in the browser shows the members: see `oarlock.cli.demo_lab`.
 """
 

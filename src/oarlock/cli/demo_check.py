@@ -1,8 +1,8 @@
 """`oarlock demo --check`: kills members under load, and verifies that no acknowledged write is lost.
 
-While clients continuously write numbered keys, the check kills and restarts first the leader and then all
-three members, with SIGKILL. Finally, every acknowledged write is looked up in each member's local data, and
-the members' contents are compared.
+While clients continuously write numbered keys, the check kills the leader with SIGKILL and restarts it. The
+check then kills and restarts all three members. Finally, every acknowledged write is looked up in each
+member's local data, and the members' contents are compared.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PREFIX = b"check/"
 class WriteLoad:
     """Clients that write numbered keys until they are stopped, and record the acknowledged writes.
 
-    A write with an unknown outcome is retried until it is acknowledged, which is safe because it is
+    A write with an unknown outcome is retried until it is acknowledged, which is safe because the write is
     idempotent.
     """
 

@@ -1,8 +1,8 @@
 """`oarlock doctor`: fetches the status of every member and prints a diagnosis.
 
 This module fetches `/status` from the members' client ports; `oarlock.monitoring.doctor` makes the diagnosis.
-A member serves `/status` even without a leader or a quorum, and the response lists all other members, so one
-reachable endpoint is enough.
+A member serves `/status` even without a leader or a quorum. The status lists all other members, so one
+reachable endpoint is enough to find them.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ TIMEOUT_MIN = 0.001
 def doctor_command(endpoints: tuple[str, ...], timeout: float, write_out: str, **options: Any) -> int:
     """Diagnose why a cluster has no leader or makes no progress, and suggest a fix.
 
-    Contacts the --endpoints and every member they know of. Reports unreachable members, rejected votes with
-    their reasons, followers that hold back commits, slow disks and stuck membership changes. Works without a
-    leader and changes nothing.
+    Contacts the --endpoints, and every other member that those endpoints list. Reports unreachable members,
+    rejected votes with their reasons, followers that hold back commits, slow disks and stuck membership
+    changes. Works without a leader and changes nothing.
 
     The exit code is 0 if nothing is wrong, and 1 otherwise.
     """

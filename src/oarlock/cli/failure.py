@@ -1,7 +1,7 @@
 """Errors that end a command, and their exit codes.
 
-Commands that etcdctl also has use etcdctl's exit codes, so that scripts written for etcdctl need no change.
-Exit code 0 means success. Exit code 1 means any failure that has no code of its own.
+Commands that also exist in etcdctl use etcdctl's exit codes, so that scripts written for etcdctl need no
+change. Exit code 0 means success. Exit code 1 means any failure that has no code of its own.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Failure(click.ClickException):
 
 
 def code_of(error: click.ClickException) -> int:
-    """Return the exit code for an error. Commands that etcdctl also has use etcdctl's exit codes."""
+    """Return the exit code for an error. Commands that also exist in etcdctl use etcdctl's exit codes."""
     context = getattr(error, "ctx", None)
     if context is None or not getattr(context.command.callback, "as_etcdctl", False):
         return error.exit_code
@@ -49,7 +49,7 @@ def code_of(error: click.ClickException) -> int:
 
 
 def explained(error: OarlockError) -> str:
-    """Format an error and its notes as one line, suggesting `oarlock doctor` if no server responded."""
+    """Format an exception and its notes as one line, and suggest `oarlock doctor` if no server responded."""
     parts = [str(error), *getattr(error, "__notes__", [])]
     if isinstance(error, RequestTimeout | OutcomeUnknown):
         parts.append("run `oarlock doctor` to find the reason")
@@ -58,7 +58,7 @@ def explained(error: OarlockError) -> str:
 
 @contextmanager
 def exit_code(code: int) -> Iterator[None]:
-    """Exit with this code instead of 1 if a request inside the block fails."""
+    """Exit with this code instead of 1 if a request inside the `with` block fails."""
     try:
         yield
     except OarlockError as error:
@@ -67,7 +67,7 @@ def exit_code(code: int) -> Iterator[None]:
 
 @contextmanager
 def file_errors(name: object) -> Iterator[None]:
-    """Report an `OSError` inside the block as a usage error about the file with this name."""
+    """Convert an `OSError` inside the `with` block to a usage error that names the file."""
     try:
         yield
     except OSError as error:

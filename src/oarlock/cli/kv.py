@@ -1,7 +1,7 @@
 """`oarlock put`, `get`, `del` and `compaction`, with etcdctl's flags and output.
 
-Keys and values are bytes: they are sent as the shell passes them, and printed as the server returns them.
-`put_request`, `get_request` and `del_request` build a request from a command's parameters.
+Keys and values are treated as raw bytes, both in the arguments and in the output. `put_request`,
+`get_request` and `del_request` build a request from a command's parameters.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ PORT = 2390
 def lab_command(
     port: int, no_browser: bool, lesson: str | None, endpoints: tuple[str, ...], **options: Any
 ) -> int:
-    """Watch Raft run, break it, and understand why: in the browser, until Ctrl-C.
+    """Watch a simulated Raft cluster in the browser and inject faults, until Ctrl-C.
 
     The members run the production Raft core in virtual time. Nothing is written to disk.
 

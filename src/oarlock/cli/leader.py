@@ -18,8 +18,8 @@ def move_leader_command(member_id: int, **options: Any) -> None:
     """Transfer leadership to the member with this ID, or to the best candidate if ID is omitted.
 
     The leader must be among the --endpoints. No write is lost: writes wait a few milliseconds until the new
-    leader is elected. If the member does not take over within an election timeout, the old leader remains the
-    leader.
+    leader is elected. If the target member does not become leader within an election timeout, the old leader
+    remains the leader.
     """
     from oarlock.client.cluster import NOT_LEADER
     from oarlock.rpc.grpc import RpcError

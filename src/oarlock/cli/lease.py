@@ -22,7 +22,7 @@ from oarlock.errors import RequestTimeout
 def lease_command() -> None:
     """Grant, renew and revoke leases.
 
-    A key put with --lease is deleted when its lease expires or is revoked.
+    A key that was written with `put --lease` is deleted when its lease expires or is revoked.
     """
 
 

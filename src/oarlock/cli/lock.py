@@ -36,7 +36,7 @@ def lock_command(name: str, command: tuple[str, ...], ttl: int, **options: Any) 
     """Wait for the lock NAME, and hold it while COMMAND runs, or until Ctrl-C.
 
     Put -- before a command that has options of its own. The command has ETCD_LOCK_KEY and ETCD_LOCK_REV in
-    its environment; ETCD_LOCK_REV is a fencing token, which is higher for each new holder. `oarlock lock`
+    its environment. ETCD_LOCK_REV is a fencing token, which is higher for each new holder. `oarlock lock`
     exits with the command's exit code. If the lock is lost, the command is terminated.
     """
     key = os.fsencode(name)
@@ -51,9 +51,9 @@ def lock_command(name: str, command: tuple[str, ...], ttl: int, **options: Any) 
 )
 @client_options()
 def elect_command(name: str, proposal: str | None, listen: bool, **options: Any) -> int:
-    """Wait to be elected in the election NAME, and lead until Ctrl-C.
+    """Campaign in the election NAME, and remain its leader until Ctrl-C.
 
-    PROPOSAL is the value that --listen shows to others, such as this machine's address.
+    PROPOSAL is the value that --listen shows to observers, such as this machine's address.
     """
     if listen == (proposal is not None):
         raise click.UsageError("give either PROPOSAL or --listen")
@@ -79,7 +79,10 @@ async def _hold(
     options: dict[str, Any],
     command: Sequence[str] = (),
 ) -> int:
-    """Acquire a lock or leadership, and hold it until `command` exits (without a command, until a signal)."""
+    """Acquire a lock or leadership, and hold it until `command` exits.
+
+    Without a command, hold the lock or leadership until a signal arrives.
+    """
     held = False
     try:
         async with acquisition as holding:

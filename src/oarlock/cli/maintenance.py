@@ -93,7 +93,7 @@ def defrag_command(cluster: bool, **options: Any) -> int:
 def hashkv_command(file: Path, rev: int, **options: Any) -> None:
     """Show the hash of the keys and history in a snapshot file, as `endpoint hashkv` does for a member.
 
-    Also prints the last revision included and the compaction revision.
+    Also prints the last revision that the hash covers, and the compaction revision.
     """
     from oarlock.server.kv import KvError
 
@@ -179,9 +179,9 @@ def restore_command(
 ) -> None:
     """Create a member's data directory from FILE.
 
-    The member belongs to a new cluster that starts with the data in FILE. Run this for each member, with the
-    same FILE and --initial-cluster. Then start all members with `oarlock serve` and the same flags. FILE is
-    an Oarlock or etcd snapshot, or member/snap/db from a stopped etcd member.
+    The restored member belongs to a new cluster that starts with the data in FILE. Run this command for each
+    member, with the same FILE and --initial-cluster. Then start all members with `oarlock serve` and the same
+    flags. FILE is an Oarlock or etcd snapshot, or member/snap/db from a stopped etcd member.
     """
     from oarlock.server.restore import restore
     from oarlock.server.settings import load_settings

@@ -41,7 +41,7 @@ def member_command() -> None:
 @consistency_option("l: linearizable; s: this server's local view, which needs no leader.")
 @client_options(default=None)
 def list_command(consistency: str, **options: Any) -> None:
-    """List the members: ID, status, name, peer addresses, client addresses, and whether it is a learner.
+    """List the members: ID, status, name, peer addresses, client addresses, and learner flag.
 
     An added member is shown as unstarted until it joins the cluster.
     """
@@ -129,7 +129,7 @@ def _how_to_start(name: str, response: rpc_pb2.MemberAddResponse) -> str:
 def remove_command(member_id: int, **options: Any) -> None:
     """Remove a member permanently.
 
-    The member shuts down when it learns of its removal, and its data directory cannot be used again: to bring
+    The member shuts down when it learns of its removal, and its data directory cannot be used again. To bring
     the server back, add it as a new member. With --strict-reconfig-check, which is the default, the removal
     is rejected if the remaining live members would not form a quorum.
     """
@@ -183,13 +183,13 @@ _data_dir_option = click.option(
 @_data_dir_option
 @click.option("--cancel", is_flag=True, help="Cancel a pending replacement.")
 def replace_command(data_dir: Path, cancel: bool) -> None:
-    """Make a stopped member set its data aside on its next start, and resync from the other members.
+    """Make a stopped member rejoin the cluster with a new ID on its next start, and resync its data.
 
-    Run this command if --auto-replace is off. If `oarlock doctor` reports two conflicting histories, run this
-    command on each member whose history is to be discarded. On its next start, the member contacts its former
-    peers and requests a new member ID. The request succeeds only if their cluster has a quorum. Once the
-    member has the new ID, its old data is moved to quarantine/ in the data directory. The old data stays
-    there until you delete it.
+    Run this command if --auto-replace is off. If `oarlock doctor` reports that the members have two
+    conflicting histories, run this command on each member whose data you want to discard. On its next start,
+    the member contacts its former peers and requests a new member ID. The request succeeds only if the
+    cluster of those peers has a quorum. Once the member has the new ID, its old data is moved to quarantine/
+    in the data directory. The old data stays there until you delete it.
     """
     from oarlock.node.replace_request import cancel_replacement, request_replacement
 
@@ -209,10 +209,11 @@ def recover_command(data_dir: Path, dry_run: bool, force: bool) -> None:
     """Turn one member into a new single-member cluster after a permanent loss of quorum.
 
     The member must be stopped, and keeps its data. If several members still have their data, run --dry-run on
-    each, and recover the one with the highest term, breaking ties by the highest index.
+    each, and recover the member with the highest term. If the terms are equal, choose the member with the
+    highest index.
 
-    Afterwards, start the member as before, and add the others with `oarlock member add`. The guide "When a
-    majority is lost" shows all steps.
+    Afterwards, start the member as before, and add the other members with `oarlock member add`. The guide
+    "When a majority is lost" shows all steps.
     """
     from oarlock.node.force_new_cluster import recover
 
@@ -261,8 +262,9 @@ def change_command(
 ) -> None:
     """Make several membership changes atomically.
 
-    Each option can be repeated. To replace three members with three others, add the new ones with `member add
-    --learner`, start them, and when they have caught up, use --promote and --remove in one change.
+    Each option can be repeated. For example, to replace three members, add the new members with
+    `member add --learner` and start them. When the learners have caught up, use --promote and --remove in one
+    change.
     """
     if not (promote or demote or remove):
         raise click.UsageError("nothing to change: specify --promote, --demote or --remove")
@@ -290,7 +292,7 @@ def _message(response: MemberListResponse) -> rpc_pb2.MemberListResponse:
 
 
 def _report(done: str, response: Any, options: dict[str, Any], more: str = "") -> None:
-    """Print the result of a membership change. The simple output format also prints the text `more`."""
+    """Print the result of a membership change. The `simple` output format also prints the argument `more`."""
     output.show(options, response, f"{done} cluster {response.header.cluster_id:16x}\n{more}", fields=None)
 
 

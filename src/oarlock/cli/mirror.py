@@ -85,10 +85,10 @@ class PrefixMapping(NamedTuple):
 def make_mirror_command(
     prefix: str, dest_prefix: str, no_dest_prefix: bool, rev: int, max_txn_ops: int, **options: Any
 ) -> None:
-    """Copy all keys of the --endpoints to the cluster at DESTINATION, and then every change.
+    """Copy all keys from the --endpoints to the cluster at DESTINATION, and keep copying changes.
 
-    Runs until it is stopped, and prints the number of copied changes every 30 seconds. Leases are not copied:
-    their keys are deleted at the destination when they are deleted at the source.
+    Runs until it is stopped, and prints the number of copied changes every 30 seconds. Leases are not copied,
+    but when a lease ends at the source, its keys are also deleted at the destination.
     """
     if dest_prefix and no_dest_prefix:
         raise Failure("--dest-prefix and --no-dest-prefix are mutually exclusive", BAD_ARGUMENTS)
@@ -132,7 +132,7 @@ async def _run(
 
 
 async def check_disjoint(source: Client, destination: Client, route: PrefixMapping) -> None:
-    """Reject a mirror that would copy its own output in a loop."""
+    """Reject settings with which the mirror would copy its own writes in an endless loop."""
     before = (await source.status()).header
     other = (await destination.status()).header
     after = (await source.status()).header
@@ -165,7 +165,9 @@ class Mirror:
             click.echo(self._copied)
 
     async def run(self, revision: int) -> None:
-        """Copy all keys, unless a start revision was given, and then keep copying the source's changes.
+        """Copy all keys, and then keep copying the source's changes.
+
+        If a start revision was given, the initial copy is skipped.
 
         Raises:
             Failure: the source has compacted or lost changes, or a cluster rejects a call.
@@ -259,7 +261,7 @@ class Mirror:
                 self.next_revision = watch.next_revision
 
     async def _write(self, operations: list[Operation]) -> None:
-        """Write to the destination, split into several transactions if necessary."""
+        """Write to the destination cluster, using several transactions if necessary."""
         for begin in range(0, len(operations), self._max_txn_ops):
             part = operations[begin : begin + self._max_txn_ops]
             await self._retry(partial(self._destination.txn, then=part))

@@ -30,7 +30,7 @@ def together(*options: Decorator) -> Callable[[Command], Command]:
 
 
 def _option(*names: str, **settings: Any) -> Decorator:
-    """Declare an option that can also be set in the environment: `--dial-timeout` as ETCDCTL_DIAL_TIMEOUT."""
+    """Declare an option that also has an environment variable, such as ETCDCTL_DIAL_TIMEOUT."""
     name = next(name for name in names if name.startswith("--"))
     variables = [prefix + name.upper().replace("-", "_")[1:] for prefix in ("OARLOCK", "ETCDCTL")]
     return click.option(*names, envvar=variables, **settings)

@@ -2,8 +2,8 @@
 
 `show` prints a response in the format that `--write-out` names. `show` can generate the `json`, `fields` and
 `protobuf` formats from any response message. Each command renders the `simple` format itself, and also the
-`table` format if the command supports it. If etcdctl's output differs from a generated format, the command
-overrides that format.
+`table` format if the command supports it. Where the generated output would differ from etcdctl's, the command
+renders that format itself.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ def show(options: dict[str, Any], message: Message, simple: Text, **others: Text
     Args:
         options: The command's options, of which `write_out` is used.
         simple: The simple format.
-        others: Output that replaces a generated format, by format name. None marks a format as unsupported.
+        others: Maps format names to output that replaces the generated output. None marks a format as
+            unsupported.
     """
     forms: dict[str, Text | None] = {
         "json": lambda: json_line(as_json(message)),
@@ -104,7 +105,7 @@ def _plain(item: Any) -> Any:
 
 
 def as_fields(message: Message, prefix: str = "") -> Iterator[str]:
-    """Yield one line per field, named as in Go's structs, including fields that are zero."""
+    """Yield one line for each field, including zero values, with the field names of etcd's Go structs."""
     for field in message.DESCRIPTOR.fields:
         item = getattr(message, field.name)
         if field.name == "error" or (field.containing_oneof is not None and not message.HasField(field.name)):

@@ -55,10 +55,11 @@ def _call(
     key: str,
     timeout: float,
 ) -> None:
-    """Call a command or query of a cluster with serve=…, and print its result as JSON.
+    """Call a command or query on Replicas that were started with serve=…, and print the result as JSON.
 
-    METHOD is a name such as add, or stock.set for a part. Each argument is JSON, or NAME=JSON. Plain text
-    that is not JSON counts as a string. A command runs exactly once, even across a failover.
+    METHOD is a method name such as "add", or a dotted name such as "stock.set" for a nested state machine.
+    Each argument is JSON, or NAME=JSON. Plain text that is not JSON counts as a string. A command runs
+    exactly once, even across a failover.
 
     \b
       oarlock replica call stock.set oar 5 ttl=60 --endpoints http://127.0.0.1:7101
@@ -121,8 +122,8 @@ def _snapshot(data_dir: Path, timeout: float) -> None:
 def _backup(data_dir: Path, file: Path, timeout: float) -> None:
     """Write the state of the member in DATA_DIR to FILE.
 
-    If the member is running, the backup includes every command acknowledged so far. If it was stopped
-    cleanly, the backup includes everything that it had applied.
+    If the member is running, the backup includes every command acknowledged so far. If the member was stopped
+    cleanly, the backup includes every command that the member had applied.
     """
     from oarlock.library.admin_requests import is_running, send_request
     from oarlock.library.backups import check_target, read_backup, write_backup
@@ -157,7 +158,10 @@ def _restore(file: Path, data_dir: Path, name: str, initial_cluster: str, token:
 @replica_command.command("upgrade")
 @_data_dir
 def _upgrade(data_dir: Path) -> None:
-    """Switch the cluster to the state machine version of the member in DATA_DIR. This cannot be undone."""
+    """Switch the cluster to the state machine version that the member in DATA_DIR runs.
+
+    The version switch cannot be undone.
+    """
     from oarlock.library.admin_requests import send_request
 
     click.echo(f"The cluster is at version {send_request(data_dir, 'upgrade', 60.0)}.")
@@ -179,7 +183,10 @@ def show_backup(file: Path) -> bool:
 
 
 def show_commands(data_dir: Path, first: int | None, limit: int) -> None:
-    """List a `Replica`'s logged commands for `oarlock inspect`: from index `first`, or else the latest."""
+    """List the commands in the Raft log of a `Replica`, for `oarlock inspect`.
+
+    The list starts at index `first`, or shows the latest commands if `first` is None.
+    """
     from oarlock.library.replay import is_call, listing, read_log
 
     log = read_log(data_dir)

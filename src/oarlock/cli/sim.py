@@ -1,4 +1,4 @@
-"""`oarlock sim`: runs, replays and shrinks simulations, and reproduces figures of the Raft dissertation."""
+"""`oarlock sim`: runs, replays and minimizes simulations, and reproduces figures of the Raft dissertation."""
 
 from __future__ import annotations
 
@@ -112,8 +112,8 @@ def run(
     Without --seeds, --count or --seconds, run 100 seeds. Each failure is saved to a file, with the last lines
     of its event log in a second file. The output shows the command that replays the failure.
 
-    The exit code is 0 if all seeds passed, 1 if one failed, 3 if none failed but a history could not be
-    checked within the limits, and 130 after Ctrl-C.
+    The exit code is 0 if all seeds passed, 1 if a seed failed, and 130 after Ctrl-C. The exit code is 3 if no
+    seed failed but a linearizability check reached its limits.
 
     \b
     oarlock sim run --seeds 1:1001 --jobs 8
@@ -143,7 +143,7 @@ def run(
 def _plans(
     seeds: Iterable[int], number: int | None, workload: str | None, members: tuple[int, ...], short: bool
 ) -> tuple[Iterator[Plan], int | None]:
-    """Return the fault plans to simulate, and their number if it is known."""
+    """Return the fault schedules to simulate, and their count if it is known in advance."""
     from oarlock.sim.campaigns.pool import plans_of
     from oarlock.sim.plan import describe
     from oarlock.sim.simulation import WORKLOADS
@@ -166,7 +166,7 @@ def _plans(
 
 
 class _SimulationBatch:
-    """One run of `oarlock sim run`: simulates many fault plans and saves those that fail."""
+    """One run of `oarlock sim run`: simulates many seeds, and saves the runs that fail."""
 
     def __init__(self, progress: Any, failures: Path, failures_max: int) -> None:
         self.interrupted = False
@@ -265,8 +265,8 @@ def replay(
 ) -> int:
     """Replay a simulation exactly, from its seed or its failure file.
 
-    The exit code is 0 if the simulation passes, 1 if it fails, and 3 if its history could not be checked
-    within the limits.
+    The exit code is 0 if the simulation passes, 1 if it fails, and 3 if the linearizability check reaches its
+    limits.
 
     \b
     oarlock sim replay 17 --log --legend | less
@@ -315,7 +315,9 @@ def replay(
 
 
 def _plan_of(what: str) -> tuple[Plan, str]:
-    """Return the fault plan for a seed or a failure file, and the file's digest of the run ("" for a seed).
+    """Return the parameters and faults for a seed or a failure file, and the expected digest of the run.
+
+    The digest comes from the failure file, and is "" for a seed.
 
     Raises:
         UsageError: `what` is neither a seed nor a readable file.

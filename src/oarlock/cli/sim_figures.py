@@ -83,7 +83,7 @@ def _draw(directory: Path, figure: Figure, series: list[MeasuredSeries]) -> None
 
 
 def _progress() -> Any:
-    """Return a progress bar that is drawn on standard error if that is a terminal."""
+    """Return a progress bar that is drawn on standard error if standard error is a terminal."""
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 

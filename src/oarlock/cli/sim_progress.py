@@ -1,4 +1,4 @@
-"""Shows the progress of many simulations, in a live status line or, without a terminal, every 15 seconds."""
+"""Shows the progress of many simulations: in a status line on a terminal, and otherwise every 15 seconds."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ _LINE_SECONDS = 15.0
 
 
 class Progress:
-    """Shows how many simulations have passed, failed or remained undecided. Use it as a context manager.
+    """Shows how many simulations have passed, failed or remained undecided.
+
+    Use this object as a context manager.
 
     Args:
         total: Number of simulations to run, if known.

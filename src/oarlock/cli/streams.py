@@ -1,8 +1,8 @@
 """Replaces standard output, so that a command fails if it cannot write all of its output.
 
-Python's own streams can lose output, for example if a pipe accepts only a part of it. Standard error is
-replaced too, but errors in writing to standard error are ignored. Keys, values and names are untrusted, so
-control characters are escaped on a terminal. Files and pipes receive the bytes unchanged.
+Python's own streams can lose output, for example after a partial write to a pipe. Standard error is replaced
+too, but errors in writing to standard error are ignored. Keys, values and names are untrusted, so control
+characters are escaped on a terminal. Files and pipes receive the bytes unchanged.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _UNPRINTABLE = "oarlock.unprintable"
 class OutputError(Exception):
     """Standard output cannot be written.
 
-    This exception is not an `OSError`, because libraries might swallow those.
+    This exception is not an `OSError`, because libraries might swallow an `OSError`.
 
     Attributes:
         broken_pipe: Whether the reader closed the pipe, as `head` does, as opposed to another failure such as

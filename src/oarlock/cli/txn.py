@@ -1,6 +1,6 @@
 """`oarlock txn`: reads a transaction from standard input, in etcdctl's syntax.
 
-The input has three lists: comparisons, operations to run if all of them hold, and operations to run
+The input has three lists: comparisons, operations to run if all comparisons hold, and operations to run
 otherwise. Each item is one line, and an empty line ends each list::
 
     value("owner") = "nobody"

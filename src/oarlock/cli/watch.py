@@ -1,7 +1,8 @@
 """`oarlock watch`: prints changes to keys, or runs a program for every change.
 
-The program and its arguments follow `--`, as in `oarlock watch KEY -- echo changed`. click would mistake them
-for arguments of `oarlock watch`, so `_WatchCommand` removes them before click parses the rest.
+The program and its arguments follow `--`, as in `oarlock watch KEY -- echo changed`. `_WatchCommand` removes
+the words after `--` before click parses the command line, because click would mistake them for arguments of
+`oarlock watch`.
 """
 
 from __future__ import annotations

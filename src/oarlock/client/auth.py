@@ -11,8 +11,8 @@
     await client.user_add("app", "secret")
     await client.user_grant_role("app", "reader")
 
-`Client(…, user="app", password="secret")` makes a client log in when the server requires it, and again when
-the client's token has expired.
+`Client(…, user="app", password="secret")` makes a client log in when the server requires authentication, and
+log in again when the client's token has expired.
 """
 
 from __future__ import annotations

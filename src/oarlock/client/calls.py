@@ -1,4 +1,4 @@
-"""Sends the client's RPCs, and retries a failed RPC at another endpoint when that is safe.
+"""Sends the client's RPCs, and retries a failed RPC at another endpoint if a retry is safe.
 
 The first attempt goes to the current endpoint. If an attempt fails, `retry.classify` decides whether to retry
 at the next endpoint. Each time that all endpoints have failed, the client backs off exponentially.
@@ -32,7 +32,7 @@ BACKOFF_MIN = 0.02
 BACKOFF_MAX = 0.5
 """Initial and maximum backoff after all endpoints have failed, in seconds."""
 LOGINS_MAX = 3
-"""Maximum number of logins per call, in case concurrent changes to users invalidate the token."""
+"""Maximum number of logins per call: a concurrent change to users can invalidate a new auth token."""
 
 
 class Calls:
@@ -219,7 +219,7 @@ def messages_of(method: str) -> tuple[type[Message], type[Message]]:
 
 
 def decoded(method: str, data: bytes, response: type[Response]) -> Response:
-    """Parse the response message in `data`. Raises `RpcError` if it is malformed."""
+    """Parse the response message in `data`. Raises `RpcError` if the message is malformed."""
     try:
         return response.FromString(data)
     except DecodeError:

@@ -28,8 +28,8 @@ class Client(Locks, Elections, Cluster, Auth, Maintenance):
         dial_timeout: Seconds for one connection attempt.
         ssl: A TLS context for `https` endpoints and for endpoints without a scheme. `oarlock.tls` can create
             one. By default only `https` endpoints use TLS, with the system's CA certificates.
-        retry: Whether to retry a failed call, at the same or another endpoint, when that is safe.
-        user, password: The user to log in as, if the server requires it.
+        retry: Whether to retry a failed call, at the same or another endpoint, if a retry is safe.
+        user, password: The user to log in as, if the server requires authentication.
         token: A signed token (JWT) to use instead of a user and password. It is not renewed.
 
     Every call raises `RpcError` if the server rejects it, and `RequestTimeout` if it times out. A write

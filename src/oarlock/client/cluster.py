@@ -48,7 +48,7 @@ class Cluster(Calls):
         return MemberAddResponse(listed.header, results.member(response.member), listed.members)
 
     async def member_remove(self, member_id: int, *, timeout: float | None = None) -> MemberListResponse:
-        """Remove a member permanently, and return the remaining ones."""
+        """Remove a member permanently, and return the remaining members."""
         return await self._member_list("MemberRemove", timeout, write=True, ID=member_id)
 
     async def member_update(
@@ -76,8 +76,8 @@ class Cluster(Calls):
     ) -> MemberListResponse:
         """Make several membership changes atomically. Oarlock only: etcd returns UNIMPLEMENTED.
 
-        The leader transfers leadership to any up-to-date voter with a higher priority. Every member's leader
-        priority is initially 0.
+        The leader transfers leadership to any up-to-date voter whose leader priority is higher than its own.
+        Every member's leader priority is initially 0.
         """
         body = {
             "promote": [f"{node:x}" for node in promote],
@@ -117,7 +117,7 @@ class Cluster(Calls):
         raise problem
 
     async def _transfer_leadership(self, endpoint: Endpoint, target: int, deadline: float) -> int:
-        """Send a leadership transfer request to an endpoint, which must be the leader, and return its ID."""
+        """Request a leadership transfer from the leader's endpoint, and return the old leader's ID."""
         loop = asyncio.get_running_loop()
         channel = await endpoint.channel(deadline - loop.time())
         if self._login.needed:

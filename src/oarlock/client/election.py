@@ -77,7 +77,7 @@ class OutageTracker:
         self._logged = ""
 
     def explain(self, error: Exception) -> bool:
-        """Return whether `error` indicates a transient outage, and if so log it."""
+        """Return whether `error` indicates a transient outage, and log any such error."""
         if not _is_outage(error):
             return False
         if str(error) != self._logged:
@@ -105,7 +105,7 @@ class Election:
 
     @asynccontextmanager
     async def campaign(self, value: Key, *, ttl: int = 60) -> AsyncIterator[Leadership]:
-        """Wait to be elected, and lead for the duration of an `async with` block.
+        """Wait to be elected, and hold the leadership for the duration of an `async with` block.
 
         If the leader's lease or election key is lost, the `async with` block is cancelled and raises
         `LeaseLost`: see `Leases.lease`.
@@ -119,15 +119,16 @@ class Election:
             yield Leadership(self._client, lock, lease.id)
 
     async def run(self, job: Callable[[Leadership], Awaitable[R]], *, value: Key = b"", ttl: int = 60) -> R:
-        """Run a job on one client at a time, and return its result.
+        """Run a job only while this client is the elected leader, and return the job's result.
 
-        Whenever this client is elected, it calls the job. When the leadership is lost or may be lost, the job
-        is cancelled, and the client campaigns again, however long an outage lasts. The job can therefore be
-        cancelled at any `await`, and be restarted later on this client or another one.
+        Whenever this client is elected, it calls the job. When the leadership is lost or may have been lost,
+        the job is cancelled and the client campaigns again. The client keeps campaigning for as long as an
+        outage lasts. Write the job so that it can be cancelled at any `await`, and restarted later on any
+        client.
 
         If the job raises `RequestTimeout`, `OutcomeUnknown` or `LeaseLost`, the client also campaigns again,
         because these exceptions indicate an outage. Any other exception ends the leadership and propagates.
-        The job's result is returned only if leadership was held throughout.
+        The job's result is returned only if this client was the leader for the job's entire run.
 
         Args:
             job: A coroutine function. The function receives the `Leadership` object, which has the fencing
@@ -162,7 +163,7 @@ class Election:
         return (await self._read_leader())[0]
 
     async def observe(self) -> AsyncIterator[KeyValue]:
-        """Yield the current leader's key and value, and again whenever the leader or its value changes.
+        """Yield the leader's key and value, initially and whenever the leader or its value changes.
 
         A short-lived leader or value may be skipped, but the latest one is always reported.
         """

@@ -1,4 +1,4 @@
-"""Parses endpoints, and connects to each on demand."""
+"""Parses endpoints, and connects to each endpoint on demand."""
 
 from __future__ import annotations
 
@@ -14,10 +14,12 @@ from oarlock.tls import Certificates, client_context
 
 DEFAULT_PORT = 2379
 PROTOCOLS = ("h2",)
-"""The protocols offered through ALPN: etcd speaks HTTP/2 only if the client requests it."""
+"""The protocols offered through ALPN: etcd speaks HTTP/2 only if the client offers HTTP/2."""
 LIMITS = Limits(keepalive_interval=10.0, keepalive_timeout=5.0)
-"""While a watch is open, a connection to a hung or unreachable member is closed after 15 s of silence. etcd
-closes the connection of a client that pings more often than every 5 s (its `--grpc-keepalive-min-time`)."""
+"""While a watch is open, a connection to a hung or unreachable member is closed after 15 s of silence.
+
+An etcd server disconnects a client that pings more often than every 5 s (`--grpc-keepalive-min-time`).
+"""
 
 
 class Address:
@@ -79,7 +81,7 @@ class Endpoint:
         self._attempt: asyncio.Task[str] | None = None
         """The connection attempt in progress.
 
-        All calls wait for this one attempt, whatever their timeouts.
+        All concurrent calls share the attempt, even if their timeouts differ.
         """
         self._closed = False
 
@@ -90,7 +92,8 @@ class Endpoint:
     async def channel(self, timeout: float) -> Channel:
         """Return a connected channel.
 
-        Raises: RpcError (UNAVAILABLE, not processed) if it cannot connect within `timeout` seconds.
+        Raises: RpcError (UNAVAILABLE, not processed) if no connection is established within `timeout`
+        seconds.
         """
         if not self._channel.connected and not self._closed:
             if self._attempt is None or self._attempt.done():

@@ -22,9 +22,9 @@ class Compacted(OarlockError):
 class ClusterRestored(Compacted):
     """A watch cannot resume because the cluster no longer has the history that the watch was following.
 
-    The cluster was restored from a backup, or replaced by another one. To recover, read the keys again and
-    start a new watch, as after `Compacted`. Also discard any cached state, because keys may have reverted to
-    older values.
+    The cluster was restored from a backup, or replaced by a different cluster. To recover, read the keys
+    again and start a new watch, as after `Compacted`. Also discard any cached state, because keys may have
+    reverted to older values.
 
     Attributes:
         revision: The next revision of the restored cluster.

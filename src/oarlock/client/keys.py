@@ -27,9 +27,9 @@ class RangeOptions(TypedDict, total=False):
     range_end: Key
     """Selects all keys from `key` up to, but not including, `range_end`."""
     prefix: bool
-    """All keys that begin with `key`; with an empty `key`, all keys."""
+    """Selects all keys that begin with `key`; an empty `key` selects every key."""
     from_key: bool
-    """All keys from `key` on."""
+    """Selects all keys that are greater than or equal to `key`."""
 
 
 class GetOptions(RangeOptions, total=False):

@@ -8,7 +8,7 @@
 
 While the `async with` block runs, the lease is renewed in the background. When the block ends, the lease is
 revoked and the key deleted. If the lease cannot be renewed in time, the block is cancelled at its current
-`await` and raises `LeaseLost`, so that code that depends on the lease does not continue without it.
+`await` and raises `LeaseLost`. Code that depends on a lease therefore stops when the lease is lost.
 """
 
 from __future__ import annotations
@@ -128,9 +128,9 @@ class Leases(Calls):
     """
 
     _abandoned: tuple[int, ...] = ()
-    """The leases that this client could not renew or could not revoke.
+    """The leases that this client failed to renew or revoke.
 
-    These leases may still exist on the server after an outage.
+    The abandoned leases may still exist on the server after an outage.
     """
 
     def lease(self, ttl: int) -> Lease:

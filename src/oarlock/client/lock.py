@@ -6,14 +6,15 @@
         await run_the_job(fencing_token=lock.token)
 
 Each contender puts a key under the lock's name, attached to its own lease. The client with the oldest key
-holds the lock, and every other client waits for its predecessor's key to be deleted. etcd's Go package
-`concurrency` uses the same keys, so Go clients and `etcdctl lock` share these locks. As in etcd, the lock
-`jobs` also waits for the lock `jobs/nightly`, whose keys share its prefix.
+holds the lock, and every other client waits for its predecessor's key to be deleted. The package
+`concurrency` of etcd's Go client uses the same keys, so Go clients and `etcdctl lock` share these locks. As
+in etcd, a contender for the lock `jobs` also waits for the lock `jobs/nightly`, because the keys of both
+locks begin with `jobs/`.
 
 The lock holder watches its own key. If the key is deleted, the lock is lost, as if the lease had expired.
 
-A lock holder's process may be paused for so long that its lease expires, and then resume without knowing that
-the lock is lost. To guard against a paused holder, pass the fencing token to the resource that the lock
+A lock holder's process may be paused for so long that its lease expires, and may then resume without knowing
+that the lock is lost. To guard against a paused holder, pass the fencing token to the resource that the lock
 protects. Each new holder has a higher token, so the resource can reject any token lower than the highest it
 has seen.
 """

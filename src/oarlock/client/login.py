@@ -1,4 +1,4 @@
-"""Fetches an auth token when one is first needed, and again whenever the server rejects the current token."""
+"""Fetches an auth token on first use, and fetches a new one whenever the server rejects the current token."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from oarlock.rpc.grpc import Channel, RpcError
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 NOT_ENABLED = "etcdserver: authentication is not enabled"
 STREAM_TOKEN_SECONDS = 5.0
-"""The age in seconds at which the client renews its auth token before it opens a stream.
+"""Before it opens a stream, the client renews an auth token that is older than this many seconds.
 
-etcd's tokens expire after 300 s, and a watch opened with an expired token fails with "permission denied",
-indistinguishable from a missing permission."""
+In etcd, tokens expire after 300 s. A watch that is opened with an expired token fails with "permission
+denied", which the client cannot distinguish from a missing permission."""
 
 Token = tuple[tuple[str, str | bytes], ...]
 """An auth token in the form of gRPC metadata, which is empty if the client has no token."""
 
 
 class Login:
-    """A user name and password, and the token that the server issued for them.
+    """A user name and password, and the token that the server issued for that user.
 
     Attributes:
         token: The token to send with every call, as gRPC metadata; empty if there is none.
@@ -36,7 +36,7 @@ class Login:
         self.token: Token = (("token", token),) if token else ()
 
     async def renew(self, channel: Channel, timeout: float) -> None:
-        """Log in, unless a concurrent call has just logged in, because password checks are expensive.
+        """Log in; concurrent calls share one login, because password checks are expensive.
 
         Raises: RpcError if the server rejects the login.
         """
@@ -64,6 +64,6 @@ class Login:
             self.needed = self.has_user
 
     def refresh_for_stream(self) -> None:
-        """Schedule a new login if the token is too old to open a stream with."""
+        """Schedule a new login if the token is too old for opening a stream."""
         if self.has_user and asyncio.get_running_loop().time() - self._since > STREAM_TOKEN_SECONDS:
             self.needed = True

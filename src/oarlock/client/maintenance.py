@@ -1,7 +1,7 @@
 """Maintenance of members: status, alarms, hashes, defragmentation and snapshots.
 
-Most calls apply to whichever member serves them. To target a specific member, create a client with one
-endpoint.
+Most maintenance calls apply only to the member that receives the call. To target a specific member, create a
+client with one endpoint.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Maintenance(Calls):
         return await self._alarm(timeout)
 
     async def alarm_disarm(self, member_id: int, kind: str, *, timeout: float | None = None) -> AlarmResponse:
-        """Clear an alarm. If the alarm was active, the response lists it.
+        """Clear an alarm. The response lists the alarm if it was active.
 
         Example::
 
@@ -94,7 +94,7 @@ class Maintenance(Calls):
         digest, end, size = hashlib.sha256(), b"", len(first.blob)
 
         def write(file: BinaryIO, held: bytes, piece: bytes) -> bytes:
-            """Write a chunk, and hash all but its last bytes, which may be the snapshot's checksum."""
+            """Write a chunk, and hash it except for the trailing bytes, which may be the checksum."""
             file.write(piece)
             piece = held + piece
             digest.update(piece[: -digest.digest_size])

@@ -159,7 +159,7 @@ class HashResponse(msgspec.Struct, frozen=True):
     hash: int
     compact_revision: int
     hash_revision: int = 0
-    """The last revision included; 0 if the server does not report it (etcd before 3.6)."""
+    """The last revision that the hash covers; 0 if the server does not report it (etcd before 3.6)."""
 
 
 def header(message: rpc_pb2.ResponseHeader) -> Header:

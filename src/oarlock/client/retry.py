@@ -1,10 +1,10 @@
 """Decides whether a failed call is safe to retry.
 
-A read can always be retried. A write can be retried only if it certainly had no effect. The client knows this
-from the transport (`RpcError.not_processed`) or from the error that the server returned.
+A read can always be retried. A write can be retried only if it certainly had no effect. Either the transport
+(`RpcError.not_processed`) or the server's error tells the client that a write had no effect.
 
-Retrying a write whose outcome is unknown could overwrite another client's later change, so the caller gets
-`OutcomeUnknown` and must decide what to do.
+Retrying a write whose outcome is unknown could overwrite another client's later change. The client therefore
+raises `OutcomeUnknown` for such a write, and the caller decides what to do.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _FINAL = frozenset(
 )
 """Errors whose status codes look transient, but for which a retry would fail too.
 
-The request had no effect.
+A request that fails with one of these errors had no effect.
 """
 _NEEDS_LOGIN = frozenset(
     {

@@ -24,7 +24,7 @@ BYTES_MAX = 16 << 20
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
     """Rejects HTTP redirects.
 
-    Does not follow HTTP redirects: members never send one, so a server that does is not a member.
+    Disables HTTP redirects, because an Oarlock member never sends a redirect.
     """
 
     def redirect_request(self, *_: Any) -> None:
@@ -85,7 +85,7 @@ def fetch_page(url: str, kind: type[Page], timeout: float, ssl: SSLContext | Non
 
     Args:
         timeout: Seconds allowed for connecting, for each read, and for the body as a whole.
-        ssl: The TLS context for https. None trusts the system's CA certificates.
+        ssl: The TLS context for https. If `ssl` is None, the system's CA certificates are trusted.
     """
     name = url.rpartition("/")[2].partition("?")[0]
     try:

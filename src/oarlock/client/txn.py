@@ -77,22 +77,22 @@ def value(key: Key, **options: Unpack[RangeOptions]) -> Field:
 
 
 def version(key: Key, **options: Unpack[RangeOptions]) -> Field:
-    """The number of puts since the key was created; 0 if it does not exist."""
+    """The number of puts since the key was created; 0 if the key does not exist."""
     return Field("version", key, options)
 
 
 def create_revision(key: Key, **options: Unpack[RangeOptions]) -> Field:
-    """The revision at which the key was created; 0 if it does not exist."""
+    """The revision at which the key was created; 0 if the key does not exist."""
     return Field("create_revision", key, options)
 
 
 def mod_revision(key: Key, **options: Unpack[RangeOptions]) -> Field:
-    """The revision of the key's latest change; 0 if it does not exist."""
+    """The revision of the key's latest change; 0 if the key does not exist."""
     return Field("mod_revision", key, options)
 
 
 def lease(key: Key, **options: Unpack[RangeOptions]) -> Field:
-    """The ID of the key's lease; 0 if it has none."""
+    """The ID of the key's lease; 0 if the key has no lease."""
     return Field("lease", key, options)
 
 
@@ -139,7 +139,7 @@ class Transactions(Calls):
         otherwise: Iterable[Operation] = (),
         timeout: float | None = None,
     ) -> TxnResponse:
-        """Run the operations in `then` if all comparisons in `when` hold, and those in `otherwise` if not.
+        """Run the `then` operations if all comparisons in `when` hold, or else the `otherwise` operations.
 
         The transaction is atomic. If there are no comparisons, the operations in `then` are run.
 

@@ -13,7 +13,8 @@ iterates, so a slow caller applies backpressure to the server.
 
 A cluster restored from a backup reuses revisions for different changes. Before resuming, a watch therefore
 checks that the cluster ID is unchanged, and that the cluster has reached the last revision that the watch
-saw. The cluster's history must also still contain the last event that the watch received.
+saw. To resume, the watch also requires that the cluster's MVCC history still contains the last event that the
+watch received.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ class Watch:
 
     @property
     def next_revision(self) -> int:
-        """The revision from which the watch would resume: all earlier ones have been received."""
+        """The revision from which the watch would resume: all earlier revisions have been received."""
         return self._request.start_revision
 
     async def __aenter__(self) -> Watch:
@@ -182,7 +183,7 @@ class Watch:
         raise ClusterRestored(now.revision + 1, why)
 
     async def _has(self, event: Event) -> bool:
-        """Return whether the cluster's history contains `event`, or has been compacted past it."""
+        """Return True if the cluster's history contains `event`, or if the event's revision was compacted."""
         try:
             found = await self._calls._send("KV/Range", key=event.kv.key, revision=event.kv.mod_revision)
         except RpcError as error:
@@ -217,7 +218,10 @@ class Watch:
                 pass  # keep trying until an endpoint is available
 
     def _take(self, response: rpc_pb2.WatchResponse) -> Batch | None:
-        """Return the events of complete revisions. If a response is a fragment, buffer its last revision."""
+        """Return the events of complete revisions.
+
+        If a response is fragmented, buffer the events of its last revision.
+        """
         events = [*self._partial, *map(_event, response.events)]
         self._partial = []
         self._seen = max(self._seen, response.header.revision)
@@ -258,9 +262,9 @@ class Watches(Calls):
         Args:
             revision: The first revision to report, which may be in the past, or 0 to start now.
             prev_kv: Include the key and value before the change.
-            puts, deletes: Set one to False to omit that kind of event.
+            puts, deletes: Whether to report put events and delete events, respectively.
             progress_notify: Make the server report its revision periodically while there are no events. With
-                these notifications, an idle watch never has to resume from a compacted revision.
+                progress notifications, an idle watch never has to resume from a compacted revision.
 
         Example::
 

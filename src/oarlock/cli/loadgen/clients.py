@@ -165,8 +165,8 @@ class StmClient(UnaryClient):
 class KeepAliveClient:
     """A benchmark client that continuously renews its own lease over its own stream.
 
-    The client's asyncio task only opens and closes the stream. Waking the task for each renewal would make
-    the client the bottleneck.
+    The client's asyncio task only opens and closes the stream. Waking an asyncio task for each renewal would
+    make the client the bottleneck.
     """
 
     def __init__(self, run: BenchmarkState, channel: Channel) -> None:
@@ -221,7 +221,7 @@ class KeepAliveClient:
 
 
 class WatchClient:
-    """A benchmark client that watches all keys, and measures how long each put takes to reach it."""
+    """A benchmark client that watches all keys, and measures the delay from each put to its event."""
 
     def __init__(self, run: BenchmarkState, channel: Channel) -> None:
         self._run = run

@@ -1,7 +1,7 @@
 """Measures how long writes fail when the leader is killed or shut down.
 
-The benchmark sends each member a new write every few milliseconds, without waiting for earlier responses, so
-a write that is lost when the leader dies does not delay the next write.
+The benchmark sends each member a new write every few milliseconds, without waiting for earlier responses. A
+write that is lost when the leader dies therefore does not delay the next write.
 
 If the leader is killed, the result is the time from the kill to the next acknowledged write. Writes that were
 sent before the kill are ignored. If the leader shuts down cleanly, the result is the longest time without an

@@ -36,7 +36,7 @@ class Operation(enum.Enum):
     KEEP_ALIVE = "keep-alive"
     """Each client renews its own lease."""
     WATCH = "watch"
-    """Each client watches all keys while a few others write; events are counted, not requests."""
+    """Each client watches all keys while a few clients write; the benchmark counts events, not requests."""
 
 
 class Load(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,7 +48,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
 
     operation: Operation
     endpoints: tuple[str, ...]
-    """The servers, as HOST:PORT. Connections are distributed over them round-robin."""
+    """The servers, as HOST:PORT. Connections are distributed over the servers round-robin."""
     ssl: SSLContext | None = None
     """TLS settings, as for `oarlock.client.Client`."""
     clients: int = 1
@@ -115,7 +115,7 @@ def parse_endpoint(endpoint: str) -> tuple[str, int]:
 
 
 async def run_load(load: Load, progress: Callable[[int], None] | None = None) -> Report:
-    """Run a load to completion.
+    """Run a benchmark to completion.
 
     Args:
         load: what to send.

@@ -42,7 +42,7 @@ def range_requests(random: Random, keys: int, key_size: int, linearizable: bool)
 
 
 def txn_requests(random: Random, keys: int, key_size: int, value_size: int) -> Callable[[], bytes]:
-    """Return a factory of TxnRequests that set a key, and also read it if it existed."""
+    """Return a factory of TxnRequests that write a key, and also read the key if it already exists."""
     value = _value(random, value_size)
 
     def build(key: bytes) -> Message:
@@ -100,7 +100,7 @@ def _value(random: Random, size: int) -> bytes:
 def _with_keys(
     random: Random, keys: int, key_size: int, build: Callable[[bytes], Message]
 ) -> Callable[[], bytes]:
-    """Return a factory of requests for random keys, which fills in a template derived from `build`."""
+    """Return a factory that splices a random key into a request template created by `build`."""
     low, high = KEY_BYTES_RANGE
     if not low <= key_size <= high:
         raise UsageError(f"key size must be in {low} … {high} bytes, not {key_size}")
