@@ -1,7 +1,7 @@
 """The consensus core: Raft as in Ongaro's dissertation, as a pure state machine.
 
-The core has no clock, disk, network or randomness of its own. The core's caller, called the *driver*,
-provides all four::
+The core has no clock, disk, network or randomness of its own. The code that calls the core, the *driver*,
+provides the clock, disk, network and randomness::
 
     hard_state, entries = bootstrap(configuration)        # or what storage recovered
     raft = Raft(config, hard_state, entries, random=Random(seed), now=clock())

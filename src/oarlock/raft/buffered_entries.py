@@ -1,8 +1,8 @@
-"""Lets a follower that is waiting for a snapshot buffer the entries that follow the snapshot.
+"""Buffering of new log entries on a follower that is still waiting for a snapshot.
 
 Without buffering, the leader would have to retain new entries until the snapshot is installed, and then send
-them on top of its normal load. The follower buffers the messages in memory until they can be appended to its
-log::
+that backlog on top of its normal load. The follower buffers the messages in memory until it can append their
+entries to its log::
 
     leader                                                    follower, whose log ends at 20
       AppendEntries(after 70, early_after=70) ──────────────▶ lacks 70
@@ -15,7 +15,7 @@ log::
 
 Buffering is safe, because it is equivalent to a network delay, and buffered entries never count towards a
 commit. If a restart loses the buffer, the next heartbeat reveals the loss, and the follower needs a newer
-snapshot. Followers that run early builds of release 0.1 never ask for entries to buffer.
+snapshot. Early builds of release 0.1 do not support buffering, so their followers never request it.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _ENTRY_BYTES = 160
 
 
 def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
-    """Send entries for a follower to buffer, or else a heartbeat to check that its buffer is intact."""
+    """Send new entries to a follower that is buffering, or a heartbeat to check that its buffer is intact."""
     if progress.snapshot_transfer.buffered_index < raft.log.base_index:
         _pause(progress, progress.snapshot_transfer.buffered_index, raft.log.base_index)
     replication.pipeline(raft, peer, progress)
@@ -93,8 +93,9 @@ def drain(raft: Raft) -> Iterator[AppendEntries]:
     """Yield the buffered messages that can now be appended to the log.
 
     The caller must append each message before it requests the next. After a snapshot has replaced the log, no
-    messages are yielded until the new log is durable. Until then the old log still exists, so the disk may be
-    full. Each disk write is limited in size, so that it does not stall the member.
+    messages are yielded until the new log is durable. While the new log is being written, the old log still
+    takes up space, so the disk may be full. Each disk write is limited in size, so that it does not stall the
+    member.
     """
     buffer, log = raft.snapshots.buffer, raft.log
     buffer.forget_before(raft.term)
@@ -123,12 +124,15 @@ class BufferedEntries:
         self.bytes = 0
 
     def hold(self, message: AppendEntries, rejection: AppendEntriesReply) -> AppendEntriesReply:
-        """Buffer a message if possible, and return `rejection` with the buffer's state filled in."""
+        """Buffer a message if possible, and return the `rejection` reply with the buffer's state added."""
         wants_more = self.keep(message)
         return msgspec.structs.replace(rejection, early_index=self.last_index, wants_early=wants_more)
 
     def keep(self, message: AppendEntries) -> bool:
-        """Buffer a message of the current term if possible. Return whether the leader should send more."""
+        """Buffer a message of the current term if possible.
+
+        Return whether the leader should send more entries.
+        """
         self.forget_before(message.term)
         if self.last_index < message.previous_index == message.early_after:
             self._begin(message.previous_index)  # the leader has compacted the entries in between
@@ -148,7 +152,7 @@ class BufferedEntries:
             self._begin(0)
 
     def oldest(self, base_index: Index) -> AppendEntries | None:
-        """Return the oldest message, without the entries up to `base_index`, which a snapshot covers."""
+        """Return the oldest buffered message, minus the entries covered by the snapshot at `base_index`."""
         while self.messages:
             message = self.messages[0]
             covered = base_index - message.previous_index

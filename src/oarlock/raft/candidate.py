@@ -37,7 +37,7 @@ def step(raft: Raft, message: Message) -> None:
 
 
 def campaign(raft: Raft) -> None:
-    """Start a pre-vote, unless this member is not a voter or cannot persist its own vote."""
+    """Start a pre-vote if this member is a voter and is able to persist its own vote."""
     if not raft.may_stand():
         raft.timer.deadline = math.inf
     elif raft.durable.stalled(raft.now):

@@ -2,11 +2,11 @@
 
 Client sessions and leases must expire at the same log entry on all members. Local clocks differ, so the
 leader stamps each entry with the cluster time (dissertation 6.3). A new leader continues from the last
-timestamp in its log, so the time never decreases. It adds the time that has elapsed since, excluding periods
-without a leader.
+timestamp in its log, so the time never decreases. The new leader adds the time that has elapsed since that
+timestamp, excluding periods without a leader.
 
-The clock stops while there is no leader, because clients cannot renew anything then. After an outage, each
-session and lease has as much time left as before.
+The clock stops while there is no leader, because clients need a leader to renew sessions and leases. After an
+outage, each session and lease has as much time left as before.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ class ClusterClock:
         """Local time at which the cluster last had a known leader."""
 
     def read(self, now: float) -> Milliseconds:
-        """Return the timestamp for a leader's next entry, which is at least the latest in the log."""
+        """Return the timestamp for the leader's next entry, never earlier than the last one in the log."""
         return self.time + max(0, int((now - self._known_at) * 1000))
 
     def resume(self, now: float) -> None:
-        """Restart the clock under a new leader, skipping the leaderless time since `led_at`."""
+        """Resume the cluster clock under a new leader, without counting the time that had no leader."""
         self._known_at += max(0.0, now - max(self.led_at, self._known_at))
         self.led_at = now
 

@@ -25,12 +25,17 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds between a leader's heartbeats. The interval should be at most a fifth of the election
     timeout."""
     commit_delay: float = 0.0
-    """Seconds that a new commit index may wait to be piggybacked on the next entries. If a follower has
-    clients that are waiting for the commit, the leader sends it the commit index immediately."""
+    """Maximum seconds that the leader delays a new commit index, to piggyback it on the next entries.
+
+    If a follower has clients that are waiting for the commit, the leader sends it the commit index
+    immediately.
+    """
     spare_interval: float = 0.0
-    """Minimum seconds between batches of entries to a follower that was not needed for the latest commit. The
-    delay lets such an *off-quorum* follower store several batches with one disk write. There is no delay if
-    clients of that follower are waiting."""
+    """Minimum seconds between batches of entries to a follower that was not needed for the latest commit.
+
+    The delay lets a follower outside the commit quorum (*off-quorum*) store several batches with one disk
+    write. Entries are not delayed if the follower has clients that are waiting for them.
+    """
     append_bytes_max: int = 1024 * 1024
     """Maximum size of the entries in one AppendEntries (10.2.2). An entry that exceeds this limit is sent in
     a message of its own."""
@@ -46,15 +51,17 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     pending_reads_max: int = 4096
     """Maximum number of reads awaiting confirmation, above which `Raft.read` raises `Busy`."""
     log_entries_kept: int | None = None
-    """Number of applied entries kept in memory for followers that lag slightly; others get a snapshot (5.1).
+    """Number of applied entries kept in memory, so that slow followers can catch up without a snapshot (5.1).
     With None, all entries are kept, as needed for state machines without snapshots."""
     log_bytes_kept: int = 8 * 1024 * 1024
     """Size of the applied entries kept in memory. The log is trimmed when it exceeds this limit or
     `log_entries_kept` by 25 %."""
     log_bytes_max: int = 128 * 1024 * 1024
-    """Maximum size of the log that a leader retains in memory for responsive followers that lag behind. If
-    the leader offers a snapshot that is larger than this limit, the limit grows to the snapshot's size, but
-    at most fourfold."""
+    """Maximum size of the log that a leader retains in memory for responsive followers that lag behind.
+
+    If the leader's snapshot is larger than this limit, the limit is raised to the snapshot's size, up to four
+    times the configured value.
+    """
     early_bytes_max: int = 0
     """Size of the buffer in which a follower keeps new entries while it waits for a snapshot, so that the
     leader need not retain them. A size of 0 disables buffering on this member, both as follower and as

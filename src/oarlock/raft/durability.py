@@ -1,9 +1,9 @@
 """Tracks what a member has on disk, and what is being written.
 
-The core never waits for the disk. Several writes may be in flight, one per `Ready`, and a crash may lose
-them. So the in-memory state (`Raft.term`, `Raft.voted_for` and the log) may be ahead of the durable state,
-which this module tracks. Messages to peers only report state that is already durable: see `Raft.send` and
-`Raft.send_after_stored`.
+The core never waits for the disk. Several disk writes may be in flight, one per `Ready`, and a crash may lose
+any of them. So the in-memory state (`Raft.term`, `Raft.voted_for` and the log) may be ahead of the durable
+state, which this module tracks. Messages to peers only report state that is already durable: see `Raft.send`
+and `Raft.send_after_stored`.
 
 ::
 
@@ -74,7 +74,7 @@ class Durability:
     def next_write(
         self, number: int, term: Term, voted_for: NodeId, now: float
     ) -> tuple[HardState | None, tuple[Entry, ...]]:
-        """Return what Ready `number` has to store: everything that is not part of a write yet.
+        """Return the hard state and entries that no write covers yet, for the Ready with this `number`.
 
         Returns:
             The hard state and the entries, or None and no entries if there is nothing to store.
@@ -92,7 +92,7 @@ class Durability:
         return HardState(term, voted_for, log.commit_index), entries
 
     def stored(self, number: int) -> None:
-        """Record that Ready `number` and all previous ones are durable."""
+        """Record that the writes of all Readys up to and including `number` are durable."""
         while self._writes and self._writes[0].number <= number:
             done = self._writes.popleft()
             self.term, self.voted_for = done.term, done.voted_for
@@ -105,8 +105,9 @@ class Durability:
     def truncated(self, index: Index) -> None:
         """Record that the log was truncated from `index` on.
 
-        Writes that are already in flight no longer advance `stored_index` over the truncated entries, because
-        a later write overwrites those entries. This also holds if identical entries are appended again.
+        The completion of an in-flight write must not mark the truncated entries as durable, because a later
+        write overwrites them. Even if identical entries are appended again, they only count as durable once
+        they have been rewritten.
         """
         self._next_index = min(self._next_index, index)
         for write in self._writes:

@@ -34,13 +34,13 @@ class ElectionTimer:
         self._config = config
         self._random = random
         self.deadline = math.inf
-        """When this member campaigns, or infinity if it is not eligible."""
+        """The time at which this member will campaign, or infinity if it is not eligible."""
         self.heard_leader_at = -math.inf
         """When this member last heard from the current leader."""
         self._leader_lost_at = -math.inf
         """When the driver reported the leader as down."""
         self._retry_soon_until = -math.inf
-        """Until this time, a failed candidate retries quickly, because there is probably no leader. A
+        """End of the period in which a candidate retries elections quickly, as there is probably no leader. A
         candidate uses the short retry interval for at most one election timeout, in case there is a leader
         after all."""
         self.lease_granted_until = now + config.election_timeout if config.lease_reads else -math.inf
@@ -48,7 +48,10 @@ class ElectionTimer:
         restart, the member must assume that it granted a lease just before it stopped."""
 
     def begin(self, now: float, may_stand: bool) -> None:
-        """Start the first timeout, which is shortened unless a leader may still hold a read lease."""
+        """Start the first election timeout.
+
+        The first timeout is shortened unless a leader may still hold a read lease.
+        """
         shortest = self._config.election_timeout
         if not self._config.lease_reads:
             self._retry_soon_until = now + shortest
@@ -85,7 +88,8 @@ class ElectionTimer:
         Args:
             may_stand: whether this member may campaign when the timer expires.
             stands: whether this member is already campaigning. If there is probably no leader, a candidate
-                retries quickly, because its peers may only just have started or noticed the failure.
+                retries quickly, because its peers may have just started, or just noticed the leader's
+                failure.
         """
         shortest = self._config.election_timeout
         if stands and now < self._retry_soon_until:
@@ -93,6 +97,6 @@ class ElectionTimer:
         self._wait(now, shortest, may_stand)
 
     def _wait(self, now: float, shortest: float, may_stand: bool) -> None:
-        """Draw a timeout between `shortest` and twice that, to avoid split votes."""
+        """Pick a random timeout between `shortest` and 2 × `shortest`, to avoid split votes."""
         wait = shortest * (1 + self._random.random())
         self.deadline = now + wait if may_stand else math.inf

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def append_entries(raft: Raft, message: AppendEntries) -> None:
-    """Accept the leader's entries if the log has the entry before them, and reject them otherwise."""
+    """Accept an AppendEntries request if the log contains the preceding entry, and reject it otherwise."""
     if raft.log.term_at(message.previous_index) != message.previous_term:
         raft.send(_rejection(raft, message))
     else:
@@ -48,7 +48,7 @@ def accept(raft: Raft, message: AppendEntries) -> None:
 def _store_entries(raft: Raft, message: AppendEntries) -> None:
     """Append the missing entries.
 
-    Append new entries, and truncate the log only on a conflict, so that a delayed message is harmless.
+    Append new entries. The log is truncated only on a conflict, so that a delayed message is harmless.
     """
     position, conflict = raft.log.first_conflict(message.entries)
     if position == len(message.entries):
@@ -151,7 +151,7 @@ def _acknowledge(raft: Raft, message: AppendEntries, match_index: Index) -> None
 
 
 def _rejection(raft: Raft, message: AppendEntries) -> AppendEntriesReply:
-    """Return the reply that rejects `message`, with a hint at where the two logs may agree."""
+    """Return the reply that rejects `message`, with a hint at the last index where the logs may match."""
     raft.log.check_committed(message.previous_index, message.previous_term)
     raft.answered_round = max(raft.answered_round, message.round)
     hint_index, hint_term = raft.log.agreement_hint(message.previous_index, message.previous_term)

@@ -5,10 +5,10 @@ them, long before two members disagree. The checks are not part of the algorithm
 
 ::
 
-    before = View(raft)
+    before = CoreState(raft)
     raft.step(message, now)
     check(raft)                         # one state
-    after = View(raft)
+    after = CoreState(raft)
     check_step(before, after)           # two states
 
 `check` and `check_step` raise `InvariantViolated` with the member's ID, the invariant and the state. A check
@@ -35,7 +35,7 @@ class CoreState:
     """The state of one member before or after a step, for comparison by `check_step`.
 
     All fields are copies, except `log`, which is the member's own log and changes with the next step.
-    `check_step` therefore only uses the log of the later view.
+    `check_step` therefore only uses the log of the state after the step.
     """
 
     def __init__(self, raft: Raft) -> None:

@@ -1,8 +1,7 @@
 """The leader role: accept commands, replicate and commit them, and step down without a quorum.
 
-Handlers for proposals, replies, reads and heartbeats send no AppendEntries themselves. `flush` runs once per
-Ready and sends each follower what it lacks, so everything since the last Ready is batched into one message
-per follower.
+Handlers for proposals, replies, reads and heartbeats send no AppendEntries themselves. Instead, `flush` runs
+once per Ready, and batches all updates since the previous Ready into one message per follower.
 """
 
 from __future__ import annotations
@@ -71,7 +70,7 @@ def append_commands(raft: Raft, commands: Sequence[bytes], time: Milliseconds) -
 
 
 def advance_commit(raft: Raft) -> None:
-    """Commit the last entry that a quorum has stored, if it is from the current term (3.6.2)."""
+    """Commit up to the last entry that a quorum has stored, if it is from the current term (3.6.2)."""
     leading, previous = leading_of(raft), raft.log.commit_index
     matches = {peer: progress.match_index for peer, progress in leading.progress.items()}
     matches[raft.id] = raft.log.stored_index
@@ -238,7 +237,7 @@ def _handle_forwarded_change(raft: Raft, message: ChangeMembership) -> None:
 
 
 def _append_noop(raft: Raft) -> None:
-    """Append the term's first entry, without which entries of earlier terms cannot commit (3.6.2)."""
+    """Append the no-op entry that starts the term, so that entries of earlier terms can commit (3.6.2)."""
     log = raft.log
     leading_of(raft).uncommitted_bytes = log.bytes_between(log.commit_index + 1, log.last_index)
     raft.clock.resume(raft.now)

@@ -34,7 +34,10 @@ class LeadershipTransfer:
     timeout_now_sent: bool = False
     """Whether TimeoutNow was sent since the last heartbeat."""
     held: deque[Propose] = field(default_factory=deque)
-    """Commands forwarded during the transfer. They are appended if it is aborted, and rejected otherwise."""
+    """Commands forwarded during the transfer.
+
+    The commands are appended if the transfer is aborted, and rejected otherwise.
+    """
     held_bytes: int = 0
 
 
@@ -64,7 +67,7 @@ class LeaderState:
         """Heartbeat rounds that no quorum has acknowledged yet, as (number, start time). The oldest rounds
         are dropped if there are too many."""
         self.lease_from = -math.inf
-        """Start of the read lease: when the latest heartbeat round that a quorum acknowledged was sent."""
+        """Start of the read lease: the send time of the latest heartbeat round acknowledged by a quorum."""
         self.lease_given_up = False
         """Whether TimeoutNow was sent in this term. After TimeoutNow, the target of the transfer may be
         elected at any time, so the leader stops using read leases."""
@@ -99,13 +102,16 @@ class LeaderState:
             self.progress[peer].awaited_index = max(self.progress[peer].awaited_index, index)
 
     def new_round(self, now: float) -> None:
-        """Start a heartbeat round to confirm leadership. The next messages to followers carry its number."""
+        """Start a heartbeat round to confirm leadership.
+
+        The next messages to followers carry the round number.
+        """
         self.round += 1
         self.rounds_begun.append((self.round, now))
 
 
 def leading_of(raft: Raft) -> LeaderState:
-    """Return the `LeaderState` of a member that must be the leader."""
+    """Return the `LeaderState` of a member that is known to be the leader."""
     if raft.leading is None:
         raise InvariantViolated("only a leader does this")
     return raft.leading

@@ -96,7 +96,7 @@ class RaftLog:
         return self._entries[index - self.base_index - 1]
 
     def slice(self, low: Index, high: Index) -> tuple[Entry, ...]:
-        """Return the entries from `low` to `high` inclusive, or none if `high` is lower."""
+        """Return the entries from `low` to `high` inclusive, or no entries if `high` < `low`."""
         if high < low:
             return ()
         invariant(low > self.base_index, "the entries are not in the log any more")
@@ -105,7 +105,7 @@ class RaftLog:
     def batch(self, low: Index, high: Index, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
         """Return entries from `low` to at most `high`, and their size.
 
-        The size is at most `bytes_max`, except for a single larger entry.
+        The total size is at most `bytes_max`, unless the first entry alone exceeds that limit.
         """
         invariant(low > self.base_index, "the entries are not in the log any more")
         totals, begin = self._totals, low - self.base_index - 1
@@ -179,7 +179,10 @@ class RaftLog:
         self.base_index, self.base_term = index, term
 
     def restart(self, base: CompactedPrefix) -> None:
-        """Remove all entries, because a snapshot replaces them (5.1). The next entry follows `base`."""
+        """Remove all entries, because a snapshot replaces them (5.1).
+
+        The log resumes with the entry after `base`.
+        """
         invariant(base.index > self.commit_index, "a snapshot that replaces the log is ahead of it")
         self._entries.clear()
         self.base_index, self.base_term = base.index, base.term
@@ -197,7 +200,9 @@ class RaftLog:
         return index
 
     def first_conflict(self, entries: Sequence[Entry]) -> tuple[int, bool]:
-        """Compare `entries` with this log, which is known to match up to the entry before them.
+        """Find the first of `entries` that this log lacks.
+
+        The logs must match up to the entry that precedes `entries`.
 
         Returns:
             A pair: the position of the first entry that this log lacks (`len(entries)` if it has them all),
@@ -217,7 +222,8 @@ class RaftLog:
     def _check_equal(self, entry: Entry) -> None:
         """Raise `LogForked` if this log has different content at the same index and term.
 
-        Such a mismatch means that the term had two leaders, which is only possible if voters had stale data.
+        Two different entries with the same index and term mean that the term had two leaders, which is only
+        possible if voters ran on stale data directories.
         """
         # Initial members may know each other by different addresses, so their first entries may differ.
         if entry.index > 1 and self.entry(entry.index) != entry:

@@ -51,7 +51,7 @@ def replace_by_snapshot(raft: Raft, snapshot: Snapshot) -> None:
 
 
 def commit(raft: Raft, index: Index) -> None:
-    """Advance the commit index to `index`, unless it is already there."""
+    """Advance the commit index to `index`. The commit index never decreases."""
     invariant(index <= raft.log.last_index, "only entries of the log can be committed")
     if index > raft.log.commit_index:
         raft.log.commit_index = index

@@ -1,7 +1,8 @@
 """Tracks the current configuration, and derives the next one from a change (dissertation, chapter 4).
 
 The last configuration in the log is in effect, committed or not (4.1). A change consists of one or more
-steps. Each step is a configuration entry, which is appended once the previous one is committed::
+steps. Each step of a change is a configuration entry, which the leader appends once the previous step is
+committed::
 
     at most one voter differs      C_old ───────────────────────────▶ C_new          (4.1)
     anything else                  C_old ──▶ C_old,new (joint) ─────▶ C_new          (4.3)
@@ -12,10 +13,10 @@ ones. In the joint phase, agreement needs a majority of the old voters and a maj
 leader can finish the change, because the configuration in its log has everything that the next step needs:
 `outgoing`, `demoted` and `joining`.
 
-**Before any change, the leader must commit an entry of its own term** (an erratum to 4.1). If they did not
-commit such an entry first, two leaders could each change the same configuration by one voter, without knowing
-of the other's change. The two new configurations could then have majorities without a common member. An entry
-committed in the current term proves that no other change is pending.
+**Before any change, the leader must commit an entry of its own term** (an erratum to 4.1). Without that first
+commit, two successive leaders could make different single-voter changes to the same configuration, each
+unaware of the other's change. The two new configurations could then have majorities without a common member.
+An entry committed in the current term proves that no other change is pending.
 """
 
 from __future__ import annotations
@@ -154,7 +155,7 @@ def without_others(configuration: Configuration, survivor: NodeId) -> Configurat
 
 
 def _remember(removed: Sequence[NodeId], more: Iterable[NodeId]) -> tuple[NodeId, ...]:
-    """Add `more` to the removed members, and return the most recently removed ones."""
+    """Add the IDs in `more` to the list of removed members, and return the most recent part of the list."""
     return (*removed, *more)[-REMOVED_MAX:]
 
 
@@ -168,7 +169,7 @@ def _members(configuration: Configuration, change: Change, removed: Sequence[Nod
 
 
 def _check_names(configuration: Configuration, change: Change) -> None:
-    """Reject a name or peer URL that belongs to another member, and an invalid priority."""
+    """Reject a change with an invalid priority, or with a name or peer URL that another member uses."""
     newcomers = (*change.add, *change.update)
     rewritten = {member.id for member in change.update}
     names: dict[str, NodeId] = {}

@@ -1,9 +1,9 @@
 """The messages that members send each other, with the names of the Raft paper.
 
 Every request except `TimeoutNow` has a reply with the same name and the suffix ``Reply``. `ProposeReply` is
-only sent as a rejection. `term` is the sender's term, except in `PreVote` and a granted `PreVoteReply`, where
-it is the term that the election would have. Messages may be lost, delayed and reordered, and all except
-`Propose` and `ChangeMembership` may be duplicated.
+only sent as a rejection. `term` is the sender's term, except in `PreVote` and a granted `PreVoteReply`, which
+carry the term of the proposed election. Messages may be lost, delayed and reordered, and all except `Propose`
+and `ChangeMembership` may be duplicated.
 
 The field order defines the wire format: new fields are only added at the end, with a default.
 """
@@ -64,7 +64,7 @@ class RequestVoteReply(_Message, frozen=True, tag=4):
 class AppendEntries(_Message, frozen=True, tag=5):
     """Sends the leader's entries to a follower. An empty AppendEntries is a heartbeat or a probe.
 
-    The follower stores the entries if its log contains the entry before them. If an existing entry conflicts
+    The follower stores the entries if its log contains the preceding entry. If an existing entry conflicts
     with a new one, the follower first deletes the existing entry and all that follow it (dissertation 3.5).
     """
 
@@ -80,7 +80,7 @@ class AppendEntries(_Message, frozen=True, tag=5):
     stale data directory: see `oarlock.node.high_water_marks`. Early builds of release 0.1 always leave this
     field at 0."""
     early_after: Index = 0
-    """If not 0, the follower needs a snapshot first, and should buffer the entries after this index: see
+    """If nonzero, the index after which a follower that waits for a snapshot should buffer entries. See
     `oarlock.raft.buffered_entries`. Early builds of release 0.1 ignore this field."""
 
 
@@ -104,8 +104,10 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
     early_index: Index = 0
     """On rejection, the last entry that the follower has buffered. Buffered entries are not durable."""
     wants_early: bool = False
-    """On rejection, whether the follower can buffer more entries while it waits for a snapshot. This is false
-    if the buffer is full, or if entries before the request are missing."""
+    """On rejection, whether the follower can buffer more entries while it waits for a snapshot.
+
+    The field is false if the buffer is full, or if entries before the request are missing.
+    """
 
 
 class ReadIndex(_Message, frozen=True, tag=7):
@@ -186,7 +188,7 @@ class InstallSnapshotReply(_Message, frozen=True, tag=12):
     received: int = 0
     """Bytes received so far, for progress reports."""
     source: NodeId = NOBODY
-    """The `source` from the InstallSnapshot request, or `NOBODY` if fetching from that member failed."""
+    """The snapshot's `source`, copied from the request, or `NOBODY` if the download from it failed."""
 
 
 class TimeoutNow(_Message, frozen=True, tag=13):
@@ -218,7 +220,7 @@ class ChangeMembershipReply(_Message, frozen=True, tag=15):
 
 
 class SnapshotPermit(_Message, frozen=True, tag=16):
-    """Asks the leader for permission to write a snapshot, or releases that permit afterwards.
+    """Asks the leader for a permit to write a snapshot, or releases the permit after the write.
 
     At most a minority of the voters may write snapshots at the same time (dissertation 5.1.2).
     """
@@ -226,14 +228,16 @@ class SnapshotPermit(_Message, frozen=True, tag=16):
     done: bool = False
     """Whether the sender has finished writing its snapshot, and releases the permit."""
     newest: StoredSnapshot | None = None
-    """The sender's newest snapshot, which other followers can fetch. This field is set when the sender
-    releases its permit."""
+    """The sender's newest snapshot, which other followers can fetch.
+
+    This field is set when the sender has finished writing, and releases its permission to write a snapshot.
+    """
     in_doubt: bool = False
     """Whether the sender's state machine may be corrupt, in which case it serves no snapshots."""
 
 
 class SnapshotPermitReply(_Message, frozen=True, tag=17):
-    """Grants or denies a `SnapshotPermit`.
+    """Grants or denies a follower's request for permission to write a snapshot.
 
     The leader also sends this message unprompted, with `needed` set, to obtain a snapshot for another
     follower.
@@ -242,7 +246,7 @@ class SnapshotPermitReply(_Message, frozen=True, tag=17):
     granted: bool
     needed: Index = 0
     """If not 0, the leader needs a snapshot that covers at least this index. The receiver should report an
-    existing snapshot, or request a permit to write a new one. Early builds of release 0.1 ignore this
+    existing snapshot, or request permission to write a new one. Early builds of release 0.1 ignore this
     field."""
 
 

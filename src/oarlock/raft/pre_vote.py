@@ -58,11 +58,11 @@ def _count(raft: Raft, voter: NodeId, granted: bool) -> None:
 
 
 def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason | None:
-    """Return the reason to reject all candidates because a leader may be active (4.2.3), or None.
+    """Return why candidates must be rejected while a leader may be active (4.2.3), or else None.
 
-    With lease reads, a previous leader's lease may still depend on this member not voting (6.4.1). That is
-    possible even if the leader was deposed, or if this member has just restarted. Leader stickiness does not
-    apply to the target of a leadership transfer.
+    With lease reads, a previous leader's lease may still depend on this member not voting (6.4.1). A read
+    lease can still be valid after the leader was deposed, or after this member restarted. Leader stickiness
+    does not apply to the target of a leadership transfer.
     """
     if isinstance(message, RequestVote) and message.transfer:
         return None

@@ -47,8 +47,8 @@ class CatchUpTracker:
     """Decides whether a learner has caught up, by timing rounds of replication (dissertation 4.2.1).
 
     A round is the replication of all entries that the leader had when the round began. The learner has caught
-    up when a round takes less than an election timeout. Promoting such a learner delays commits by at most
-    one election timeout.
+    up when a round takes less than an election timeout. Promoting a learner that has caught up delays commits
+    by at most one election timeout.
     """
 
     target: Index
@@ -100,8 +100,7 @@ class Progress:
         self.awaited_index: Index = 0
         """The last index that the follower's own clients are waiting for: see `send_policy`."""
         self.off_quorum = False
-        """Whether this follower was not needed for the latest commit: see
-        `send_policy`."""
+        """Whether the latest commit reached its quorum without this follower: see `send_policy`."""
         self.leaving_until = math.inf
         """When the leader stops trying to notify a removed member of its removal."""
         self.catch_up = CatchUpTracker(next_index - 1, now)

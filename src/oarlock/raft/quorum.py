@@ -47,7 +47,7 @@ def _agreed_half(voters: Sequence[NodeId], values: Mapping[NodeId, Value], defau
 
 
 def vote_result(configuration: Configuration, votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Return whether the votes so far win or lose the election, or leave it open."""
+    """Return whether the election is won, lost or still undecided, given the votes so far."""
     halves = [_vote_half(configuration.voters, votes)]
     if configuration.outgoing:
         halves.append(_vote_half(configuration.outgoing, votes))

@@ -142,8 +142,10 @@ class Raft:
         self.role = Role.FOLLOWER
         self.leader_id: NodeId = NOBODY
         self.leaderless_because = ""
-        """Why this member last lost its leader, for display. The text is empty if the member went directly
-        from one leader to the next."""
+        """The human-readable reason why this member last lost its leader.
+
+        The text is empty if the member went directly from one leader to the next.
+        """
         self.leader_silence = 0.0
         """Seconds for which the previous leader had been silent when it was lost. The value is 0 if this
         member was the previous leader, and infinity if the leader was reported down."""
@@ -286,18 +288,18 @@ class Raft:
             candidate.campaign(self)
 
     def hold_back(self) -> None:
-        """Do not campaign until `begin` is called."""
+        """Suspend the election timer, so that this member does not campaign until `begin` is called."""
         self.timer.deadline = math.inf
 
     def begin(self, now: float) -> None:
-        """Start the election timer after `hold_back`."""
+        """Start the election timer, which `hold_back` has suspended."""
         if self.timer.deadline == math.inf:
             self.now = now
             self.clock.resume(now)
             self._begin_first_wait()
 
     def defer_election(self) -> None:
-        """Let the other members campaign first, because this one lacks committed entries."""
+        """Let the other members campaign first, because this member lacks committed entries."""
         self.timer.deadline = max(self.timer.deadline, self.now + 3 * self.config.election_timeout)
 
     def _begin_first_wait(self) -> None:
@@ -416,9 +418,10 @@ class Raft:
     def peer_lost(self, peer: NodeId, now: float) -> None:
         """Report that a peer appears to be down, because its host refuses connections.
 
-        If the peer was the leader or the target of a transfer, there is no need to wait for an election
-        timeout. A false report does little harm, because PreVote checks whether the others have lost the
-        leader too. With lease reads, followers still wait for the lease to expire.
+        If the peer was the leader or the target of a leadership transfer, this member reacts without waiting
+        for a full election timeout. A false report does little harm, because PreVote checks whether the other
+        members have also lost contact with the leader. With lease reads, followers still wait for the lease
+        to expire.
         """
         self.now = now
         if self.leading is not None:
@@ -427,7 +430,7 @@ class Raft:
             self.timer.lost_leader(now, self.may_stand())
 
     def set_disk_full(self, full: bool) -> None:
-        """Report whether the disk is full. While it is full, the member accepts no new entries."""
+        """Report whether the disk is full. While the disk is full, the member accepts no new entries."""
         self.durable.disk_full = full
 
     def set_unverified(self, unverified: bool) -> None:
@@ -435,7 +438,7 @@ class Raft:
         self.snapshots.unverified = unverified
 
     def expedite(self, peer: NodeId, entries: int) -> None:
-        """On a leader, send a follower the next `entries` entries and their commits without any delay."""
+        """Make the leader send a follower the next `entries` entries and their commit without delay."""
         if self.leading is not None:
             self.leading.awaited_by(peer, self.log.last_index + entries)
 
@@ -583,7 +586,7 @@ class Raft:
             self.send_after_stored(message)
 
     def send_after_stored(self, message: Message) -> None:
-        """Send a message once all state changes so far are durable, because the receiver relies on them."""
+        """Send a message, such as a vote or an acknowledgement, once all earlier changes are durable."""
         self.outbox.messages_after_stored.append(message)
         if self.trace is not None:
             self.trace(trace.MessageQueued(self.id, message, True))
@@ -615,7 +618,8 @@ class Raft:
     def tell(self, event: trace.Event) -> None:
         """Emit a trace event for something rare, such as an election or a membership change.
 
-        Per-command events only go to `trace`, so `on_turning_point` adds nothing to the hot path.
+        Per-command events only go to the `trace` callback, so the callback for cluster events
+        (`on_turning_point`) does not slow down the hot path.
         """
         if self.trace is not None:
             self.trace(event)

@@ -3,15 +3,15 @@
 To confirm its leadership, the leader numbers its rounds of heartbeats, and each read starts a new **round**.
 Every AppendEntries carries the number of the latest heartbeat round, and the reply echoes that number. Once a
 quorum has echoed round r or a later one, the leader knows that it was still leader when r started. The leader
-therefore records its commit index when a read arrives. It replies once a quorum has acknowledged a heartbeat
-round that started after that moment.
+therefore records its commit index when a read arrives. The leader replies once a quorum has acknowledged a
+heartbeat round that started after the read arrived.
 
 A **read lease** (6.4.1) is a period in which no other member can be elected, so reads need no heartbeat
-round. After contact with the leader, and after its own startup, a voter rejects all other candidates for an
-election timeout on its own clock. A heartbeat round that a quorum acknowledges therefore grants a lease. The
-lease lasts one election timeout from the *start* of the round, minus a margin for clock drift. Voters do
-grant votes during a lease if the candidate is the target of a leadership transfer, so a leader that has sent
-TimeoutNow uses no leases for the rest of its term.
+round. A voter rejects all other candidates for one election timeout after it starts or hears from the leader.
+Each voter measures that timeout on its own clock. A heartbeat round that a quorum acknowledges therefore
+grants a lease. The lease lasts one election timeout from the *start* of the round, minus a margin for clock
+drift. The target of a leadership transfer can be elected even during a lease. A leader that has sent
+TimeoutNow therefore uses no leases for the rest of its term.
 """
 
 from __future__ import annotations

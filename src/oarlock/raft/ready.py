@@ -7,10 +7,11 @@ For each `Ready`, the driver does the following, in this order:
    `entries` replace the stored entries from their first index on. If `install` has a snapshot, `entries`
    replace the whole log, which then starts after the snapshot. The snapshot is already durable.
 3. When this Ready and all previous ones are durable, send `messages_after_stored`. These messages are votes
-   and acknowledgements, which peers assume to be durable. Then call `Raft.stored(number)`.
+   and acknowledgements, and peers assume that the state they report is durable. Then call
+   `Raft.stored(number)`.
 4. If `install` has a snapshot, restore the state machine from it, and call `Raft.applied` with its index.
-   Then apply `committed` in order, and call `Raft.applied` with the last index. These entries are already
-   durable on this member, so a state machine is never ahead of its own log.
+   Then apply `committed` in order, and call `Raft.applied` with the last index. The entries in `committed`
+   are already durable on this member, so a state machine is never ahead of its own log.
 5. Serve each of `reads` once its index is applied. `rejected_reads` were not confirmed, because the leader
    changed or a message was lost: retry them, or report the failure.
 6. Handle the replies to forwarded requests: `rejected_batches` were definitely not appended, and `changes`

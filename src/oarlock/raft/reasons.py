@@ -8,8 +8,8 @@ import enum
 class Reason(enum.StrEnum):
     """Why a member changed its role, rejected a vote or aborted a leadership transfer.
 
-    Code compares members of this enum, never their text. The values are templates for `str.format`. The texts
-    for rejected votes are sent to peers and decoded by `of_rejection`, so they must not change.
+    Code must compare the enum members, never their texts. The values are templates for `str.format`. The
+    texts for rejected votes are sent to peers and decoded by `of_rejection`, so they must not change.
     """
 
     # ---- Role changes

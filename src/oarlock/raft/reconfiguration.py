@@ -1,8 +1,8 @@
 """The leader's side of a membership change: validate it, take each step, and notify removed members.
 
 `membership` derives the configurations, and this module decides when each one is appended: as soon as the
-previous one is committed, never earlier (dissertation 4.1, 4.3). Each step follows from the configuration in
-the log alone, so a new leader continues where the previous one stopped.
+previous one is committed, never earlier (dissertation 4.1, 4.3). The next step of a change depends only on
+the configuration in the log, so a new leader continues where the previous one stopped.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def check_learner(raft: Raft, peer: NodeId, progress: Progress) -> None:
 
 
 def forget_removed(raft: Raft) -> None:
-    """Stop sending to removed members that know their removal is committed (4.2.2)."""
+    """Stop replicating to removed members once they have learned that their removal is committed (4.2.2)."""
     progress = leading_of(raft).progress
     for peer in [peer for peer, each in progress.items() if _removal_known(raft, each)]:
         del progress[peer]

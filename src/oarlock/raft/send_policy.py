@@ -34,10 +34,14 @@ class SendPolicy:
         self._commit_delayed = False
         """Whether the current flush has delayed a commit index."""
         self._entries_due = math.inf
-        """When the entries that the current flush has delayed are due."""
+        """The time at which the entries delayed by the current flush must be sent."""
 
     def delays_entries(self, raft: Raft, leading: LeaderState, progress: Progress) -> bool:
-        """Whether to delay new entries for a follower that neither the quorum nor a client waits for."""
+        """Whether to delay new entries for a follower.
+
+        Entries are only delayed if the follower was not needed for the latest commit, and has no waiting
+        clients.
+        """
         if not progress.off_quorum or progress.next_index > raft.log.last_index:
             return False
         due = progress.entries_sent_at + raft.config.spare_interval
@@ -54,7 +58,7 @@ class SendPolicy:
         return delays
 
     def delays_commit(self, raft: Raft, progress: Progress) -> bool:
-        """Whether a commit index that a follower lacks can wait for the next entries."""
+        """Whether to delay a new commit index for a follower, to piggyback it on the next entries."""
         if progress.state is not ProgressState.REPLICATE:
             return True  # the next probe carries it
         delays = (

@@ -1,9 +1,10 @@
 """Snapshot permits, which let only a minority of the voters write snapshots at a time (dissertation 5.1.2).
 
-Writing a snapshot slows a member down. If only a minority is slow, the other members can commit without
-waiting for it. Downloading a snapshot also slows a member down, so the downloading member holds a permit too.
-The leader keeps the permits only in memory: they expire, and a new leader starts without any. Losing permits
-is harmless, because safety does not depend on them.
+Writing a snapshot slows a member down. If only a minority of the voters is slow, the remaining majority can
+still commit at full speed. Downloading a snapshot also slows a member down, so a download counts towards the
+limit on concurrent snapshot writers. Permits to write a snapshot expire, and are kept only in the leader's
+memory, so a new leader starts without any. Safety does not depend on the limit on snapshot writers, so losing
+a permit is harmless.
 """
 
 from __future__ import annotations
@@ -19,11 +20,14 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 PERMIT_SECONDS = 120.0
-"""Seconds after which a permit expires, because its holder has probably died."""
+"""Seconds after which a permit to write a snapshot expires, because its holder has probably died."""
 
 
 def request(raft: Raft, done: bool) -> None:
-    """Request a permit from the leader, or release it if `done`. Does nothing if no leader is known."""
+    """Ask the leader for a permit to write a snapshot, or release the permit if `done` is true.
+
+    Does nothing if no leader is known.
+    """
     if raft.leading is not None:
         if decide(raft, SnapshotPermit(term=raft.term, sender=raft.id, to=raft.id, done=done)):
             raft.outbox.take_snapshot = True
@@ -42,7 +46,7 @@ def request(raft: Raft, done: bool) -> None:
 
 
 def step(raft: Raft, message: SnapshotPermit) -> None:
-    """Handle a follower's message that requests or releases a permit."""
+    """Handle a follower's message that requests or releases a permit to write a snapshot."""
     progress = leading_of(raft).progress.get(message.sender)
     if progress is not None:
         progress.snapshot_transfer.unverified = message.in_doubt
@@ -54,7 +58,7 @@ def step(raft: Raft, message: SnapshotPermit) -> None:
 
 
 def decide(raft: Raft, message: SnapshotPermit) -> bool:
-    """Update the permits, and return whether the sender gets one."""
+    """Update the table of snapshot writers, and return whether the sender may write a snapshot."""
     leading = leading_of(raft)
     permits = {holder: until for holder, until in leading.permits.items() if until > raft.now}
     leading.permits = permits

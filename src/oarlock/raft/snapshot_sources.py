@@ -17,8 +17,8 @@ leader's own log, including the compacted part. The follower's log then matches 
 snapshot's index (3.5), whichever member wrote the snapshot.
 
 Snapshots could spread a corrupt state to a majority. A member whose state may be corrupt (an *unverified*
-member) therefore provides no snapshot. A leader whose own state may be corrupt waits longer for a follower to
-provide a snapshot, before it sends its own.
+member) therefore provides no snapshot. If the leader's own state may be corrupt, the leader waits longer for
+a follower's snapshot before falling back to its own.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 
 def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
-    """Send a follower InstallSnapshot once per heartbeat round, and the later entries for it to buffer."""
+    """Send a follower one InstallSnapshot per heartbeat round, plus the newer entries to buffer."""
     if progress.state is not ProgressState.SNAPSHOT:
         progress.become_snapshot()
     round_, transfer = leading_of(raft).round, progress.snapshot_transfer
@@ -67,7 +67,10 @@ def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
 
 
 def seek(raft: Raft) -> None:
-    """Find a snapshot for each follower that needs one, or have one written. Runs with each heartbeat."""
+    """Find a snapshot for each follower that needs one, or ask a member to write one.
+
+    Runs with each heartbeat.
+    """
     for peer, progress in leading_of(raft).progress.items():
         if progress.state is not ProgressState.SNAPSHOT:
             continue
@@ -121,7 +124,7 @@ def _seek_for(raft: Raft, peer: NodeId, transfer: SnapshotTransfer) -> None:
 def _offer(raft: Raft, peer: NodeId, stored: StoredSnapshot | None, source: NodeId) -> None:
     """Offer a snapshot.
 
-    While the follower downloads the snapshot, it counts towards the limit on concurrent snapshot writers.
+    A follower that is downloading a snapshot counts towards the limit on concurrent snapshot writers.
     """
     leading = leading_of(raft)
     leading.progress[peer].snapshot_transfer.offer(stored, source)
@@ -138,7 +141,7 @@ def is_usable(raft: Raft, transfer: SnapshotTransfer, stored: StoredSnapshot | N
 
 
 def provide(raft: Raft, needed: Index) -> None:
-    """Respond to the leader's request for a snapshot of at least this index, for another follower."""
+    """Handle the leader's request to provide another follower with a snapshot of at least this index."""
     newest = raft.snapshots.intact
     if raft.unverified or (newest is not None and newest.snapshot.index >= needed):
         snapshot_permits.request(raft, done=True)  # reports which snapshot this member can serve

@@ -32,9 +32,9 @@ class SnapshotTransfer:
         self.needs_leader = False
         """Whether the follower cannot fetch a snapshot from another follower."""
         self.waiting_since = math.inf
-        """When the follower started waiting for a snapshot, or infinity if it is silent or not waiting."""
+        """When the follower started waiting for a snapshot; infinity if it is unresponsive or not waiting."""
         self.writer_seen_at = -math.inf
-        """When another member last held a permit to write a snapshot for the follower."""
+        """The last time at which another member was permitted to write a snapshot for this follower."""
         self.buffer_after: Index = 0
         """The follower is asked to buffer the entries after this index."""
         self.buffered_index: Index = 0
@@ -63,5 +63,5 @@ class SnapshotTransfer:
             self.needs_leader = True
 
     def continues_after(self, base_index: Index) -> Index:
-        """Return the index after which all entries are in the follower's buffer or in the leader's log."""
+        """Return the index after which each entry is in either the follower's buffer or the leader's log."""
         return self.buffer_after if self.buffered_index >= base_index else base_index

@@ -8,8 +8,8 @@ consistent with the snapshots:
 - *Writing.* The core asks the driver for a snapshot if a follower needs one. The driver may also write
   snapshots for its own reasons, such as a long log.
 - *Offering.* A leader repeats InstallSnapshot with each heartbeat, until the follower has the snapshot.
-  `snapshot_sources` finds the snapshot that is offered, usually that of another follower. Meanwhile, the
-  follower buffers the entries after the snapshot: see `buffered_entries`.
+  `snapshot_sources` chooses which snapshot to offer, usually one that another follower has written.
+  Meanwhile, the follower buffers the entries after the snapshot: see `buffered_entries`.
 - *Installing.* If a follower's log lacks the last entry that the snapshot covers, the snapshot replaces the
   log. A log that has the snapshot's last entry also has all earlier entries, and is kept.
 """
@@ -78,7 +78,8 @@ class SnapshotState:
     def request_permit(self, now: float) -> None:
         """Request a permit to write a snapshot; `Ready.take_snapshot` grants it (5.1.2).
 
-        If no permit is free, nothing happens: retry later.
+        If too many members are already writing snapshots, the request has no effect, and the caller should
+        retry later.
         """
         self._raft.now = now
         snapshot_permits.request(self._raft, done=False)
@@ -212,7 +213,7 @@ def _bytes_max(raft: Raft) -> int:
 
 
 def _needed_after(raft: Raft) -> Index:
-    """Return the index after which responsive followers still need entries.
+    """Return the highest index that can be compacted without affecting a responsive follower.
 
     Followers that have stopped responding are ignored.
     """
@@ -267,7 +268,7 @@ def install_snapshot(raft: Raft, message: InstallSnapshot) -> None:
 
 
 def _covered(raft: Raft, snapshot: Snapshot) -> bool:
-    """Whether the log has the last entry of the snapshot, and so all entries before it (3.5)."""
+    """Whether the log contains the snapshot's last entry, and therefore all earlier entries too (3.5)."""
     return snapshot.index <= raft.commit_index or raft.log.term_at(snapshot.index) == snapshot.term
 
 

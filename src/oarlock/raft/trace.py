@@ -64,7 +64,7 @@ class Committed(Event, frozen=True, tag=True):
 
 
 class Stored(Event, frozen=True, tag=True):
-    """A write has completed: the Ready `number` is durable, and so is the log up to `index`."""
+    """The disk write for Ready `number` has completed, so the log is durable up to `index`."""
 
     number: int
     index: Index

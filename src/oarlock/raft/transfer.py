@@ -12,9 +12,9 @@ up.
 TimeoutNow makes the target campaign immediately, without PreVote. The target's RequestVote is marked as a
 transfer, so voters may grant it even though they have a live leader (4.2.3).
 
-Commands wait until the transfer ends. Local commands wait in the driver, because `propose` raises
-`NotLeader`. The leader holds forwarded commands, and appends them if the transfer is aborted. If the transfer
-succeeds, the leader rejects the held commands, and their senders retry.
+New commands are delayed until the leadership transfer ends. Local commands wait in the driver, because
+`propose` raises `NotLeader`. The leader holds forwarded commands, and appends them if the transfer is
+aborted. If the transfer succeeds, the leader rejects the held commands, and their senders retry.
 """
 
 from __future__ import annotations
@@ -34,8 +34,10 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 _PREFERENCE_TIMEOUTS = 4
-"""Delay, in election timeouts, before a leader transfers leadership to a member with a higher priority. The
-delay starts at the leader's election, and again after each attempt."""
+"""Delay, in election timeouts, before a leader transfers leadership to a member with a higher priority.
+
+The delay starts when the leader is elected, and restarts after each attempted transfer.
+"""
 
 
 def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_stalled: bool = False) -> NodeId:
@@ -128,7 +130,7 @@ def hold(raft: Raft, message: Propose) -> None:
 
 
 def cancel(raft: Raft, reason: Reason) -> None:
-    """Abort the transfer, remain leader, and append the commands that were held."""
+    """Abort the transfer, remain leader, and append the commands that were queued during the transfer."""
     leading = leading_of(raft)
     transfer, leading.transfer = leading.transfer, None
     if transfer is None:
@@ -146,7 +148,7 @@ def peer_lost(raft: Raft, peer: NodeId) -> None:
 
 
 def reject_held(raft: Raft) -> None:
-    """Reject the held commands, because this member steps down."""
+    """Reject the commands that were queued during the transfer, because this member steps down."""
     transfer = leading_of(raft).transfer
     if transfer is not None:
         for message in transfer.held:

@@ -109,7 +109,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The most recently removed members, oldest first. A removed ID can never rejoin."""
     history: int = 0
     """A random ID that distinguishes this log from those of other clusters with the same members; 0 if there
-    is none yet. The history ID is opaque to the core: see `oarlock.node.history`."""
+    is none yet. The consensus core does not interpret this ID: see `oarlock.node.history`."""
 
     @property
     def joint(self) -> bool:
@@ -175,11 +175,11 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Voters that become learners."""
     remove: tuple[NodeId, ...] = ()
     update: tuple[Member, ...] = ()
-    """Existing members, found by their IDs, with new names, addresses or priorities."""
+    """New names, addresses or priorities for existing members, which are matched by ID."""
     expected_index: Index = 0
-    """If not 0, the change is rejected unless the current configuration has this index."""
+    """The index that the current configuration must have for the change to be accepted; 0 means any."""
     history: int = 0
-    """The history ID for a configuration that has none yet."""
+    """The random ID that identifies this cluster's log, to be set if the configuration has none yet."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -236,7 +236,7 @@ class SkippedEntries(msgspec.Struct, frozen=True):
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """The hard state and log that a storage contained when it was opened."""
+    """The hard state and log that were recovered from storage at startup."""
 
     hard_state: HardState
     entries: Sequence[Entry]
@@ -245,7 +245,9 @@ class Recovered(msgspec.Struct, frozen=True):
     left_out: SkippedEntries | None = None
 
     def includes(self, snapshot: Snapshot) -> bool:
-        """Return whether the log contains a snapshot's last entry. If it does not, the log must be discarded.
+        """Return whether the log contains a snapshot's last entry.
+
+        A log that lacks the snapshot's last entry must be discarded.
 
         Raises:
             DataLost: the log starts after the snapshot, so that entries between them are missing.
