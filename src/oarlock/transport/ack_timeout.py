@@ -34,7 +34,7 @@ class AckTimeout:
         self._on_timeout = on_timeout
         self._loop = asyncio.get_running_loop()
         self._since: float | None = None
-        """When unacknowledged data was first seen, if nothing has been acknowledged since."""
+        """The time since which sent data has been waiting without any acknowledgement."""
         self._timer: asyncio.TimerHandle | None = None
         if raw is not None and hasattr(socket, "TCP_INFO"):
             self._check_later()

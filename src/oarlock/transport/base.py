@@ -72,12 +72,12 @@ class BaseTransport(Generic[Route]):
         return reader
 
     def peer_stopped(self, peer: NodeId) -> None:
-        """Report a peer's exit to the Raft groups that it belongs to, in the next loop iteration."""
+        """Notify a peer's Raft groups, in the next loop iteration, that the peer's process has exited."""
         for group in self._groups_of(peer):
             asyncio.get_running_loop().call_soon(self._run_callback, group, "on_lost", peer)
 
     def was_removed(self, sender: NodeId) -> bool:
-        """Return whether a group has removed the sender and no group has it as a member."""
+        """Return whether the sender was removed from a Raft group, and belongs to no other group."""
         return any(sender in removed for removed in self._removed.values()) and not self._groups_of(sender)
 
     def _removed_peers(self) -> list[NodeId]:
@@ -88,7 +88,7 @@ class BaseTransport(Generic[Route]):
             self._notify_removed(group, peer)
 
     def _notify_removed(self, group: int, peer: NodeId) -> None:
-        """Notify a group, in the next loop iteration, that a peer says this member was removed."""
+        """Notify a Raft group, in the next loop iteration, that a peer reported this member's removal."""
         asyncio.get_running_loop().call_soon(self._run_callback, group, "on_removed", peer)
 
     def _run_callback(self, group: int, name: str, peer: NodeId) -> None:

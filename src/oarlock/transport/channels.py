@@ -1,4 +1,7 @@
-"""Implement `Transport` within one process, without a network. For tests, examples and learning."""
+"""Implement `Transport` within one process, without a network.
+
+This transport is meant for tests, examples and learning.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from oarlock.transport.status import PeerStatus
 
 QUEUE_BYTES_MAX = 64 << 20
 _MESSAGE_BYTES = 100
-"""Size charged for a message without data: roughly its size on the wire."""
+"""Bytes that an empty message counts towards the queue limit: roughly its size on the wire."""
 
 
 class ChannelNetwork:
@@ -63,8 +66,10 @@ class ChannelTransport(BaseTransport[None]):
         self._queue_bytes_max = queue_bytes_max
         super().__init__()
         self._inbound_peers: dict[NodeId, None] = {}
-        """Peers that have sent us a message. These peers get replies even if they are not in our
-        configuration."""
+        """Peers that have sent this member a message.
+
+        These peers get replies even if they are not in this member's configuration.
+        """
         self._inbox: deque[tuple[int, Message]] = deque()
         self._inbox_bytes: dict[NodeId, int] = {}
         """Bytes queued by each sender: in effect, each sender has a queue of its own."""
@@ -130,7 +135,7 @@ class ChannelTransport(BaseTransport[None]):
         return self._running
 
     def refused(self, group: int, peer: NodeId) -> None:
-        """Handle a peer's rejection of this member, which was removed from the group."""
+        """Handle a peer's report that this member was removed from the Raft group."""
         if peer in self._members.get(group, ()):
             self._notify_removed(group, peer)
 

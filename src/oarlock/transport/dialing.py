@@ -28,7 +28,7 @@ from oarlock.wire.handshake import (
 )
 
 HANDSHAKE_SECONDS_MAX = 5.0
-"""How long the connecting side waits for the handshake reply, and the accepting side for the `Hello`."""
+"""How long each side of a connection waits for the other side's handshake message."""
 SOCKET_BUFFER_BYTES = 1 << 20
 """High-water mark of the write buffer. Sending pauses while the buffer is above this mark."""
 UNACKNOWLEDGED_SECONDS_MAX = 10
@@ -61,7 +61,7 @@ class OutboundConnection(asyncio.Protocol):
         """Whether the socket's buffer is full."""
         self.accepted: asyncio.Future[HelloAccepted] = loop.create_future()
         self.lost: asyncio.Future[str] = loop.create_future()
-        """Resolves to the reason when the connection ends."""
+        """A future that resolves when the connection ends, with the reason as its result."""
         self.gone = asyncio.Event()
         """Set when the socket is closed."""
         self._hello = hello

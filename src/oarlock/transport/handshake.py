@@ -15,7 +15,10 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, Re
 
 
 class HandshakePolicy:
-    """Hooks that can override each handshake. The default does nothing: see `oarlock.node.admission`."""
+    """Hooks that can override the outcome of each peer handshake.
+
+    The default policy overrides nothing: see `oarlock.node.admission`.
+    """
 
     def introduce(self, hello: Hello) -> Hello:
         """Amend an outgoing `Hello`."""
@@ -37,7 +40,7 @@ class HandshakePolicy:
 
 
 class Handshaker:
-    """Builds one member's `Hello` messages, and replies to those of its peers.
+    """Builds one member's handshake requests (`Hello`), and replies to its peers' requests.
 
     Args:
         was_removed: returns whether a member was permanently removed.

@@ -66,7 +66,7 @@ class InboundHandler:
         self.failures: Counter[int] = Counter()
         """How often each peer sent invalid data."""
         self._logged_reasons: dict[str, None] = {}
-        """The reasons for rejecting connections that were already logged. The set is bounded, because any
+        """The rejection reasons that have already been logged. The set is bounded, because any
         client can add to it."""
 
     def accept(self) -> asyncio.Protocol:
@@ -168,7 +168,7 @@ class InboundHandler:
         """Log a rejection once per reason, because a misconfigured peer keeps dialing."""
         if reason not in self._logged_reasons and len(self._logged_reasons) < HANDSHAKES_MAX:
             self._logged_reasons[reason] = None
-            _log.warning("refused a connection from %s: %s", address, reason)
+            _log.warning("rejected a connection from %s: %s", address, reason)
 
 
 class InboundConnection(asyncio.Protocol):
@@ -180,7 +180,7 @@ class InboundConnection(asyncio.Protocol):
         self.sending: SnapshotSender | None = None
         """The snapshot transfer, if this connection carries a snapshot instead of messages."""
         self.aborted = False
-        """Whether we closed the connection."""
+        """Whether this side closed the connection."""
         self._inbound = inbound
         self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
         self._closing = False

@@ -4,9 +4,9 @@ The operator first adds the server to the membership, along with its peer URLs (
 server then requests the cluster ID, its own ID and the member list from any member.
 
 A join request only returns an existing member ID if that member is a learner, as every new member is at
-first. A voter that asks to join has lost its data, and must not rejoin with its old ID, because it could vote
-twice in one term. Each join request therefore also proposes a new ID, in case the server has lost its data:
-see `oarlock.node.replacement`.
+first. If a voter sends a join request, it must have lost its data. That voter must not rejoin with its old
+ID, because it could then vote twice in one term. Each join request therefore also proposes a new ID, in case
+the server has lost its data: see `oarlock.node.replacement`.
 """
 
 from __future__ import annotations
@@ -79,9 +79,11 @@ async def ask_to_join(
     Raises:
         RetryLater: a member is not ready, or is still replacing this server's previous ID.
         AddressTaken: the member with these peer URLs is running.
-        UsageError: an argument is invalid, or a member rejected the request. If `lost` is set, all members
-            must have rejected it. The message includes each reply.
-        ConnectionError: no member was reachable; retry later. The message has the reason for each address.
+        UsageError: an argument is invalid, or a member rejected the request. If `lost` is set, this error is
+            raised only after all members have rejected the request. The error message includes each member's
+            reply.
+        ConnectionError: no member was reachable; retry later. The error message gives the reason for each
+            address.
     """
     urls = tuple(_canonical_url(url) for url in peer_urls)
     join = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, urls, name, successor, lost, history)

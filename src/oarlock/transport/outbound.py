@@ -6,15 +6,16 @@ States of a link::
          ▲                     │                             │
          └────────────────the connection fails───────────────┘
 
-Messages go into a bounded queue while the link is *connecting* or *connected*. A *disconnected* link backs
-off and drops messages: they would be stale when the peer returns, and Raft sends new ones. A link carries
-messages in one direction only; the peer dials its own connection for replies.
+Messages go into a bounded queue while the link is *connecting* or *connected*. While the link is
+*disconnected*, it backs off and drops messages, which would be stale by the time the peer is reachable again.
+Raft retransmits what is needed. A link carries messages in one direction only; the peer dials its own
+connection for replies.
 
 **Detecting that a peer's process has exited.** A closed connection proves little, because the network may
 have dropped it. Once a process has exited, however, its host refuses new connections immediately. After
 losing a connection, the link therefore redials without backoff. If all of the peer's addresses refuse the
-connection, its process has exited, and an election need not wait for a timeout. Any other result of the
-redial is inconclusive.
+connection, the peer's process has exited, and an election need not wait for a timeout. Any other result of
+the redial is inconclusive.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ class Link:
         self._addresses: tuple[Address, ...] = ()
         self._address: Address | None = None
         self._queue: deque[tuple[bytes, int]] = deque()
-        """Frames, each with the number of its messages."""
+        """The queued frames, each with the number of messages that it contains."""
         self._queued_bytes = 0
         self._sent_bytes = 0
         self._dropped = 0
@@ -106,7 +107,7 @@ class Link:
         self._on_connection = on_connection
         self._on_round_trip = on_round_trip
         self._present = False
-        """Whether the peer has been connected, in either direction, and is not yet known to have exited."""
+        """Whether the peer is presumed to be running: it has been connected, and no exit was detected."""
         self._probes = 0
         """Remaining immediate redials that probe whether the peer's process has exited."""
         self._short_lived = 0
@@ -285,17 +286,17 @@ class Link:
         if not isinstance(error, HandshakeRejected) and self._address == self._addresses[-1]:
             self._settings.handshaker.guard.unreachable(self._peer)  # only after all addresses were tried
         if why != self._last_error and isinstance(error, HandshakeRejected):
-            _log.warning("peer %s at %s refuses us: %s", self.name, self._address, why)
+            _log.warning("peer %s at %s rejected the connection: %s", self.name, self._address, why)
             if error.rejection.code == RejectionCode.REMOVED:
                 self._on_removed()
         elif why != self._last_error:
-            _log.info("peer %s at %s cannot be reached: %s", self.name, self._address, why)
+            _log.info("peer %s at %s is unreachable: %s", self.name, self._address, why)
         if not self._probes:
             return
         if refusals >= len(self._addresses):
             self._probes = 0
             self._present = False
-            _log.info("peer %s: its process is gone", self.name)
+            _log.info("peer %s: its process has exited", self.name)
             self._on_lost()
         elif refusals:
             pass  # dial the next address immediately
@@ -305,7 +306,10 @@ class Link:
             self._probes -= 1  # the connection was accepted and then reset: probe again
 
     async def _back_off(self, seconds: float) -> None:
-        """Sleep for 50 to 100 % of `seconds`, so that members do not dial in lockstep, or until woken."""
+        """Sleep for `seconds` with jitter (50 to 100 %), or until woken.
+
+        The jitter keeps members from dialing in lockstep.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds * (0.5 + self._settings.random.random() / 2)):
                 await self._wake.wait()

@@ -14,7 +14,10 @@ from oarlock.host.clock import monotonic
 from oarlock.wire.framing import FrameKind, encode_frame
 
 ECHO_SECONDS = 5.0
-"""Interval between two measurements. It gives sixty samples in a typical five-minute alert window."""
+"""Interval between two measurements.
+
+This interval yields sixty samples in a typical five-minute alert window.
+"""
 ECHO = encode_frame(FrameKind.ECHO, 0, b"")
 
 OnRoundTrip = Callable[[float], None]
@@ -41,13 +44,13 @@ class RttProbe:
         self._write(ECHO)
 
     def answered(self) -> None:
-        """Handle an echo that the peer sent back. Raises `WireError` if none was sent."""
+        """Handle an echo that the peer sent back. Raises `WireError` if no echo is outstanding."""
         if self._timer is not None:
             raise WireError("the peer returned an echo that was not sent")
         self._on_round_trip(monotonic() - self._sent_at)
         self._timer = self._loop.call_later(ECHO_SECONDS, self._send_echo)
 
     def stop(self) -> None:
-        """Stop, because the connection is gone or about to be closed."""
+        """Stop measuring, because the connection is closed or about to be closed."""
         if self._timer is not None:
             self._timer.cancel()

@@ -4,7 +4,7 @@ Heartbeats use another connection, so they never queue behind a snapshot. TCP ba
 if the receiver cannot store the data fast enough, it stops reading the socket, and the sender stops reading
 its disk. Neither end holds more than a few chunks in memory.
 
-An interrupted transfer can be resumed: the receiver's next request (`Fetch`) gives the offset at which to
+An interrupted transfer can be resumed: the receiver's next snapshot request gives the offset at which to
 continue. Every chunk is a frame with a checksum, and the last frame holds the total size.
 """
 
@@ -131,7 +131,7 @@ class SnapshotSender:
             why = f"the peer read nothing for {IDLE_SECONDS_MAX:g} s"
         except (StorageError, OSError) as error:
             why = str(error)
-        _log.warning("sending a snapshot to peer %x stopped at byte %d: %s", self.peer, self.sent, why)
+        _log.warning("snapshot transfer to peer %x aborted at byte %d: %s", self.peer, self.sent, why)
         self._transport.abort()
 
     async def _write(self, kind: FrameKind, payload: bytes) -> None:
@@ -149,8 +149,8 @@ async def fetch(
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of a snapshot from `request.offset` on, for `TcpTransport.fetch_snapshot`.
 
-    The callback `opened` receives the connection, so that the caller can abort the transfer. The generator
-    then raises an exception.
+    The callback `opened` receives the connection, so that the caller can abort the transfer. If the transfer
+    is aborted, the generator raises an exception.
     """
     try:
         async with asyncio.timeout(CONNECT_SECONDS_MAX):
@@ -179,7 +179,7 @@ async def fetch(
 
 
 class _SnapshotParser:
-    """Parses the response to a `Fetch`: a handshake reply, the snapshot's chunks, and an end frame."""
+    """Parses the response to a snapshot request: a handshake reply, the data chunks, and an end frame."""
 
     def __init__(self, request: Fetch) -> None:
         self.complete = False
@@ -189,7 +189,7 @@ class _SnapshotParser:
         self._accepted = False
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Return the chunks that `data` completes."""
+        """Parse `data`, and return the snapshot chunks that are now complete."""
         chunks = []
         for frame in self._frames.feed(data):
             if self.complete:

@@ -20,7 +20,7 @@ class PeerStatus(NamedTuple):
     connected_seconds: float = 0.0
     """Age of the current connection."""
     snapshot_sent: int = 0
-    """Bytes sent in the current transfer of a snapshot to the peer; 0 without one."""
+    """Bytes sent so far in the current snapshot transfer to the peer; 0 if there is no transfer."""
     snapshot_size: int = 0
     """Size of the snapshot that is being sent; 0 if there is none."""
     sent_bytes: int = 0
@@ -29,4 +29,4 @@ class PeerStatus(NamedTuple):
     receive_failures: int = 0
     """Connections from the peer that were closed because it sent invalid data."""
     unlogged_renewals: bool = False
-    """Whether the peer is connected, and renews leases without writing to the Raft log."""
+    """Whether the peer is connected and supports lease renewals that bypass the Raft log."""

@@ -59,8 +59,8 @@ class TcpTransport(BaseTransport[_Addresses]):
     Args:
         cluster_id: only members of the same cluster can connect.
         node_id: the ID of this member.
-        listen: hosts and ports to listen on. The URLs that peers use, `Member.peer_urls`, may differ from
-            them, for example if this member is in a container.
+        listen: hosts and ports to listen on. The URLs that peers use, `Member.peer_urls`, may differ from the
+            listen addresses, for example if this member is in a container.
         ssl_server: TLS context for connections from peers at `listen`; None means plain TCP.
         listen_plain: hosts and ports that accept plain TCP even with `ssl_server`, while a cluster migrates
             to TLS.
@@ -94,10 +94,10 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._own_urls: tuple[str, ...] = ()
         """This member's peer URLs, announced in each `Hello`."""
         self._inbound_peers: dict[NodeId, _Addresses] = {}
-        """Inbound peers and the addresses that they announced.
+        """The peers that have connected to this member, and the addresses that they announced.
 
-        Inbound peers get replies even if they are unknown or have moved, so that a member that was down for a
-        long time can catch up.
+        A peer that has connected gets replies even if its ID or address is missing from this member's
+        configuration. A member with an outdated configuration can therefore still catch up.
         """
         self._links: dict[NodeId, Link] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
@@ -157,7 +157,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._answer_joins = answer
 
     def ask_founders(self, incarnation: int) -> None:
-        """Send this incarnation (data directory ID) in every handshake from now on; pass 0 to stop."""
+        """Announce this data directory ID (`incarnation`) in all future handshakes; pass 0 to stop."""
         self.handshaker.incarnation = incarnation
 
     def disconnect(self, peer: NodeId) -> None:
@@ -167,9 +167,10 @@ class TcpTransport(BaseTransport[_Addresses]):
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         """Set the members of a group.
 
-        Connections to non-members are closed, except to those that have connected to this member themselves.
+        The outbound connection to a non-member is closed, unless that peer has an inbound connection to this
+        member.
 
-        If this member is listed with URLs, those URLs are announced in each handshake.
+        If the list gives peer URLs for this member, they are announced in each handshake.
 
         Raises:
             UsageError: a peer URL is invalid, or is https without certificates. Nothing was changed.
@@ -190,7 +191,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._drop_removed()
 
     def set_removed(self, group: int, removed: Iterable[NodeId]) -> None:
-        """Reject these members from now on, unless another group still has them."""
+        """Reject these removed members from now on, unless they still belong to another Raft group."""
         super().set_removed(group, removed)
         self._drop_removed()
 
@@ -347,7 +348,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         return address
 
     def _addresses(self, node_id: NodeId, members: Mapping[NodeId, _Addresses]) -> _Addresses:
-        """Return a peer's configured addresses, then those that it announced, in case it has moved."""
+        """Return a peer's configured addresses, followed by any other addresses that the peer announced."""
         known = members.get(node_id, ())
         return known + tuple(each for each in self._inbound_peers.get(node_id, ()) if each not in known)
 
