@@ -10,13 +10,13 @@ There are two layers:
 **Compatibility.** The frame's first twelve bytes and the handshake never change their meaning. A member can
 therefore always report that a peer speaks another version of the protocol. Within a version, fields are only
 added at the end of a struct, with a default: an older reader skips them, and a newer reader uses the default
-if they are missing. Any other change increases `PROTOCOL_VERSION`. A member speaks its own version of the
-protocol and the one before, and the handshake picks the highest that both know. A rolling upgrade must
-therefore not skip a version of the protocol.
+if they are missing. Any other change increases `PROTOCOL_VERSION`. A member supports its own protocol version
+and the previous one. The handshake selects the highest version that both members support. A rolling upgrade
+must therefore not skip a version of the protocol.
 
-**Limits.** No length is trusted: a frame above the reader's limit is rejected as soon as its header arrives,
-and MessagePack's inner lengths are bounded by the frame around them. Invalid input only ever raises
-`WireError`.
+**Limits.** Length fields are never trusted: a frame above the reader's limit is rejected as soon as its
+header arrives, and MessagePack's inner lengths are bounded by the frame around them. Invalid input only ever
+raises `WireError`.
 """
 
 from __future__ import annotations

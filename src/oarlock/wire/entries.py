@@ -31,7 +31,9 @@ def encode_batch(hard_state: HardState | None, entries: Sequence[Entry]) -> byte
 
 
 def decode_batch(payload: bytes) -> tuple[HardState | None, list[Entry]]:
-    """Decode the payload of one log record. The entries' indexes are consecutive and start at 1 or above.
+    """Decode the payload of one log record.
+
+    The returned entries have consecutive indexes, all of which are at least 1.
 
     Raises:
         WireError: the payload is not a valid record.

@@ -24,12 +24,14 @@ from oarlock.errors import WireError, invariant
 
 PROTOCOL_VERSION = 1
 PROTOCOL_VERSION_OLDEST = 1
-"""The oldest version that this program still speaks."""
+"""The oldest protocol version that this release still supports."""
 
 FRAME_BYTES_MAX = 64 << 20
-"""Largest payload that is sent or accepted, in bytes. etcd's largest request is 1.5 MiB by default and a
-leader sends batches of a few MiB, so the limit is generous without risking memory exhaustion. Snapshots are
-sent in smaller chunks."""
+"""Largest payload that is sent or accepted, in bytes.
+
+The limit is generous: etcd's default request limit is 1.5 MiB, and a leader sends batches of a few MiB.
+Snapshots are sent in smaller chunks.
+"""
 
 _HEADER = struct.Struct("<IIBBHQ")
 _CHECKED = struct.Struct("<BBHQ")
@@ -47,7 +49,7 @@ class FrameKind(enum.IntEnum):
     HANDSHAKE = 1
     MESSAGES = 2
     SNAPSHOT_CHUNK = 3
-    """Bytes of a snapshot, on a connection that a `Fetch` opened."""
+    """A chunk of snapshot data, on a connection that was opened to download a snapshot."""
     SNAPSHOT_END = 4
     """The end of a snapshot. The payload is the snapshot's size, so that a missing chunk is detected."""
     ECHO = 5
@@ -92,7 +94,7 @@ class FrameReader:
         return len(self._buffer)
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Return the frames that ``data`` completes, in order.
+        """Parse ``data``, and return the frames that are now complete, in order.
 
         Raises:
             WireError: a length above the limit, a bad checksum, or a nonzero reserved field.

@@ -13,17 +13,17 @@
       any of them                           →
                                             ←  HelloRejected(reason, code)  the connection is closed
 
-An initial member with an empty log puts its *incarnation*, a random number from its data directory, into each
-`Hello`. The accepting member records the first such number that it receives from each initial member. An
-initial member that returns with a different incarnation has lost its data, and is rejected.
+While its log is empty, an initial member sends its *incarnation*, a random ID of its data directory, in each
+handshake. The accepting member records the first data directory ID that it receives from each initial member.
+An initial member that reconnects with a different data directory ID has lost its data, and is rejected.
 `oarlock.node.bootstrap` explains the rule.
 
-Both sides also describe their `History`, because clusters with unrelated logs may have the same cluster ID.
-Members that run release 0.1 do not send a `History` in their handshakes.
+Both sides also describe the origin of their logs (`History`), because clusters with unrelated logs may have
+the same cluster ID. Members that run release 0.1 do not describe the origin of their logs in the handshake.
 
-The `Hello` keeps a misconfigured address from connecting two clusters, whose members could otherwise vote in
-each other's elections. The handshake does not authenticate peers: use mutual TLS for that. A `Join` comes
-from a new server that does not know its cluster's ID yet.
+The handshake prevents a misconfigured address from linking two different clusters, whose members could
+otherwise vote in each other's elections. The handshake does not authenticate peers: use mutual TLS for that.
+A join request (`Join`) comes from a new server that does not know its cluster's ID yet.
 """
 
 from __future__ import annotations
@@ -38,10 +38,9 @@ from oarlock.wire.framing import FrameKind, encode_frame
 from oarlock.wire.messages import number_problem
 
 HANDSHAKE_BYTES_MAX = 4096
-"""Largest handshake payload that a member accepts: a Hello or a Join has only a few
-URLs."""
+"""Largest handshake payload that a member accepts: a request contains only a few URLs."""
 HELLO_URL_BYTES_MAX = 2048
-"""URLs that take more bytes than this are omitted from a Hello."""
+"""A member omits its peer URLs from the handshake if their total size exceeds this many bytes."""
 JOIN_RESPONSE_BYTES_MAX = 1 << 20
 """Largest response that a joining server accepts: enough for thousands of members."""
 
@@ -59,11 +58,11 @@ class RejectionCode(enum.IntEnum):
     BUSY = 3
     """The accepting member has reached a limit: the same request may succeed later."""
     FORGOTTEN = 4
-    """The connecting member has no data and wants to bootstrap, but it has been in the cluster before."""
+    """The connecting member tries to bootstrap without data, although it has participated before."""
     LATER = 5
     """The connecting member has lost its data, and the cluster has not given it a new ID yet: retry later."""
     SUPERSEDED = 6
-    """A forced recovery has replaced the connecting member's cluster with one that does not include it."""
+    """A forced recovery (`--force-new-cluster`) created a new cluster that excludes the connecting member."""
     RUNNING = 7
     """The connecting server claims a peer URL that belongs to another running member."""
     HISTORY = 8
@@ -95,14 +94,20 @@ class History(msgspec.Struct, frozen=True, array_like=True):
 
     cluster_id: int
     id: int = 0
-    """The history ID: a random number that a leader commits once all members are connected; 0 until then."""
+    """The history ID, a random number that identifies this cluster's log.
+
+    The ID is 0 until a leader commits one, which happens once all members are connected.
+    """
     origin: int = Origin.UPGRADE
     """An `Origin`, or a value that a later version defines."""
     began: int = 0
-    """When the history began, as Unix time, for display only; 0 if unknown."""
+    """When this cluster's log was started, as Unix time, for display only; 0 if unknown."""
     incarnations: tuple[tuple[int, int], ...] = ()
-    """The initial members with their incarnations (random data directory IDs), sorted. Until a history ID is
-    committed, members compare these numbers to detect unrelated clusters."""
+    """The initial members and the random IDs of their data directories, sorted.
+
+    Members compare the data directory IDs to detect unrelated clusters, until the log's own random ID (the
+    history ID) is committed.
+    """
     parent: tuple[int, int] = (0, 0)
     """After a forced recovery: the cluster ID and the history ID of the old cluster."""
     landmarks: tuple[Landmark, ...] = ()
@@ -119,8 +124,11 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     to: int
     """The ID of the member that the sender wants to reach."""
     urls: tuple[str, ...] = ()
-    """The sender's peer URLs. The receiver needs these URLs, because its stored membership may be
-    outdated after a long downtime."""
+    """The sender's peer URLs.
+
+    The receiver needs these URLs, because the addresses in its stored configuration may be outdated after a
+    long downtime.
+    """
     incarnation: int = 0
     """The sender's random data directory ID while it bootstraps as an initial member; otherwise 0."""
     history: History | None = None
@@ -165,8 +173,11 @@ class HelloRejected(msgspec.Struct, frozen=True, array_like=True, tag_field="kin
     seen_index: int = 0
     """The latest term and index that the rejecting member has seen from the connecting member."""
     replaced: bool = False
-    """Whether the connecting member's ID was removed, and another member ID now has its address. If so, the
-    connecting member has already rejoined under a new ID, and is now running with stale data."""
+    """Whether the connecting member's ID was removed, and its address now belongs to another ID.
+
+    If this flag is set, the server has already rejoined under a new ID, and was then restarted from a stale
+    data directory.
+    """
     seen_entry_term: int = 0
     seen_vote: bool = False
     history: History | None = None
@@ -195,7 +206,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     """The new member ID that the server proposes, in case it is a member that has lost its data. See
     `oarlock.runtime.replacement`. Early builds of release 0.1 always leave this field at 0."""
     lost: bool = False
-    """Whether the server has detected that it lost its data, even if its peers have not."""
+    """Whether the joining server has itself detected that it lost its data."""
     history: History | None = None
     """Identifies the cluster that the server must rejoin; None if any cluster is acceptable."""
 
@@ -238,7 +249,10 @@ def decode_handshake(payload: bytes) -> Handshake:
 
 
 def _problem(message: Handshake) -> str | None:
-    """Return what is wrong with a decoded handshake, or None. Callers check the IDs in a Hello themselves."""
+    """Return what is wrong with a decoded handshake, or None.
+
+    The caller is responsible for checking the cluster and member IDs.
+    """
     if isinstance(message, Fetch):
         numbers = message.group, message.index, message.offset
         return number_problem(numbers, "Fetch") or _problem(message.hello)

@@ -35,7 +35,7 @@ SNAPSHOT_BYTES_MAX = 2**60
 """Maximum snapshot size, chosen so that the file and its checksums fit within the system's file size
 limit."""
 ITEMS_MAX = 1000
-"""Longest list in a configuration or a change: many times `oarlock.raft.membership.MEMBERS_MAX`."""
+"""Maximum list length in a configuration or a change: far above `oarlock.raft.membership.MEMBERS_MAX`."""
 TEXT_CHARACTERS_MAX = 1000
 """Human-readable text in a message is kept for display, so it is truncated to this length."""
 
