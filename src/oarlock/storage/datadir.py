@@ -10,19 +10,20 @@
                   (`oarlock.storage.incarnations`)
     HISTORY       which log the data belongs to; LANDMARKS names some of its committed entries
                   (`oarlock.node.history`)
-    FORCED        exists while `--force-new-cluster` must be ignored (`oarlock.node.force_new_cluster`) LOST
-    exists while the member's data is suspected to be stale (`oarlock.node.suspect_data`) PEERS         the
-    addresses of the other members, in case the log is lost quarantine/   the data from before the member was
-    replaced (`oarlock.node.quarantine`) wal/          the write-ahead log, and a copy of HISTORY, because it
-    may be a separate volume snapshots/    the newest snapshot, and possibly an unfinished one kv/
-    the state machine's store, derived from log and snapshot; only synced when it is closed
+    FORCED        exists while `--force-new-cluster` must be ignored (`oarlock.node.force_new_cluster`)
+    LOST          exists while the member's data is suspected to be stale (`oarlock.node.suspect_data`)
+    PEERS         the addresses of the other members, in case the log is lost
+    quarantine/   the data from before the member was replaced (`oarlock.node.quarantine`)
+    wal/          the write-ahead log, and a copy of HISTORY, because it may be a separate volume
+    snapshots/    the newest snapshot, and possibly an unfinished one
+    kv/           the state machine's store, derived from log and snapshot; only synced when it is closed
 
 **The store** in kv/ is kept after a clean shutdown, or if the process was killed but the machine stayed up
 (`oarlock.storage.dirty_marker` checks this). In all other cases, such as a power cut, `DataDir.open` deletes
 the key-value store. The member then rebuilds the store from the newest snapshot and the log entries after it.
 
-**The IDs** of the member and its cluster do not change while it belongs to this cluster. An existing member
-reads its IDs from IDENTITY, because its command-line flags may be out of date.
+**The IDs** of the member and its cluster do not change while the member belongs to the cluster. An existing
+member reads its IDs from IDENTITY, because its command-line flags may be out of date.
 """
 
 from __future__ import annotations
@@ -52,7 +53,10 @@ GUARDED_VERSION = 2
 Builds that support neither quarantine nor forced recovery refuse to open a directory with this version.
 """
 EXTENDED_VERSION = 3
-"""Permanent format version of a directory whose log may contain commands that release 0.1 would skip."""
+"""Format version of a directory whose log may contain commands that release 0.1 would skip.
+
+A directory never reverts from this version.
+"""
 T = TypeVar("T")
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -115,8 +119,7 @@ class DataDir:
         path: the directory.
         wal_dir: the log's directory, for `DiskStorage`.
         snapshots_dir: the snapshots' directory, for `DiskSnapshots`.
-        kv_dir: the directory of the state machine's store. This directory is empty if the store has to be
-            rebuilt.
+        kv_dir: the directory of the state machine's store. `kv_dir` is empty if the store has to be rebuilt.
         created: whether the directory is new: no member had used it before.
         extended: whether the directory has the format `EXTENDED_VERSION`.
         boot_id_matches: whether the machine has not rebooted since the directory was last used.
@@ -156,7 +159,7 @@ class DataDir:
         """Lock the directory, and check that it belongs to this member.
 
         Args:
-            token: the cluster token given at bootstrap. Stored only if the directory is new.
+            token: the cluster token given at bootstrap. The token is stored only if the directory is new.
             create: create the directory if it does not exist or is empty.
             boot_id: the machine's boot ID. Only tests and the simulator pass a boot ID; the key-value store
                 is then trusted whenever that ID matches the stored boot ID.
@@ -246,7 +249,10 @@ class DataDir:
         return found
 
     def mark_extended(self) -> None:
-        """Durably switch to `EXTENDED_VERSION`, which release 0.1 rejects. Raises `StorageError`."""
+        """Durably switch the directory to the format `EXTENDED_VERSION`, which release 0.1 refuses to open.
+
+        Raises `StorageError`.
+        """
         if not self.extended and (identity := self.identity(self.path, self._files)) is not None:
             try:
                 self.write("IDENTITY", identity.changed(format_version=EXTENDED_VERSION))
@@ -255,9 +261,11 @@ class DataDir:
             self.extended = True
 
     def mark_store(self) -> DirtyMarkerFile:
-        """Return the key-value store's `DirtyMarkerFile`, which the caller must notify of every write.
+        """Return the marker file that tracks whether the key-value store can be trusted after a kill.
 
-        Without a dirty marker file, the key-value store is rebuilt after any unclean shutdown.
+        The caller must report every write to the marker.
+
+        Without this marker file, the key-value store is rebuilt after any unclean shutdown.
         """
         if self._marker is None:
             self._marker = DirtyMarkerFile(self.kv_dir, self._boot_id)
@@ -473,7 +481,7 @@ def _check_link(path: Path) -> None:
 def unusable(path: Path, error: OSError, problem: str = "cannot use this data directory") -> StorageError:
     """Translate an `OSError` into a storage error.
 
-    A full disk or a replaced directory is not a `DataDirError`, because a later start may succeed.
+    A full disk or a replaced directory is not reported as `DataDirError`, because a later start may succeed.
     """
     if error.errno in FULL or isinstance(error, DirectoryReplaced):
         return disk_failure(error, path)

@@ -1,13 +1,13 @@
 """Decides whether a member whose process was killed can trust its key-value store.
 
 A server does not fsync its store while it runs. If only the process is killed, nothing is lost, because the
-writes are in the page cache. After other failures, the store may be damaged yet look intact. The process
-therefore keeps a small file in shared memory, the *dirty marker*, and the next process trusts the store only
-if:
+writes are in the page cache. After other failures, such as a power cut, the store may be damaged yet look
+intact. The process therefore keeps a small file in shared memory, the *dirty marker*, and the next process
+trusts the store only if:
 
 - The marker still exists. A container restart, for example, deletes the marker.
 - The machine has not rebooted, and the store's file system was not unmounted.
-- The store's file has not changed since the last process exited, for example by a restore from backup.
+- Nothing, such as a restore from backup, has modified the store's file since the last process exited.
 - The kernel reports no writeback error for the store's file.
 - The previous process was killed externally, and did not crash. If a process crashed in LMDB, the same store
   could crash the next process too.
@@ -85,7 +85,7 @@ class DirtyMarkerFile:
             self.remove()
 
     def writing(self, nanoseconds: int = TRANSACTION_NS) -> None:
-        """Record that the store's file is about to be modified, and the longest that the write may take."""
+        """Record that the store's file is about to be modified, within the next `nanoseconds`."""
         self._written[0] = time_ns() + nanoseconds
 
     def written(self) -> None:
@@ -140,7 +140,7 @@ def remove_marker(directory: Path) -> None:
 
 
 def reason_to_distrust(directory: Path, boot_id: str) -> str:
-    """Return why a store that was not closed cleanly may have lost data; "" if it has not."""
+    """Return why a store may have lost data in an unclean shutdown, or "" if the store can be trusted."""
     mark = _read_marker(directory)
     if not mark:
         return (
@@ -218,7 +218,7 @@ def _read_marker(directory: Path) -> bytes:
 
 
 def _fingerprint(directory: Path, boot_id: str) -> bytes:
-    """Return the boot, inode and mount that must match at the next start; empty if any is unknown."""
+    """Return the boot ID, inode and mount that the next start must match; empty if any is unknown."""
     mounted = _mounted(directory)
     if not boot_id or not mounted:
         return b""

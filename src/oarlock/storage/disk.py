@@ -38,7 +38,7 @@ BATCH_BYTES_MAX = 64 << 20
 RETRY_SECONDS = 1.0
 """Retry interval while the disk is full."""
 FEW_APPENDS = 8
-"""Number of appends that can be merged without a size check, because the Raft core limits each one's size."""
+"""Number of appends that can be merged without a size check, as the Raft core limits each append."""
 
 
 class Append(msgspec.Struct, frozen=True):
@@ -63,7 +63,8 @@ class DiskStorage:
         directory: created if it does not exist. Only one process may use the directory: `DataDir` holds the
             lock.
         durable_index: index of the last entry that the state machine has applied. Entries are durable before
-            they are applied, so the log is corrupt if neither it nor a snapshot includes this entry.
+            they are applied, so this entry must be in the log or in a snapshot; otherwise, the log is
+            corrupt.
         snapshot_index: index of the newest snapshot. The log may end before this index, if a crash
             interrupted the installation of a snapshot from another member.
         entries_kept: number of trailing entries to keep in memory at startup, for slightly lagging followers.
@@ -72,7 +73,7 @@ class DiskStorage:
         space: limits how much of the disk the log may use; None: no limit.
         files: the file system; None for the real one.
         worker: runs the blocking writes and syncs; None for a new thread.
-        random: source of each segment's salt. Set only by tests and the simulator.
+        random: source of each segment's salt. Only tests and the simulator pass `random`.
     """
 
     def __init__(
@@ -95,14 +96,14 @@ class DiskStorage:
         self._compact_to: Index = 0
         """Owned by the worker.
 
-        The index up to which the log may be compacted. It advances only after earlier appends are written.
-        Compacting ahead of a queued append could leave a gap in the log.
+        The index up to which the log may be compacted. This index advances only after earlier appends are
+        written. Compacting ahead of a queued append could leave a gap in the log.
         """
         self._space = space
         usual = SEGMENT_BYTES if space is None else space.segment_bytes
         self._segment_bytes = usual if segment_bytes is None else segment_bytes
         self._held: list[Append] = []
-        """The appends that failed with ENOSPC. Only the worker thread accesses them."""
+        """The appends that failed with ENOSPC. Only the worker thread accesses these appends."""
         self._retry: asyncio.TimerHandle | None = None
         self._files: Files = RealFiles() if files is None else files
         self._worker: Worker[Append] = ThreadWorker() if worker is None else worker
@@ -114,7 +115,7 @@ class DiskStorage:
         """Whether there is no space for the next segment. The space left in the current segment is reserved
         for requests in flight, so new requests should be rejected until `try_to_grow` succeeds."""
         self.lacks_snapshot_space = False
-        """Whether the latest check (`lacks`) found too little disk space for a snapshot."""
+        """Whether the latest check found too little disk space for a snapshot."""
         self._failure: BaseException | None = None
         """The worker's first fatal error, with which all later appends fail."""
 
@@ -122,7 +123,8 @@ class DiskStorage:
         """Read the stored log, remove a torn write, and prepare for appending. Blocks.
 
         Raises:
-            CorruptLog: the log is damaged, and not only by a torn write. The message names file and offset.
+            CorruptLog: the log has damage that a torn write cannot explain. The message names the file and
+                the offset.
             DataDirError: the directory cannot be used, or a newer version wrote it.
             DiskFull, DiskFailure: the disk failed.
         """
@@ -190,7 +192,10 @@ class DiskStorage:
         self._worker.submit(append)
 
     def try_to_grow(self) -> bool:
-        """Return whether the log has space. If the log is full, make the worker check again."""
+        """Return whether the log has space.
+
+        If the log is full, make the worker thread check again for free disk space.
+        """
         if self.full and self._started and not self._closed and self._writer is not None:
             self._writer.retry_preallocation()
             self._worker.submit(_WAKE_UP)
@@ -294,9 +299,9 @@ class DiskStorage:
 def batches(appends: Sequence[Append], bytes_max: int) -> Iterator[Sequence[Append]]:
     """Yield the appends in groups, each of which becomes one record with at most `bytes_max` of data.
 
-    All appends usually fit into one record. More records are needed if a leader has queued many entries while
-    its disk was stalled. Small records are used after ENOSPC. Once a record is stored, its entries can be
-    applied and covered by a snapshot, which frees space for the next record.
+    All appends usually fit into one record. Several records are needed if a leader has queued many entries
+    while its disk was stalled. Small records are used after ENOSPC. Once a record is stored, its entries can
+    be applied and covered by a snapshot, which frees space for the next record.
     """
     if len(appends) <= FEW_APPENDS and bytes_max == BATCH_BYTES_MAX:
         yield appends

@@ -23,7 +23,8 @@ class EntryCache:
         unneeded: index of the last entry that is not needed, because the state machine or a snapshot
             includes it. Later entries are always kept.
         count: how many of the log's last entries are kept even if they are not needed.
-        covered: index of the newest snapshot. `left_out` reports the size of the evicted entries after it.
+        covered: index of the newest snapshot. `left_out` reports the size of the evicted entries that the
+            snapshot does not cover.
     """
 
     def __init__(self, unneeded: Index = 0, count: int = ENTRIES_KEPT, covered: Index = 0) -> None:

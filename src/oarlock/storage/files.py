@@ -232,8 +232,8 @@ class RealLock:
 class RealFiles:
     """The operating system's file system.
 
-    A volume may be mounted over a directory while this process holds its lock. After such a mount, paths
-    could lead to another member's files, so access is rejected.
+    If a volume is mounted over a directory that this process has locked, paths in that directory could lead
+    to another member's files. Access through those paths is therefore rejected.
     """
 
     _file: type[RealFile] = RealFile

@@ -1,7 +1,7 @@
-"""Records the *incarnations* (data directory IDs) of a cluster's initial members, in the file FOUNDING.
+"""Records the data directory IDs (*incarnations*) of a cluster's initial members, in the file FOUNDING.
 
-An incarnation is a random number in an initial member's data directory. A member that returns with a
-different incarnation has lost its data, and is rejected: `oarlock.node.bootstrap` explains the rule.
+An incarnation is a random number in an initial member's data directory. A member that reconnects with a
+different data directory ID has lost its data, and is rejected: `oarlock.node.bootstrap` explains the rule.
 
 The file is missing if the log was restored from a backup or created by an early build of 0.1. Without the
 file FOUNDING, a member cannot detect that another initial member has lost its data.
@@ -26,17 +26,20 @@ _Number = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{1,16}$")]
 
 
 class _IncarnationsFile(msgspec.Struct, frozen=True):
-    """The content of the file FOUNDING in a data directory. IDs and incarnations are in hexadecimal."""
+    """The content of the file FOUNDING in a data directory.
+
+    Member IDs and data directory IDs are in hexadecimal.
+    """
 
     incarnation: _Number
     bound: dict[_Number, Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{0,16}$")]]
-    """For each other initial member, the first incarnation (data directory ID) seen from it, or ""."""
+    """The first data directory ID that was received from each other initial member, or ""."""
     takes_part: bool = False
-    """Whether this member has started to participate."""
+    """Whether this member has started to participate in Raft."""
 
 
 class Incarnations:
-    """Records the *incarnation* of each initial member, to detect that one has lost its data.
+    """Records each initial member's data directory ID (*incarnation*), to detect data loss.
 
     An incarnation is a random number in an initial member's data directory, so it changes when the data is
     lost.
@@ -44,7 +47,7 @@ class Incarnations:
     Args:
         directory: this member's data directory, or None to keep everything in memory.
         others: IDs of the other initial members; empty if this member is not an initial member.
-        random: generates the incarnation. Set only by the simulator.
+        random: generates the data directory ID. Only the simulator passes `random`.
 
     Raises:
         DataLost: this member has participated before, but its log is missing.
@@ -73,23 +76,23 @@ class Incarnations:
         return self._content is None or self._content.takes_part
 
     def known(self, own: NodeId) -> dict[NodeId, int]:
-        """Return the known incarnations of the initial members, including this member's own."""
+        """Return the known data directory IDs of the initial members, including this member's own."""
         if self._content is None:
             return {}
         named = {**self._content.bound, f"{own:x}": self._content.incarnation}
         return {int(name, 16): int(value, 16) for name, value in named.items() if value.strip("0")}
 
     def begin(self) -> None:
-        """Record that this member participates from now on."""
+        """Record that this member has finished bootstrapping, and participates in Raft from now on."""
         if self._content is not None and not self._content.takes_part:
             self._store(msgspec.structs.replace(self._content, takes_part=True))
 
     def bind(self, founder: NodeId, incarnation: int) -> bool:
-        """Store a peer's incarnation if none is stored yet, and return whether it equals the stored one.
+        """Record a peer's data directory ID on first contact, and return whether it matches the record.
 
         Args:
-            incarnation: 0 for a member that already participates. A member that later loses its data returns
-                with a nonzero incarnation.
+            incarnation: the peer's data directory ID, or 0 if the peer already participates in Raft. A peer
+                that later loses its data reconnects with a nonzero ID.
         """
         content = self._content
         name, value = f"{founder:x}", f"{incarnation:x}"

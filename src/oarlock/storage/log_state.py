@@ -7,8 +7,7 @@ anything from them. This raises two questions.
 all its entries. `Segment.covered` explains the exception.
 
 **Was a missing file lost, or deleted on purpose?** Each summary records the number of the first segment that
-the log needs. A missing segment before that first segment was deleted by compaction, and any other missing
-segment was lost.
+the log needs. Segments with lower numbers were deleted by compaction. Any other missing segment was lost.
 """
 
 from __future__ import annotations
@@ -46,8 +45,8 @@ class Segment:
     covered: Index | None
     """Earlier segments can be deleted once a snapshot covers this index.
 
-    It is None if this segment can never become the log's first segment, because the last entry before this
-    segment was later overwritten.
+    The value is None if the last entry before this segment was later overwritten. Such a segment can never
+    become the log's first segment.
     """
 
 
@@ -76,7 +75,7 @@ class LogState:
         self.segments.append(Segment(number, size, self.last.index))
 
     def problem(self, entries: Sequence[Entry], base: CompactedPrefix | None) -> str | None:
-        """Return why this batch cannot be appended, or None if it is valid."""
+        """Return why this batch of entries cannot be appended, or None if it is valid."""
         before, last = (self.base, self.last) if base is None else (base, base)
         if entries and not before.index < entries[0].index <= last.index + 1:
             return f"entry {entries[0].index} does not fit entries {before.index + 1} to {last.index}"

@@ -1,4 +1,4 @@
-"""Simulates a disk in memory that can lose whatever was not synced.
+"""An in-memory simulation of a disk, which can lose unsynced writes in a crash.
 
 Each file has durable content and a list of writes since its last sync. Each directory has a durable list of
 file names, and a list of changes since its last `sync_dir`. `crash` randomly keeps or drops each unsynced
@@ -172,8 +172,8 @@ class MemoryFiles:
 
     Attributes:
         before: called before each operation, with the operation's name, such as "pwrite", and the file's
-            path. If this function raises an exception, the operation fails with it. After a failed
-            "fdatasync", the unsynced data can still be read, but never becomes durable.
+            path. If the `before` callback raises an exception, the operation fails with that exception. After
+            a failed "fdatasync", the unsynced data can still be read, but never becomes durable.
     """
 
     def __init__(self, before: Before | None = None) -> None:

@@ -12,8 +12,8 @@
 All numbers are little-endian. The payload checksum covers the payload and its padding. The header checksum
 covers the fields after it in the header, the segment's salt (a random number at the start of the file) and
 the record's offset in the file. A record is therefore valid only at its original position. A stray copy, for
-example in a reused disk block, fails the checksum. Recovery relies on position-dependent checksums when it
-scans for a valid record after an invalid one.
+example in a reused disk block, fails the checksum. Recovery relies on these position-dependent checksums when
+it scans past an invalid record for a valid one.
 
 The header has its own checksum, so that it can be trusted even if the payload is damaged.
 """
@@ -153,7 +153,7 @@ def find_header(data: bytes, begin: int, end: int, salt: int) -> int | None:
 def find_last(data: bytes, end: int, salt: int, kind: RecordKind, length: int) -> int | None:
     """Return the offset of the last valid record before `end` with this kind and payload length, or None.
 
-    For speed, this does a byte search for the encoded length and kind.
+    For speed, the function does a byte search for the encoded length and kind.
     """
     shared = _SHARED.pack(length, kind)
     position = data.rfind(shared, 0, end)

@@ -2,8 +2,9 @@
 
 The writer syncs each record before it writes the next. Two rules follow:
 
-1. If an invalid record is followed by a valid record or by another segment, it must once have been completely
-   written and synced. Such a record indicates **corruption**, and recovery leaves the files untouched.
+1. An invalid record that is followed by a valid record or by another segment must therefore have been fully
+   written and synced. Damage to a record that was synced is **corruption**, and recovery leaves the files
+   untouched.
 2. An invalid record with nothing valid after it is treated as **torn**: a crash interrupted the write, so it
    was never acknowledged. A torn record is zeroed, with a warning.
 
@@ -105,15 +106,15 @@ def recover(
 ) -> tuple[Log, LogTail | None]:
     """Read all segments, remove a torn write, and return what is stored.
 
-    The returned end of the log is None if there are no segment files.
+    The returned `LogTail` is None if there are no segment files.
 
     Args:
-        durable_index: last entry known to be durable. If that entry is missing, the log is corrupt, unless a
-            snapshot covers it.
+        durable_index: last entry known to be durable. That entry must be in the log or covered by a snapshot;
+            otherwise, the log is corrupt.
         snapshot_index: last entry that the newest snapshot covers.
         entries_kept: number of unneeded entries that are kept in memory.
-        repair: whether to remove a torn write and obsolete files. If False, nothing is modified, and the
-            caller must not append.
+        repair: whether to remove a torn write and obsolete files. If `repair` is False, nothing is modified,
+            and the caller must not append.
 
     Raises:
         CorruptLog: the log is corrupt. Nothing was changed.
@@ -205,7 +206,7 @@ def find_end(files: Files, directory: Path) -> tuple[CompactedPrefix, Index] | N
 
 
 def _last_segment(files: Files, path: Path) -> tuple[_Segment, int]:
-    """Return the last segment, and the number of the first segment as given in the last valid summary record.
+    """Return the last segment, and the first segment's number according to the latest summary record.
 
     Raises `CorruptLog` if the segment's header or summary is damaged.
     """
@@ -349,7 +350,7 @@ def _check_end(segment: _Segment, path: Path, offset: int, broken: str) -> None:
 def _torn_bytes(
     segment: _Segment, path: Path, offset: int, broken: str, log: Log, durable_index: Index
 ) -> int:
-    """Return the size of a torn write. Raise `CorruptLog` if entries are missing that were durable."""
+    """Return the size of a torn write. Raise `CorruptLog` if durable entries are missing."""
     garbage = max(segment.end - offset, 0)
     known = max(log.state.commit_index, durable_index) if garbage else durable_index
     if known > log.state.last.index:
@@ -368,10 +369,11 @@ def _cut(file: File, path: Path, offset: int, broken: str, torn: int) -> None:
 
 
 def _rewrite_last_record(file: File, data: bytes, begin: int, end: int) -> None:
-    """Rewrite and sync the last record, which is the only one that may exist just in the page cache.
+    """Rewrite and sync the last record, because it may exist only in the page cache.
 
     The last record may be unsynced if the previous process was killed during its last write, or exited
-    because fsync failed. Linux may then consider the pages clean, so fsync alone would do nothing.
+    because fsync failed. After a failed fsync, Linux may consider the pages clean, so another fsync alone
+    would do nothing.
     """
     file.pwrite(data[begin:end], begin)
     file.fdatasync()

@@ -14,8 +14,8 @@ The first record is a summary of all earlier records (`oarlock.storage.log_state
 therefore be deleted when a snapshot covers them.
 
 Each segment is preallocated with fallocate, so that a full disk is detected early. The segment is also filled
-with zeros a little beyond the write position. Otherwise, the first write to each block would change the
-file's metadata, and syncs would take about twice as long.
+with zeros a little beyond the write position. Without the zero-filling, the first write to each block would
+change the file's metadata, and syncs would take about twice as long.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class SegmentAllocator:
     """Creates segment files. `prepare` preallocates the next segment, to detect a full disk early.
 
     Args:
-        space: keeps a reserve on the disk, which is freed if a new file does not fit. None: no reserve.
+        space: holds reserved disk space, which is released if a new file does not fit. None: no reserve.
     """
 
     def __init__(

@@ -71,7 +71,10 @@ def block_crc(number: int, data: bytes) -> int:
 
 
 def data_bytes(size: int, block_bytes: int) -> int:
-    """Return how much space `size` bytes need with their checksums. This is the footer's offset."""
+    """Return how much space `size` bytes need with their checksums.
+
+    The result is also the footer's offset in the file.
+    """
     return size + -(-size // block_bytes) * _CRC_BYTES
 
 

@@ -10,8 +10,8 @@ A file is written with a temporary name, synced and renamed, and then the direct
 snapshot is deleted only once the new one is durable (`DiskSnapshots.keep`). `oarlock.storage.snapshot_file`
 describes the files.
 
-**A damaged snapshot is an error**, because the log entries that it covers were deleted. The member has to
-fetch its data from its peers again.
+**A damaged snapshot is an error**, because the log entries that it covers were deleted. A member with a
+damaged snapshot has to fetch its data from its peers again.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class DiskSnapshots:
             lock.
         files: the file system.
         block_bytes: size of a checksummed block in new snapshots. Only tests set the block size.
-        space: keeps a reserve on the disk, which is freed if a snapshot does not fit. None: no reserve.
+        space: holds reserved disk space, which is released if a snapshot does not fit. None: no reserve.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class DiskSnapshots:
     def newest_index(self) -> Index:
         """Return the index of the newest snapshot according to its name; 0 if there is none.
 
-        This can be called before `load`. Raises `DataDirError`.
+        This method can be called before `load`. Raises `DataDirError`.
         """
         try:
             return _newest(self._files.list_dir(self._directory))

@@ -28,13 +28,13 @@ RESERVE_NAME = "ffffffffffffffff.tmp"
 SEGMENT_BYTES = 64 << 20
 """Segment size, as in etcd.
 
-The log is deleted in whole segments. Creating a segment takes a few syncs, which is negligible next to the
-thousand batches that it holds.
+The log is deleted in whole segments. Creating a segment takes a few fsyncs, which is negligible compared with
+the thousand or so writes that fill it.
 """
 SEGMENT_BYTES_MIN = 1 << 20
 USUAL_LOG_SHARE = 4
 USUAL_LOG_BYTES = 1 << 30
-"""The log's target size is a quarter of its maximum size, but no more than this many bytes."""
+"""Upper bound for the log's target size, which is otherwise a quarter of the log's maximum size."""
 LONG_LOG_SEGMENTS = 4
 """A snapshot can only free disk space if the log has more than this many segments."""
 SEGMENTS_MIN = 64
@@ -74,7 +74,7 @@ class DiskSpace:
         """Whether a snapshot is being written."""
         self._lacking = False
         self.awaits_snapshot = False
-        """Whether non-urgent requests must wait, because the next snapshot barely fits on the disk."""
+        """Whether non-urgent requests must wait, to leave enough disk space for the next snapshot."""
 
     @property
     def free(self) -> int:

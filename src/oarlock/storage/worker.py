@@ -84,11 +84,14 @@ class ThreadWorker(Generic[T]):
         try:
             self._loop.call_soon_threadsafe(callback)
         except RuntimeError:  # the loop is closed, so nobody waits for this
-            _log.debug("the event loop closed before the log storage did")
+            _log.debug("the event loop was closed while the log storage was still open")
 
 
 class LoopWorker(Generic[T]):
-    """A `Worker` on the event loop, for tests and the simulator. Deterministic, but blocks the loop."""
+    """A `Worker` on the event loop, for tests and the simulator.
+
+    This worker is deterministic, but it blocks the event loop.
+    """
 
     def __init__(self) -> None:
         self._items: list[T] = []

@@ -151,7 +151,8 @@ class LogWriter:
         """Write zeros beyond the write position, and preallocate the next segment once this one is half full.
 
         Raises:
-            OSError: zeros could not be written. Such an error is fatal, as in `append`.
+            OSError: zeros could not be written. A failure to write the zeros is fatal, like a failure in
+                `append`.
         """
         lacks_zeros = False
         if self._zeroed - self._offset < ZEROS_AHEAD // 2:
@@ -238,7 +239,8 @@ class LogWriter:
     def _begin_segment(self, record_size: int, reset: bool = False) -> None:
         """Start a new segment with space for a record of this size. A failure leaves the log unchanged.
 
-        With `reset`, the segment will replace all others, so the limit for the log's size does not apply.
+        If `reset` is set, the new segment will replace all other segments, so the limit for the log's size
+        does not apply.
         """
         if self._torn:
             # Otherwise recovery would find both the fragments and the rewritten record.
