@@ -3,7 +3,7 @@
 The transport connects to the members of the configuration in effect. While a change of the configuration is
 not committed, the previous members stay connected, too, because the change may be reverted. Removed members
 stay connected for two election timeouts, so that they learn of their removal. The transport also tries the
-addresses from the startup settings, because a member with an empty log knows no others.
+addresses from the startup settings, which are the only addresses known to a member with an empty log.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class PeerAddresses:
         self._removed: tuple[NodeId, ...] = ()
 
     def update(self) -> None:
-        """Update the list, because the configuration in effect or the committed one may have changed."""
+        """Update the transport's peer list after the current or the committed configuration has changed."""
         raft = self._raft
         members = {member.id: member for member in raft.committed_configuration.members}
         members.update((member.id, member) for member in raft.configuration.members)

@@ -1,7 +1,7 @@
 """Applies committed entries to the state machine, in order and exactly once, and installs snapshots.
 
-Slow batches are applied in a worker thread. Meanwhile, later batches wait, and the member continues to lead,
-follow and vote.
+Slow batches are applied in a worker thread. While the worker thread runs, later batches are queued, and the
+member continues to participate in replication and elections.
 
 If the disk is full, the member pauses until space is freed.
 
@@ -108,7 +108,7 @@ class Applier:
         self.reads.fail_all(self.refusal)
 
     def refusal(self, sent: bool = False) -> RequestError:
-        """Return the exception for a request to a halted member: `Stopped` if the member needs new code."""
+        """Return the exception for a request to a halted member: `Stopped` if its code must be upgraded."""
         why = f"this member applies nothing: {self.halted}"
         if isinstance(self.halted, IncompatibleCode):
             return Stopped(why, outcome_unknown=sent)
@@ -246,7 +246,10 @@ class Applier:
         return []
 
     def _install(self, snapshot: Snapshot) -> None:
-        """Install a snapshot. Pending commands that the snapshot may cover fail with an unknown outcome."""
+        """Install a snapshot.
+
+        Pending commands that may be included in the snapshot fail, because their outcome is unknown.
+        """
         self.fetching.install(snapshot)
         if self.halted is not None:
             _log.warning("a snapshot has replaced this member's state: resuming")

@@ -3,7 +3,7 @@
 A membership change is complete when its final configuration is committed, and applied by this member
 (dissertation, chapter 4). The request is retried until it completes or times out, which hides lost messages
 and leader changes from the caller. Retries are safe, because a leader rejects a change that is already in
-effect. If an earlier attempt made the change, the rejection of the retry counts as success.
+effect. If a retry is rejected because an earlier attempt already made the change, the request succeeds.
 
 The request is also retried while another change is in progress. If too few members respond to the leader, the
 request is retried for up to two election timeouts. All other rejections are raised to the caller.
@@ -126,7 +126,7 @@ class ChangeRequests:
         return index, term
 
     def _is_transient(self, request: _Request, refusal: ChangeRefused) -> bool:
-        """Return whether to retry a rejection for lack of a quorum, which may be transient."""
+        """Return whether to retry a change that was rejected for lack of a quorum, which may be transient."""
         if refusal.reason is not ChangeReason.NO_QUORUM:
             return False
         now = self._clock()
@@ -232,7 +232,10 @@ class ChangeRequests:
         gone: Collection[NodeId],
         abort: Callable[[], bool] = lambda: False,
     ) -> NodeId:
-        """Transfer leadership: see `Runtime.transfer_leadership`. Stop waiting if `abort` returns True."""
+        """Transfer leadership: see `Runtime.transfer_leadership`.
+
+        The wait for the transfer ends early if `abort` returns True.
+        """
         raft = self.raft
         if raft.role is not Role.LEADER:
             raise NotLeader(raft.leader_id)
@@ -306,7 +309,10 @@ class ChangeRequests:
         return complete_replacement(self.raft.configuration, self.raft.id, self._peer_urls)
 
     async def replace_lost_voters(self) -> None:
-        """Once caught up, replace this member's old ID as a voter, or cancel an unneeded replacement."""
+        """Make this member a voter in place of its old ID, once the member has caught up.
+
+        If the old ID turns out to have its data, cancel the replacement instead.
+        """
         raft = self.raft
         delay = raft.config.election_timeout
         while True:
@@ -323,7 +329,7 @@ class ChangeRequests:
             except Stopped:
                 return
             except RequestError as error:
-                _log.debug("this member does not vote yet: %s", error)
+                _log.debug("this member cannot become a voter yet: %s", error)
                 await asyncio.sleep(delay)
 
 

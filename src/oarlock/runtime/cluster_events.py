@@ -1,11 +1,11 @@
-"""Cluster events: a member's history of rare events, for finding out what led to a failure.
+"""Records a member's rare events, such as elections, to help diagnose what led to a failure.
 
 Cluster events include elections, votes, new configurations, snapshots, and lost connections to other members.
 Ordinary requests are not recorded. Each event is described by a sentence, which never contains users' keys
 and values.
 
 Only the latest events are kept. Repeated events are counted instead of stored again, so that a long series of
-failed elections does not evict the event that caused it.
+failed elections does not evict the event that shows the root cause.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class EventHistory(msgspec.Struct, frozen=True, kw_only=True):
     now: float
     """The member's current time, for computing the age of events."""
     mark: str
-    """A cursor: pass it as `since` to get only newer events."""
+    """A cursor that a later request can pass as `since`, to get only newer events."""
     points: tuple[ClusterEvent, ...]
 
 

@@ -1,12 +1,13 @@
-"""Compares parts of the members' data online, without writing to the log.
+"""Compares the members' data piece by piece while they are running, without writing to the log.
 
-To start a check, a member broadcasts the ID of a part of the data together with its own value for that part,
-such as a checksum. Every other member then broadcasts its own value for the same part. Each member thus
-collects all values, and can determine whether it has diverged (`oarlock.runtime.divergence`). Members that
-are down, or run an early build of 0.1, do not respond.
+To start a check, a member picks a portion of the data, called a *part*. The member broadcasts the ID of that
+portion, together with a locally computed value such as a checksum. Every other member then broadcasts its own
+value, such as a checksum, for the same portion of the data. Each member thus collects the values of all
+members, and can determine whether it has diverged (`oarlock.runtime.divergence`). Members that are down, or
+run an early build of 0.1, do not respond.
 
-The state machine decides how its data is divided into parts, and how each part's value is computed. Equal
-data must yield equal values.
+The state machine decides how its data is divided for comparison, and how the value for each portion is
+computed. Members with identical data must compute identical values.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from oarlock.raft import Configuration, NodeId
 from oarlock.runtime.out_of_band import OutOfBandChannel
 
 TIMEOUT = 5.0
-"""Seconds to wait for the values of all voters."""
+"""Seconds that a consistency check waits for all voters to report their values."""
 _RETRY_SECONDS = 0.1
-"""Retry interval for reading a part while this member has not applied enough of the log."""
+"""Retry interval for reading the data to compare, while this member has not applied enough of the log."""
 _PAYLOAD_BYTES_MAX = 1 << 20
 _CHECKS_MAX = 256
 """Maximum number of concurrent checks. A member starts a few checks per second."""
@@ -57,8 +58,8 @@ class ConsistencyChecks:
     Args:
         read: returns the value of a part of this member's data, or None if it is not available yet, for
             example because this member lags. A read that returns None is retried until the timeout.
-        found: called once for each part, with the values of all members that have reported one. The values
-            passed to `found` always include this member's own value.
+        found: called once for each consistency check, with the values of all members that have reported one.
+            The values passed to `found` always include this member's own value.
     """
 
     member: CheckParticipant
@@ -68,7 +69,7 @@ class ConsistencyChecks:
 
     def __post_init__(self) -> None:
         self._open: dict[bytes, dict[NodeId, bytes]] = {}
-        """The values received so far for each check in progress, by part."""
+        """The values received so far for each check in progress, keyed by the ID of the compared data."""
         self._finished: deque[bytes] = deque(maxlen=_CHECKS_MAX)
         """The IDs of recently finished checks, so that a late report does not start the same check again."""
         self._unread: asyncio.Queue[bytes] = asyncio.Queue()
@@ -81,8 +82,8 @@ class ConsistencyChecks:
     def ask(self, part: bytes, value: bytes | None = None) -> bool:
         """Compare a part of the data with all other members. Return whether a check was started.
 
-        A part whose ID was already checked is not compared again. To compare the same data again, add a nonce
-        to the part's ID.
+        If a check with the same ID has already run, no new check is started. To compare the same data again,
+        add a nonce to the ID of the data.
 
         Args:
             value: this member's value, if it is known already.

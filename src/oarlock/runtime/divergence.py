@@ -1,10 +1,10 @@
-"""Decides by quorum which members have diverged when their data differs.
+"""Determines which members have diverged, by comparing each member's data with that of a quorum.
 
 Each member reports a value for its data, such as a checksum at an agreed log index. A member has diverged
 only if a quorum of the voters agrees on a different value.
 
-- At most one value has a quorum, so two members can never declare each other diverged, whichever reports they
-  received.
+- A quorum can agree on at most one value, so two members never both conclude that the other has diverged,
+  regardless of which reports they received.
 - A diverged member is not part of the agreeing quorum, so the cluster stays available during its repair.
 """
 
@@ -24,12 +24,14 @@ class Verdict(enum.Enum):
     """Whether one member's data is correct, based on values (such as checksums) from several members."""
 
     RIGHT = "right"
-    """A quorum has reported the same value, such as a checksum, as the member. Other members may still have
-    diverged."""
+    """The member's value, such as a checksum, matches the value that a quorum has reported.
+
+    Other members may still have diverged.
+    """
     WRONG = "wrong"
     """A quorum agrees on a value that differs from the member's value."""
     DISPUTED = "disputed"
-    """The values differ and none has a quorum, so it is unknown which members have diverged."""
+    """No quorum agrees on one of the differing values, so it is unknown which members have diverged."""
     UNCONFIRMED = "unconfirmed"
     """All values reported so far are equal, but fewer than a quorum of the voters have reported."""
 

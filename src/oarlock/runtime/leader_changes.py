@@ -16,7 +16,7 @@ _log = logging.getLogger("oarlock.runtime")
 class LeaderChangeLogger:
     """Logs each leader change once: the new leader, its votes, and why the previous one was lost.
 
-    Only the new leader knows its votes, so the other members log the change without them.
+    Only the new leader knows who voted for it, so the other members' log messages omit the votes.
     """
 
     def __init__(self, raft: Raft, observations: RuntimeMetrics) -> None:
@@ -37,7 +37,7 @@ class LeaderChangeLogger:
             if before == raft.id:
                 _log.warning("this member, %s, is no longer the leader%s", self._name(before), self._reason())
             else:
-                _log.info("the leader, %s, is lost%s", self._name(before), self._reason())
+                _log.info("lost leader %s%s", self._name(before), self._reason())
             return
         name, previous = self._name(raft.leader_id), self._previous
         if previous:
@@ -46,7 +46,7 @@ class LeaderChangeLogger:
         elif raft.leader_id == raft.id:
             _log.info("%s was elected leader in term %d%s", name, raft.term, self._voters())
         else:
-            _log.info("%s leads in term %d", name, raft.term)
+            _log.info("%s became leader at term %d", name, raft.term)
         self._previous = name
 
     def _voters(self) -> str:

@@ -15,8 +15,8 @@ def throttled(clock: Callable[[], float]) -> Iterator[None]:
     """Sleep after a unit of work in a worker thread, for as long as that work kept the CPU or disk busy.
 
     Sleeping leaves at least half of the CPU and disk time to the member's other threads. Short waits for the
-    GIL do not count as work, because other threads were running during those waits. On virtual time, work
-    takes no time and there is no sleep.
+    GIL do not count as work, because other threads were running during those waits. In tests that use a
+    virtual clock, work takes no time, so the thread does not sleep.
     """
     began, busy = clock(), time.thread_time()
     yield

@@ -34,8 +34,8 @@ class LogStorage(Protocol):
     Each `append` is atomic, and never becomes durable before an earlier one.
 
     The storage calls each append's `on_durable` callback when its data is durable: in write order, on the
-    event loop's thread, and never before `append` has returned. If a write fails, its `on_durable` and all
-    later ones receive the error. Nothing is retried.
+    event loop's thread, and never before `append` has returned. If a write fails, the error is passed to the
+    `on_durable` callbacks of that write and of all later writes. Nothing is retried.
     """
 
     @property
@@ -144,7 +144,10 @@ class SnapshotStorage(Protocol):
         """
 
     def write(self, snapshot: Snapshot, chunks: Iterable[bytes]) -> StoredSnapshot:
-        """Write a snapshot and make it durable. Blocks: call it in a worker thread. Raises `StorageError`."""
+        """Write a snapshot and make it durable.
+
+        This method blocks, so call it in a worker thread. Raises `StorageError`.
+        """
 
     def check_space(self, size: int) -> None:
         """Raise `DiskFull` if a snapshot of `size` bytes would not fit."""
@@ -156,10 +159,16 @@ class SnapshotStorage(Protocol):
         """Start to receive a snapshot, or resume an interrupted transfer of the same one. Blocks."""
 
     def chunks(self, index: Index) -> Iterator[bytes]:
-        """Yield the state machine's data, for `Machine.prepare`. Blocks. Raises `StorageError`."""
+        """Yield the state machine's data from a stored snapshot, as input for `Machine.prepare`.
+
+        Blocks. Raises `StorageError`.
+        """
 
     def keep(self, indexes: Iterable[Index]) -> None:
-        """Keep only these snapshots and the newest, and delete older partial downloads. Blocks."""
+        """Delete all snapshots except the given ones and the newest, and delete older partial downloads.
+
+        Blocks.
+        """
 
     def close(self) -> None: ...
 
@@ -180,7 +189,7 @@ class AdmissionCheck(Protocol):
         fail: Callable[[BaseException], None],
         raft: Raft,
     ) -> None:
-        """Call `take_part` once this member may participate.
+        """Call the callback `take_part` once this member may participate in Raft.
 
         On data loss, raise `DataLost` or call `fail`.
         """
@@ -262,14 +271,17 @@ class Transport(Protocol):
         Raises:
             SnapshotUnavailable: the source does not have this snapshot.
             OSError: the connection failed. The caller can retry from the last offset that it received.
-            WireError: the source does not speak our protocol.
+            WireError: the source violated the peer protocol.
         """
 
     def send(self, group: int, messages: Iterable[Message]) -> None:
-        """Queue each message for its receiver. Drop messages for unknown receivers and full queues."""
+        """Queue each message for its receiver.
+
+        A message is dropped if its receiver is unknown, or if the receiver's queue is full.
+        """
 
     def peer_status(self) -> Mapping[NodeId, PeerStatus]:
-        """Return the connection status of each peer that has an observable connection."""
+        """Return the connection status of each peer, as far as the transport uses connections."""
 
     async def start(self) -> None: ...
 

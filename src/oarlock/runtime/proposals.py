@@ -10,15 +10,15 @@ The states of a proposal::
 Each proposal has a tag: a random number that identifies the process, and a sequence number. The tag lets the
 process recognize its own proposals when it applies the log.
 
-The receiver appends a proposal only in the term in which it was sent, and the terms in the log never
+The leader appends a proposal only in the term in which the proposal was sent, and the terms in the log never
 decrease. If an entry of a later term is applied before the proposal, the proposal can never be committed, so
 it is safe to send it again. The outcome of a proposal is unknown if the caller times out after the proposal
-was sent. It is also unknown if this member installs a snapshot that may include the proposal.
+was sent. The outcome is also unknown if this member installs a snapshot that may include the proposal.
 
-Consecutive proposals with the same timeout are grouped into a *bundle*, which grows until it is sent or
-reaches the batch size limit. All proposals in a bundle are queued, sent and completed together, which saves
-bookkeeping under load. Commands that are bundled together get consecutive log indexes. If only the first few
-commands of a bundle are applied, the bundle is split in two.
+Consecutive proposals with the same timeout form a group (a *bundle*), which grows until it is sent or reaches
+the batch size limit. All proposals in a group are queued, sent and completed together, which saves
+bookkeeping under load. The commands in a group of proposals get consecutive log indexes. If only the first
+few commands of a group are applied, the group is split in two.
 """
 
 from __future__ import annotations
@@ -49,7 +49,10 @@ from oarlock.runtime.deadlines import DeadlineTimer, report
 
 OnDone = Callable[[Any, BaseException | None], None]
 Ours = dict[int, bytes]
-"""Maps positions in a committed batch to the IDs of this member's proposal bundles that start there."""
+"""Locates this member's own proposals in a committed batch.
+
+Each key is the position at which a group of proposals starts, and the value is the ID of that group.
+"""
 
 _TAG = struct.Struct(">QQ")
 TAG_BYTES = _TAG.size
@@ -57,7 +60,10 @@ _QUEUED: Term = 0
 ANY: Term = 0
 """The value of `only_in` for a proposal that may be appended in any term."""
 _BATCHES_MAX = 1024
-"""Number of forwarded batches that are remembered. If an older batch is rejected, its callers time out."""
+"""Number of forwarded batches of proposals that are tracked, in case the leader rejects one.
+
+If the leader rejects a batch that is no longer tracked, the callers time out.
+"""
 
 
 def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
@@ -73,7 +79,7 @@ def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None
 class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
     """A group of proposals that are sent together and share a deadline.
 
-    The first proposal's tag is its ID.
+    The group is identified by the unique ID (tag) of its first proposal.
     """
 
     commands: list[bytes]
@@ -83,7 +89,7 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
     timeout: float
     deadline: float
     only_in: Term = ANY
-    """The only term in which the bundle may be appended."""
+    """The only term in which these proposals may be appended."""
     sent_in: Term = _QUEUED
     batch: int = 0
     """The number of the last `Propose` that carried these proposals; 0 if they were appended locally."""
@@ -92,7 +98,7 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
         return self.commands[place][:TAG_BYTES]
 
     def split(self, count: int) -> _ProposalBundle:
-        """Keep the first `count` proposals, and return the others as a bundle in the same state."""
+        """Keep the first `count` proposals, and return the rest as a new group in the same state."""
         rest = msgspec.structs.replace(
             self, commands=self.commands[count:], callers=self.callers[count:], requests=self.requests[count:]
         )
@@ -125,14 +131,16 @@ class Proposals:
         self.failed = 0
         """Number of proposals that failed or whose outcome is unknown."""
         self._waiting: dict[bytes, _ProposalBundle] = {}
-        """All pending bundles of proposals, keyed by the ID of their first proposal."""
+        """All pending groups of proposals, keyed by the ID of their first proposal."""
         self._queue: deque[bytes] = deque()
-        """IDs of the proposal bundles that wait to be sent. IDs of completed bundles may remain in this
-        queue."""
+        """IDs of the groups of proposals that are waiting to be sent.
+
+        The queue may still contain the IDs of proposals that have already completed.
+        """
         self._open: _ProposalBundle | None = None
-        """The newest bundle of proposals, if more proposals can still be added to it."""
+        """The newest group of proposals, if more proposals can still be added to it."""
         self._open_capacity = 0
-        """Number of bytes that can still be added to the newest bundle of proposals."""
+        """Number of bytes that can still be added to the newest group of proposals."""
         self._batch = first_batch
         self._batches: dict[int, tuple[bytes, ...]] = {}
         """The proposals in each batch forwarded to the leader, kept in case the batch is rejected."""
@@ -152,13 +160,13 @@ class Proposals:
     def add(
         self, data: bytes, on_done: OnDone, request: Any, timeout: float, now: float, only_in: Term = ANY
     ) -> None:
-        """Queue a proposal, and start a new bundle (a group of proposals that are sent together).
+        """Queue a proposal, as the first of a new group of proposals that are sent together.
 
-        `on_done` is called exactly once, later.
+        `on_done` is called exactly once, after this method has returned.
 
         Args:
-            only_in: a term in which this member leads. In any later term, the proposal fails with
-                `NotLeader`.
+            only_in: restricts the proposal to one term, in which this member is the leader. In any later
+                term, the proposal fails with `NotLeader`.
 
         Raises:
             Busy: too many proposals are pending. Nothing was queued.
@@ -255,8 +263,8 @@ class Proposals:
 
         Commands that this member proposed are returned with the caller's request object.
 
-        If only some proposals of a bundle are committed, the bundle is split, so that `applied` always
-        completes whole bundles.
+        If only some proposals of a group are committed, the group is split, so that `applied` always
+        completes whole groups.
         """
         entries = [entry for entry in entries if entry.kind is COMMAND]
         requests: list[Any] = [None] * len(entries)
@@ -303,8 +311,8 @@ class Proposals:
 
         The snapshot's last entry is from `term`.
 
-        The snapshot may cover anything that was sent in that term or earlier, so a retry could apply it
-        twice.
+        The snapshot may include any proposal that was sent in `term` or earlier, so a retry could apply that
+        proposal twice.
         """
         self._applied_term = max(self._applied_term, term)
         for tag, bundle in list(self._waiting.items()):
@@ -333,7 +341,7 @@ class Proposals:
     def _next_batch(self, term: Term) -> tuple[dict[bytes, _ProposalBundle], list[bytes]]:
         """Take the next batch of proposals from the queue.
 
-        Return the proposal bundles, keyed by ID, and the list of their commands.
+        Return the groups of proposals, keyed by ID, and the list of their commands.
         """
         bundles: dict[bytes, _ProposalBundle] = {}
         commands: list[bytes] = []
@@ -381,12 +389,12 @@ class Proposals:
         return earliest
 
     def _fail(self, tag: bytes, error: Callable[[], BaseException]) -> None:
-        """Give each caller in a bundle its own exception, because raising mutates the traceback."""
+        """Give each caller its own exception object, because raising an exception mutates its traceback."""
         if (bundle := self._waiting.get(tag)) is not None:
             self._finish(tag, [error() for _ in bundle.callers])
 
     def _finish(self, tag: bytes, outcomes: Sequence[Any]) -> None:
-        """Remove a bundle, and give each of its callers a result or an exception."""
+        """Remove a group of proposals, and give each of its callers a result or an exception."""
         bundle = self._waiting.pop(tag)
         self._count -= len(bundle.commands)
         self._bytes -= sum(map(len, bundle.commands))

@@ -1,7 +1,8 @@
 """Delays linearizable reads until the local state is recent enough (ReadIndex, dissertation 6.4).
 
-Reads that arrive together share one ReadIndex request to the leader, whose ID is called the *context*. Once
-this member has applied the log up to the read index in the reply, the reads are served from its local state.
+Reads that arrive together share one ReadIndex request to the leader. The ID of a ReadIndex request is called
+its *context*. Once this member has applied the log up to the read index in the reply, the reads are served
+from its local state.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Reads:
         self._requested: dict[int, tuple[float, list[_Read]]] = {}
         """Pending ReadIndex requests by ID, each with its send time and the reads that wait for it."""
         self._confirmed: list[tuple[Index, float, list[_Read]]] = []
-        """Reads that wait until an index is applied, each group with the time of its request."""
+        """Groups of reads that wait for their read index to be applied, with the time of each request."""
         self.fresh_at = -math.inf
         """The local state includes everything that was committed before this time, on the core's clock."""
         self.late = 0

@@ -1,4 +1,4 @@
-"""Drives one core: takes each `Ready`, and does the storing, sending and applying that it calls for.
+"""Drives one Raft core: for each `Ready`, stores the state, sends the messages and applies the entries.
 
 Raft's safety depends on the order of the steps in this module. The steps follow the order defined in
 `oarlock.raft.ready`:
@@ -42,9 +42,12 @@ _log = logging.getLogger("oarlock.runtime")
 
 _VOTES = (PreVoteReply, RequestVoteReply)
 _TIMER_LOST_SECONDS = 0.1
-"""A timer that is overdue by this long is re-armed, because a test may have changed the loop's clock."""
+"""A timer is re-armed if it is overdue by this many seconds, as happens when a test changes the clock."""
 _TIMER_SECONDS_MIN = 0.001
-"""The shortest timer. uvloop rounds shorter ones down to zero, which would busy-wait."""
+"""The minimum timer delay.
+
+Under uvloop, a shorter delay is rounded down to zero, which would cause a busy loop.
+"""
 _ITERATIONS_TO_READ = 4
 """Number of event loop iterations spent reading sockets before the core may treat a peer as unresponsive.
 Each iteration reads up to 256 KiB per socket, so this many iterations are enough to read the largest message
@@ -59,8 +62,8 @@ class ReadyLoop:
         send: sends messages to other members.
         on_configuration: called when the configuration in effect changed.
         on_failure: called with the error if this member cannot continue.
-        on_fork: called with the leader's ID and the error if the leader lacks committed entries. Without this
-            callback, a fork stops this member.
+        on_fork: called with the leader's ID and the error if the leader lacks committed entries. Without an
+            `on_fork` callback, this member stops when it finds that the leader lacks committed entries.
     """
 
     raft: Raft
@@ -175,7 +178,8 @@ class ReadyLoop:
         """Return whether to postpone an expired timeout, because a peer's message may still be unread.
 
         When a suspended process resumes, its timers fire before it has read the messages that arrived during
-        the pause. All other work is deferred too, because a leader may have been deposed during the pause.
+        the pause. While the timeout is postponed, all other work is deferred too, because this member may
+        have lost its leadership while the process was suspended.
         """
         if self._iterations_read == _ITERATIONS_TO_READ or not self.raft.gives_up(now):
             return False

@@ -5,7 +5,8 @@ Log and snapshot are written separately, so after a crash one may be ahead of th
 - If the log ends before the snapshot, or has another term at the snapshot's index, the log is reset to start
   after the snapshot. The log can lag behind the snapshot if the power failed after a received snapshot became
   durable, but before the log was reset.
-- If there is a gap between the snapshot and the first entry of the log, entries are lost: this is an error.
+- If there is a gap between the snapshot and the first entry of the log, entries have been lost, and recovery
+  fails.
 
 If the state machine is empty, or lacks entries that were removed from the log, it is restored from the
 snapshot.
@@ -53,8 +54,8 @@ async def recover(
     """Load log and snapshot, make them consistent, and restore the state machine if necessary.
 
     Args:
-        initial: the configuration with which to bootstrap the cluster if nothing is stored. If None, a member
-            with an empty log waits for a leader to replicate to it.
+        initial: the configuration with which to bootstrap the cluster if nothing is stored. If `initial` is
+            None, a member with an empty log waits until a leader sends it the log.
 
     Raises:
         StorageError: the stored data cannot be used. The message names the file and the problem.
@@ -129,7 +130,9 @@ async def _install(
 def prepare(
     snapshots: SnapshotStorage, machine: Machine, index: Index, abandoned: Callable[[], bool] = lambda: False
 ) -> Any:
-    """Return a stored snapshot in the form that `Machine.install` takes. Blocks: call it in a worker thread.
+    """Return a stored snapshot in the form that `Machine.install` takes.
+
+    This function blocks, so call it in a worker thread.
 
     Args:
         abandoned: returns whether the snapshot is no longer needed. Called for each chunk.

@@ -1,8 +1,9 @@
-"""Member replacement: a member that has lost its data returns with a new ID, and the same name and addresses.
+"""Member replacement: a member that has lost its data rejoins with a new ID, keeping its name and URLs.
 
 A member without its data has forgotten its votes and the entries that it acknowledged. Peers can restore the
-member's log, but not its votes (dissertation 3.8). Such a member must therefore never participate under its
-old ID again. The member picks a new ID, and two ordinary membership changes replace the old member::
+member's log, but not its votes (dissertation 3.8). A member that has lost its data must therefore never
+participate under its old ID again. The member picks a new ID, and two ordinary membership changes replace the
+old member::
 
     voters a, b, c               c has lost its data
     voters a, b, c; learner d    d gets the name and the addresses of c, which remains a voter
@@ -12,8 +13,8 @@ The old ID, called the *lost voter*, never responds again, but it remains a vote
 complete. The quorum thus never shrinks, and the replacement needs a majority of intact members.
 
 Replacement uses only ordinary membership changes, so it is safe whatever caused the data loss. The old member
-may turn out to have its data after all, for example because its disk was mounted late. It then continues as a
-voter under its old ID, and the replacement is removed.
+may turn out to have its data after all, for example because its disk was mounted late. In that case, the
+member continues as a voter under its old ID, and the new ID is removed from the cluster.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ def add_replacement(configuration: Configuration, lost: Member, successor: NodeI
 
 
 def replaced_voters(configuration: Configuration, member_id: NodeId) -> tuple[NodeId, ...]:
-    """Return the old voter IDs whose data was lost, and that this member replaces once it has caught up."""
+    """Return the IDs of the voters without data that this member will replace once it has caught up."""
     return tuple(voter for voter in _predecessors(configuration, member_id) if voter in configuration.voters)
 
 
@@ -61,7 +62,10 @@ def is_lost_voter(voter: Member) -> bool:
 def complete_replacement(
     configuration: Configuration, member_id: NodeId, peer_urls: tuple[str, ...] = ()
 ) -> Change | None:
-    """Return the change that makes a member's new ID a voter in place of its old IDs, or restores the old ID.
+    """Return the membership change that completes or cancels the replacement of a member.
+
+    Completing the replacement makes the member's new ID a voter in place of its old IDs. Cancelling the
+    replacement restores the old ID.
 
     Args:
         peer_urls: the member's own peer URLs when it started. If the replacement has different URLs, the
@@ -89,6 +93,6 @@ def complete_replacement(
 def _lost_voter_name(name: str, lost: NodeId) -> str:
     """Return the placeholder name for a voter that has lost its data.
 
-    The name identifies its replacement. Stored: never reword it.
+    The placeholder name identifies the member that replaces the voter. Stored: never reword it.
     """
     return f"{name} (data lost, {lost:x})"

@@ -4,9 +4,9 @@ Each member announces the version of its code in out-of-band messages. The clust
 while any member is down or runs release 0.1, because such members announce no version. Learners must have the
 new version too, because they also apply the log.
 
-An announced version can be out of date, because the member may just have been downgraded. Switching anyway is
-safe, because the downgraded member reports an error instead of applying the version switch or any later
-snapshot.
+An announced version can be out of date, because the member may just have been downgraded. A version switch
+based on an outdated announcement is still safe, because the downgraded member reports an error instead of
+applying the switch or any later snapshot.
 """
 
 from __future__ import annotations
@@ -137,7 +137,11 @@ class Rollout:
             # Synchronously, so that no membership change comes between the decision and the entry.
             index = runtime.append(encode_switch(version))
             self._logged = runtime.term, version
-            _log.info("all members have version %d: switching the cluster to it at index %d", version, index)
+            _log.info(
+                "all members support state machine version %d: switching to that version at index %d",
+                version,
+                index,
+            )
 
     def _common_version(self) -> int:
         """Return the highest version that all members have announced in the current configuration, or 0."""

@@ -46,20 +46,21 @@ class Runtime:
     log storage.
 
     Args:
-        machine: the state machine. `machine.applied_index` is the last entry that it has applied.
+        machine: the state machine. `machine.applied_index` is the last entry that the state machine has
+            applied.
         config: the core's settings. `config.id` is this member's ID. If `config.log_entries_kept` is None,
             its value is derived from the snapshot policy.
-        initial: the configuration with which to bootstrap the cluster if the storage is empty. If None, this
-            member joins a cluster, and waits until a leader sends it the log.
-        snapshots: stores the snapshots. If None, this member neither writes nor accepts snapshots, and keeps
-            the whole log.
+        initial: the configuration with which to bootstrap the cluster if the storage is empty. If `initial`
+            is None, this member joins an existing cluster, and waits until a leader sends it the log.
+        snapshots: stores the snapshots. If `snapshots` is None, this member neither writes nor accepts
+            snapshots, and keeps the whole log.
         peers: members with addresses to try in addition to those in the log.
         own: the name, client URLs and priority that the configuration should have for this member.
         policy: when to write snapshots.
         group: identifies this group's messages if several groups share the transport.
         host: this process's clock, threads and randomness.
-        founding: the admission check, which decides when this member may participate. With None, there is no
-            admission check.
+        founding: the admission check, which decides when this member may participate. If `founding` is None,
+            the member participates immediately.
         refuse_when_full: whether commands fail with `NoRoom` while the disk is full. Otherwise, they wait.
 
     Attributes:
@@ -134,10 +135,14 @@ class Runtime:
             random.getrandbits(48), count_max=self._limits.reads_max, retry_after=config.election_timeout
         )
         self.failed: asyncio.Future[BaseException] = loop.create_future()
-        """Resolves to the error if this member cannot continue. The process should then exit."""
+        """Resolves to the error if this member cannot continue.
+
+        The process should exit when this future resolves.
+        """
         self.removed: asyncio.Future[str] = loop.create_future()
         """Resolves when this member is removed from the cluster, with a description of how the removal was
-        detected. The caller should then close the runtime, because a removed ID can never rejoin."""
+        detected. After the removal, the caller should close the runtime, because a removed ID can never
+        rejoin."""
         self.configuration_observers: list[Callable[[Configuration], None]] = []
         """Called whenever a new configuration takes effect."""
 
@@ -156,7 +161,9 @@ class Runtime:
         if self._closed:
             raise Stopped("the member was closed while it started")
         if snapshots is not None and not self._machine.can_snapshot:
-            _log.warning("this state machine has no snapshots: the whole log is kept on disk and in memory")
+            _log.warning(
+                "this state machine does not support snapshots: the whole log is kept on disk and in memory"
+            )
             snapshots = None
         ready_loop = self._assemble(start, snapshots)
         del start  # the core has its own copy of the log, and trims it
@@ -336,8 +343,8 @@ class Runtime:
                 large, or an error from the state machine.
             request: passed to this member's state machine together with the data: see `Command.request`.
             timeout: seconds; None for the default.
-            only_in: a term in which this member leads. The command is not retried in a later term, but fails
-                with `NotLeader`.
+            only_in: restricts the command to one term, in which this member is the leader. With `only_in`,
+                the command fails with `NotLeader` instead of being retried in a later term.
         """
         seconds = self._limits.request_timeout if timeout is None else timeout  # `_seconds`, inlined
         try:
@@ -367,11 +374,12 @@ class Runtime:
                 success, the state may be read from within the callback. The callback may run before this
                 method returns.
             timeout: seconds; None for the default.
-            max_staleness: seconds. The read may miss commands that were committed up to this long before the
-                call. A recent read index can then be reused without contacting the leader. Staleness is
-                measured on this member's own clock from when the read index was requested, so the bound does
-                not depend on the network or on other clocks. The read always reflects commands that have
-                already completed on this member.
+            max_staleness: seconds. The read may miss commands that were committed within the last
+                `max_staleness` seconds. Allowing some staleness lets the member reuse a recent read index
+                without contacting the leader. The age of a read index is measured on this member's own clock,
+                from the time of the request. The staleness bound therefore does not depend on network delays
+                or on other members' clocks. The read always reflects commands that have already completed on
+                this member.
         """
         try:
             ready_loop = self._running()
@@ -442,7 +450,7 @@ class Runtime:
         self._applier.halt(error)
 
     def check_state(self) -> None:
-        """Raise `Stopped` or `Busy` if this member is halted, so that its state must not be read."""
+        """Raise `Stopped` or `Busy` if this member is halted, because its state must not be read then."""
         if self._applier.halted is not None:
             raise self._applier.refusal()
 
@@ -644,7 +652,10 @@ class Runtime:
         return self.raft.term == term and self.raft.leads(self._clock())
 
     def _disconnected(self) -> list[NodeId]:
-        """Return the disconnected members, which the core would only notice after an election timeout."""
+        """Return the disconnected members.
+
+        The Raft core would only notice their absence after an election timeout.
+        """
         return [peer for peer, status in self._transport.peer_status().items() if not status.connected]
 
     def is_connected(self, member: NodeId) -> bool:

@@ -16,8 +16,11 @@ COMMIT_DELAY = 0.002
 """The value that the runtime uses for `Config.commit_delay`. Under load, the commit index can nearly always
 be piggybacked within this delay, which saves one message and one system call per follower."""
 SPARE_INTERVAL = 0.005
-"""The value that the runtime uses for `Config.spare_interval`. The fixed cost of one message, including the
-disk write and the reply, equals that of about fifty entries."""
+"""The value that the runtime uses for `Config.spare_interval`.
+
+The fixed overhead of one message, including the disk write and the reply, is about the cost of processing
+fifty entries.
+"""
 EARLY_BYTES_MAX = 256 * 1024 * 1024
 """The runtime's value for `Config.early_bytes_max`: enough for about 20 seconds of puts at full
 load."""
@@ -35,8 +38,11 @@ class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
     reads_max: int = 50_000
     """Number of pending linearizable reads."""
     apply_lag_max: int = 50_000
-    """Number of committed entries that the member has not applied yet. Above this limit, the member rejects
-    new commands, which can happen after a restart or on a slow disk."""
+    """Number of committed entries that the member has not applied yet.
+
+    Above this limit, the member rejects new commands. Such a backlog can build up after a restart or on a
+    slow disk.
+    """
     request_timeout: float = 5.0
     """Default timeout of a request, in seconds."""
 
@@ -78,8 +84,8 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
 class MemberAttributes(msgspec.Struct, frozen=True, kw_only=True):
     """The name, client URLs and priority that a member wants to have in the cluster's configuration.
 
-    If the configuration differs, the member requests a change. A field that is None here stays as it is in
-    the configuration.
+    If the cluster's configuration has different values, the member requests a membership change to update
+    them. A field that is None leaves the value in the cluster's configuration unchanged.
     """
 
     name: str | None = None

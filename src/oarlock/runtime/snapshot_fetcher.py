@@ -46,8 +46,10 @@ from oarlock.runtime.settings import Host
 _log = logging.getLogger("oarlock.runtime")
 
 _ATTEMPTS_MAX = 6
-"""Number of consecutive attempts without progress after which a fetch fails. The leader then offers its
-newest snapshot."""
+"""Number of consecutive attempts without progress after which a fetch fails.
+
+After a failed fetch, the leader offers its newest snapshot.
+"""
 _RETRY_SECONDS = 0.05
 _RETRY_SECONDS_MAX = 2.0
 _NEXT_OFFER_SECONDS = 1.0
@@ -61,7 +63,7 @@ class SnapshotFetcher:
     """Fetches and installs the snapshots that the leader offers to this member.
 
     Args:
-        storage: stores the fetched snapshots. If None, this member cannot install snapshots.
+        storage: stores the fetched snapshots. If `storage` is None, this member cannot install snapshots.
         on_installed: called with each snapshot that has replaced this member's log and state.
     """
 
@@ -127,7 +129,7 @@ class SnapshotFetcher:
             _log.info("installed a snapshot of %d bytes up to index %d", stored.size, snapshot.index)
 
     async def close(self) -> None:
-        """Stop. Received bytes are kept for the next run. Idempotent."""
+        """Stop. A partial download is kept on disk, so that it can resume after a restart. Idempotent."""
         self._closed = True
         if self._task is not None:
             self._task.cancel()
@@ -201,7 +203,9 @@ class SnapshotFetcher:
                 failures = 0 if receiver.received > before and isinstance(error, OSError) else failures + 1
                 if failures == _ATTEMPTS_MAX:
                     return f"{_ATTEMPTS_MAX} attempts failed; the last one: {error}"
-                _log.info("fetching the snapshot up to index %d: %s", offer.snapshot.index, error)
+                _log.info(
+                    "download of the snapshot at index %d failed, retrying: %s", offer.snapshot.index, error
+                )
             finally:
                 await self._in_thread(receiver.close)
             await asyncio.sleep(min(_RETRY_SECONDS * 2**failures, _RETRY_SECONDS_MAX))

@@ -4,8 +4,8 @@ Writing never blocks the event loop. The state is captured synchronously, and a 
 snapshot while more commands are applied. The leader allows only a minority of the members to write at the
 same time (5.1.2), so that snapshot writes never slow down the disks of a majority.
 
-Once a snapshot is durable, the member deletes the log entries before it, except for a trailing window that
-lets slightly lagging followers catch up without the snapshot.
+Once a snapshot is durable, the member deletes the log entries that the snapshot covers. The most recent of
+those entries are kept, so that slightly lagging followers can catch up without the snapshot.
 
 If a snapshot cannot be written, because the disk is full or the user's code raises an exception, the member
 retries later, and the log grows until then. Any other failure of the disk stops the member.
@@ -64,7 +64,8 @@ class SnapshotWriter:
     """Decides when one member writes a snapshot, writes it, and then deletes the log that it replaces.
 
     Args:
-        storage: stores the snapshots. If None, the member writes no snapshots, and keeps the whole log.
+        storage: stores the snapshots. If `storage` is None, the member writes no snapshots, and keeps the
+            whole log.
         newest: the newest durable snapshot, written or received, or None.
     """
 
@@ -90,7 +91,7 @@ class SnapshotWriter:
         self._failed = False
         """Whether the last attempt failed, and the next one is not due yet."""
         self._timer: asyncio.TimerHandle | None = None
-        """The timer for asking the leader again for a snapshot permit, or for retrying after a failure."""
+        """The timer for the next attempt, after a failure or while awaiting the leader's permission."""
         self._writing: asyncio.Task[None] | None = None
         self._pruning: asyncio.Task[None] | None = None
         self._closed = False
@@ -154,7 +155,10 @@ class SnapshotWriter:
         return (log.full or log.lacks_snapshot_space) and self._bytes >= enough
 
     def _check_space(self) -> None:
-        """Periodically write a snapshot if the log is out of space, when no applied entry can trigger one."""
+        """Periodically check whether the log is out of space, and write a snapshot if it is.
+
+        The usual check only runs when an entry is applied, which may not happen while the log is full.
+        """
         self._space_timer = self._loop.call_later(self.policy.retry_after, self._check_space)
         if self._writing is None and self._log_needs_space():
             self.take()
@@ -192,7 +196,7 @@ class SnapshotWriter:
     # ---- Writing
 
     def take(self) -> None:
-        """Write a snapshot of the applied state, because a permit was granted or a follower needs one."""
+        """Write a snapshot of the applied state, with the leader's permission or for a follower."""
         if self._closed or self._writing is not None:
             return  # the one that is being written is enough
         now = self._clock()
@@ -295,7 +299,7 @@ class SnapshotWriter:
         elif not isinstance(error, DiskFull):
             self._delay = delay = max(delay, min(2 * self._delay, _RETRY_SECONDS_MAX))
         _log.warning(
-            "cannot write a snapshot, so the log grows: %s; next attempt in %.3g s",
+            "cannot write a snapshot, so the log keeps growing: %s; next attempt in %.3g s",
             error if isinstance(error, OarlockError) else f"{type(error).__name__}: {error}",
             delay,
             exc_info=None if isinstance(error, OarlockError) else error,

@@ -208,9 +208,9 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     manual: bool = False
     """Whether a member requires an operator to trigger the version switch."""
     halted: str = ""
-    """Why this member has stopped applying entries and serving requests; "" if it has not."""
+    """Why this member has stopped applying entries and serving requests; otherwise ""."""
     snapshot_problem: str = ""
-    """Why the state could not be captured for the latest snapshot; "" if it could."""
+    """The error that prevented capturing the state for the latest snapshot, or ""."""
     quarantined: tuple[str, ...] = ()
     """Backups of this member's earlier states that diverged from the majority."""
 
@@ -220,7 +220,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     cluster_id: str
     id: str
-    """The history ID; "" if there is none yet."""
+    """The history ID, a random number that identifies this cluster's log; "" if there is none yet."""
     origin: str
     """One of: bootstrap, restore, recovery, upgrade."""
     began: int
@@ -231,7 +231,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def text(self) -> str:
-        """Describe the history in a few words."""
+        """Describe the origin of the log in a few words."""
         began = f"{self.origin} at {moment(self.began)}" if self.began else "begun before release 0.2"
         return (
             f"history {self.id or 'without an ID'} of cluster {self.cluster_id} ({began}, committed up to "
@@ -240,12 +240,14 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HistoryConflict(msgspec.Struct, frozen=True, kw_only=True):
-    """A peer that this member rejects, because their logs are incompatible."""
+    """A peer that this member rejects, because the two members' logs are incompatible."""
 
     member: str
     forked: bool
-    """Whether both members share a history ID but have different committed entries. Committed entries can
-    only differ if a majority of the members was started with stale data."""
+    """Whether the two members' logs have the same origin but different committed entries.
+
+    Committed entries can only differ if a majority of the members was started with stale data.
+    """
     own: HistoryStatus
     theirs: HistoryStatus
 
@@ -321,7 +323,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The member to which leadership is being transferred; "" if there is none."""
     removed: bool
     failed: str = ""
-    """Why this member has stopped while its process is still running; "" if it has not."""
+    """Why this member has stopped while its process is still running; otherwise ""."""
     caught_up: bool = False
     """Whether this member has caught up with the cluster since its start."""
     election_timeout: float
@@ -338,7 +340,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     state: str = "serving"
     """The state in the member's life cycle: starting, bootstrapping, joining, serving, suspect or halted."""
     waiting: str = ""
-    """Why the member does not participate in its cluster, and what it waits for; "" if it does."""
+    """What the member is waiting for before it can participate in its cluster; otherwise ""."""
     history: HistoryStatus | None = None
     conflicts: tuple[HistoryConflict, ...] = ()
     quarantined: tuple[QuarantineStatus, ...] = ()
@@ -448,7 +450,7 @@ def status_without_core(member_id: int, cluster_id: int, name: str, election_tim
 
 
 def ended(status: Status, why: str) -> Status:
-    """Return a copy of a status for a stopped member, which is a follower without a leader."""
+    """Return a copy of a status that shows the member as stopped: a follower without a leader."""
     return msgspec.structs.replace(status, failed=why, role=Role.FOLLOWER.value, leader="")
 
 
