@@ -1,4 +1,4 @@
-"""Server state that gRPC calls depend on: `CallContext`, and a cached `Route` per set of request headers."""
+"""The server state that gRPC calls share, and the cache that maps request headers to handlers."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Per-method gRPC metrics: call counts, status codes and sampled latencies.
 
-To keep counting cheap, a call is counted when it starts, and only failed calls are also counted when they
+Every call is counted when it starts. To keep the overhead low, only failed calls are counted again when they
 end. Messages are only counted for streams, because a unary call has one in each direction.
 
 At most one call per method is timed in each period of `SAMPLE_SECONDS`. The timed call is chosen at random,
@@ -76,7 +76,10 @@ class CallCounter:
         self.to_skip = 0
 
     def is_timed(self) -> bool:
-        """Return whether to time the current call. Called once `to_skip` has counted down."""
+        """Return whether to time the current call.
+
+        The server calls this method when `to_skip` has counted down.
+        """
         if self._new_period:
             self._new_period = False
             asyncio.get_running_loop().call_later(SAMPLE_SECONDS, self.begin_period)

@@ -70,7 +70,7 @@ class ServerStream(ServerCall, Protocol):
     disconnects.
 
     Attributes:
-        begun: state that an `EarlyHandler` passes to the handler.
+        begun: state that the call's fast path (`EarlyHandler`) passes to the regular handler.
     """
 
     begun: Any
@@ -78,7 +78,8 @@ class ServerStream(ServerCall, Protocol):
     def start(self) -> None:
         """Start the handler's task if necessary.
 
-        An `EarlyHandler`, which runs without a task, calls this method to fall back to the regular handler.
+        The call's fast path (`EarlyHandler`), which runs without a task, calls this method to fall back to
+        the regular handler.
         """
 
     async def receive(self) -> bytes | None:
@@ -96,7 +97,7 @@ class ServerStream(ServerCall, Protocol):
     async def wait_closed(self) -> None:
         """Wait until the client cancels the call, which cancels the handler.
 
-        Use this for calls that expect no further requests. Raises `RpcError` like `receive`."""
+        Use this method for calls that expect no further requests. Raises `RpcError` like `receive`."""
 
     async def send(self, message: bytes) -> None:
         """Call `write`, then `drain`. Raises `RpcError` with CANCELLED if the client has disconnected."""
@@ -107,8 +108,8 @@ class ServerStream(ServerCall, Protocol):
         To respect backpressure, check `writable` before calling this method, or await `drain` afterwards.
 
         Args:
-            shared: a suffix of the message that is identical for several clients. A single copy of `shared`
-                serves the output queues of all those clients.
+            shared: a suffix of the message that is identical for several clients. The output queues of all
+                those clients refer to a single copy of `shared`.
         """
 
     async def drain(self) -> None:

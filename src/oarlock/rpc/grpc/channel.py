@@ -39,8 +39,8 @@ MAX_RESPONSE: Final = (1 << 31) - 1
 
 CLIENT_LIMITS: Final = Limits(keepalive_interval=math.inf)
 """The default limits of a channel. Keepalive PINGs are disabled, because gRPC servers close connections that
-send PINGs too often ("too many pings"; by default, more than one in five minutes). Pass other limits to
-enable PINGs for a more tolerant server."""
+send PINGs too often ("too many pings"; by default, more than one in five minutes). If the server allows
+frequent PINGs, pass custom limits to enable them."""
 
 
 class Channel:

@@ -1,8 +1,9 @@
 """Splits a byte stream into gRPC messages: one byte of flags, four bytes of length, then the message.
 
-The specification calls this a "Length-Prefixed-Message". DATA frames and messages are independent of each
-other: a message may span several frames, and a frame may hold several messages. `MessageReader` handles all
-cases. A typical unary request has one message in one frame, and is handled without a `MessageReader`."""
+The gRPC specification calls this format a "Length-Prefixed-Message". DATA frames and messages are independent
+of each other: a message may span several frames, and a frame may hold several messages. `MessageReader`
+handles all cases. A typical unary request has one message in one frame, and is parsed directly, without
+buffering."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """The gRPC server: method registry, listeners and graceful shutdown.
 
-Requests with equal headers share one `HeaderBlock` (`oarlock.rpc.http2.hpack`). `Server._resolve` finds the
-handler for the first request with a given header block, and caches it in that block. Plain HTTP requests get
-the same response over HTTP/2 and HTTP/1.1."""
+Requests with identical headers share one decoded `HeaderBlock` object (`oarlock.rpc.http2.hpack`).
+`Server._resolve` finds the handler for the first request with a given header block, and caches the handler in
+that block. Non-gRPC requests get the same response over HTTP/2 and HTTP/1.1."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Server(CallContext):
     Attributes:
         http: the handler for plain requests over HTTP/1.1 and HTTP/2, which may be replaced at any time.
         admit: called before a large JSON body is decoded, with the call and a function that decodes the body.
-            `admit` either calls this function or fails the call.
+            `admit` either calls the decoding function or fails the call.
         unavailable: if not empty, all gRPC calls fail with UNAVAILABLE and this message.
         call_counters: per-method call counters. Read the counters through `count`, which brings them up to
             date.
@@ -85,8 +85,8 @@ class Server(CallContext):
 
         Args:
             early: a fast path that responds to messages without starting the handler's task. The regular
-                handler starts when `early` declines a message, or when the client sends a second message
-                before the first has a response.
+                handler starts when the fast path declines a message, or when the client sends another message
+                while a response is still pending.
         """
         self._add(method, StreamingCall, handler)
         if early is not None:

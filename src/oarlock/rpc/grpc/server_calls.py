@@ -2,9 +2,9 @@
 
 `oarlock.rpc.grpc.calls` describes the interface for their handlers.
 
-Unary calls are frequent, and cheap because they need no task or future. The handler of a streaming call runs
-in a task, so that it can await messages and backpressure. A streaming call needs no task as long as its fast
-path (`EarlyHandler`) handles every message."""
+Unary calls are the most frequent kind, so they run without a task or future. The handler of a streaming call
+runs in a task, so that it can await messages and backpressure. A streaming call needs no task as long as its
+fast path (`EarlyHandler`) handles every message."""
 
 from __future__ import annotations
 

@@ -256,7 +256,7 @@ class Listener:
     ) -> tuple[str, int]:
         """Listen on an address, and return the host and port in use. Port 0 selects a free port.
 
-        Call this once per address.
+        Call this method once per address.
 
         Args:
             host: an absolute path means a Unix socket, for which the port is ignored.

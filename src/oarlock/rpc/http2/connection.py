@@ -1,12 +1,12 @@
 """The sans-I/O HTTP/2 state machine: bytes in, bytes out, and callbacks to streams (RFC 9113).
 
-The driver (`oarlock.rpc.http2.aio`, or a test) passes received bytes to `receive_data`, writes what
-`output.take()` returns, calls `tick` about once a second, and calls `connection_lost` when the transport
-closes.
+The I/O layer (`oarlock.rpc.http2.aio`, or a test) passes received bytes to `receive_data`, and writes what
+`output.take()` returns. The I/O layer also calls `tick` about once a second, and `connection_lost` when the
+transport closes.
 
 **Performance.** Nearly all traffic consists of two kinds of frames: HEADERS frames with a complete block, and
-DATA frames without padding. `receive_data` handles these two kinds inline, without an object per frame. All
-other cases go through one method per frame type.
+DATA frames without padding. `receive_data` handles such HEADERS and DATA frames inline, without allocating an
+object per frame. All other frames are dispatched to a method for their frame type.
 
 **Errors.** Protocol violations raise `Http2ConnectionError` or `Http2StreamError` internally. `receive_data`
 catches both."""
@@ -39,11 +39,12 @@ class Connection:
     Attributes:
         streams: open streams by ID.
         output: the sending half of the connection.
-        closed: whether the connection is finished. The driver must still write the remaining `output` before
+        closed: whether the connection is finished. The caller must still write the remaining `output` before
             closing the transport.
         fault: the protocol violation that closed the connection, if any.
         draining: whether GOAWAY was sent or received, so that no new streams can be opened.
-        peer, encrypted: the peer's address, and whether TLS is used. `oarlock.rpc.http2.aio` sets both.
+        peer, encrypted: the peer's address, and whether TLS is used. `oarlock.rpc.http2.aio` sets `peer` and
+            `encrypted`.
         certificate_name: the common name in the client's certificate, if certificates identify clients.
             `oarlock.rpc.http2.aio` sets it.
     """
@@ -105,7 +106,10 @@ class Connection:
     # ---- Input
 
     def receive_data(self, data: bytes) -> None:
-        """Process received bytes, without raising. The caller then flushes `output` and checks `closed`."""
+        """Process received bytes, without raising.
+
+        After this method returns, the caller must flush `output` and check `closed`.
+        """
         if self.closed:
             return
         self.keepalive.received = True
@@ -472,7 +476,7 @@ class Connection:
 
         A client can cancel requests by provoking stream errors, so these errors count against the rate limit
         for stream resets ("MadeYouReset", CVE-2025-8671). REFUSED_STREAM is exempt from the rate limit for
-        resets, because one legitimate burst can have thousands of requests refused."""
+        resets, because the server may refuse thousands of requests in one legitimate burst."""
         stream = self.streams.get(stream_id)
         self._send_reset(stream_id, fault.code)
         if stream is not None:
@@ -516,7 +520,9 @@ class Connection:
             stream.on_closed(CONNECTION_LOST, reason, processed=True)
 
     def tick(self, now: float) -> None:
-        """Run the keepalive and timeout checks. Call this about once a second, then flush.
+        """Run the keepalive and timeout checks.
+
+        Call this method about once a second, and then flush the output.
 
         Args:
             now: the time in seconds, from any monotonic clock.

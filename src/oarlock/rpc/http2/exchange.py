@@ -17,8 +17,8 @@ Headers = Sequence[tuple[str, str]]
 class Exchange:
     """An HTTP request, with methods for sending its response.
 
-    A handler either calls `respond`, or streams the response with `begin`, `send` and `end`. All four methods
-    do nothing once the client has disconnected.
+    A handler either calls `respond`, or streams the response with `begin`, `send` and `end`. The methods that
+    send the response do nothing once the client has disconnected.
 
     Attributes:
         method: the request's method. A HEAD request appears as GET, and the response body is not sent.

@@ -3,8 +3,9 @@
 HTTP/2 floods consist of legal frames sent too often: PING, SETTINGS, PRIORITY, empty DATA, tiny window
 updates (CVE-2019-9511 to 9518), or streams opened only to be reset (CVE-2023-44487). Well-behaved clients
 also send such frames, but in proportion to their requests. Each frame that does no useful work therefore uses
-up one unit (a *strike*) of a per-connection budget. The budget is replenished over time, by completed
-requests, and by full DATA frames sent. Exhausting the budget closes the connection with ENHANCE_YOUR_CALM."""
+up one unit (a *strike*) of a per-connection budget. The budget is replenished over time, and whenever a
+request completes or a full DATA frame is sent. Exhausting the budget closes the connection with
+ENHANCE_YOUR_CALM."""
 
 from __future__ import annotations
 

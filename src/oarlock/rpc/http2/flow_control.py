@@ -1,9 +1,9 @@
 """Sends HTTP/2 frames within the limits of flow control (RFC 9113, sections 5.2 and 6.9).
 
 The frames of one event loop iteration form a *batch*, which is sent with a single write. DATA is limited by
-the peer's stream window, its connection window, and the space left in the batch. Data that does not fit is
-queued per stream. Streams are served round-robin, so a large response cannot block others. Other frames are
-not subject to flow control, and join the batch immediately.
+the peer's stream window, its connection window, and the size limit of one socket write. Data that does not
+fit is queued per stream. Streams are served round-robin, so a large response cannot block others. Frames
+other than DATA are not subject to flow control, and are added to the next socket write immediately.
 
 If a peer stops reading, data accumulates in the per-stream queues, which are bounded."""
 
@@ -277,17 +277,20 @@ class FrameSender:
 
     @property
     def crowded(self) -> bool:
-        """Whether so much output is unread that new large responses should wait."""
+        """Whether the backlog of unread output is so large that new large responses should wait."""
         return self.queued - self.streamed > self._limits.soft_output
 
     @property
     def overloaded(self) -> bool:
-        """Whether so much output is unread that new requests are rejected."""
+        """Whether the backlog of unread output is so large that new requests are rejected."""
         return self.queued - self.streamed > 2 * self._limits.soft_output + self._largest
 
     @property
     def overflowing(self) -> bool:
-        """Whether the queue exceeds the hard limit for one peer. A single response may be of any size."""
+        """Whether the queue exceeds the hard limit for one peer.
+
+        A single response never exceeds the limit by itself, whatever its size.
+        """
         return self.queued - self.streamed > self._limits.max_output + self._largest
 
     # ---- The peer's windows
@@ -343,7 +346,7 @@ class FrameSender:
     def take(self) -> bytes:
         """Return the bytes for the next socket write, and prepare the following write from the queues.
 
-        Call this again until it returns nothing, or until the transport pauses.
+        Call this method repeatedly until it returns nothing, or until the transport pauses.
         """
         self.scheduled = True  # frames that are sent now are part of this batch, so no flush is needed
         if self._ready and self.batch_space > 0:

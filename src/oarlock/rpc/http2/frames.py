@@ -95,7 +95,7 @@ def reset(stream_id: int, code: int) -> bytes:
 
 
 def window_update(stream_id: int, increment: int) -> bytes:
-    """Build a WINDOW_UPDATE frame. Stream 0 stands for the connection."""
+    """Build a WINDOW_UPDATE frame. Stream ID 0 refers to the whole connection."""
     return frame(WINDOW_UPDATE, 0, stream_id, increment.to_bytes(4, "big"))
 
 

@@ -7,8 +7,9 @@ those bytes depends only on the dynamic table, so decoded blocks are cached by t
 changes. `HeaderBlock.memo` also caches what the application derived from the headers, such as the method's
 handler.
 
-**A faster decoder** for blocks that cannot be cached because they differ on every call. For example, Go's
-client sends a different ``grpc-timeout`` each time. The decoder also rejects overlong integer encodings."""
+**A faster decoder.** Some header blocks differ on every call and cannot be cached, so this module has its own
+optimized decoder. For example, Go's client sends a different ``grpc-timeout`` each time. The decoder also
+rejects overlong integer encodings."""
 
 from __future__ import annotations
 
@@ -101,7 +102,8 @@ class Decoder:
         """Decode one complete block, and cache it if that is safe.
 
         Raises:
-            Http2ConnectionError: COMPRESSION_ERROR, because the two sides' tables may have diverged.
+            Http2ConnectionError: COMPRESSION_ERROR, because the client's and the server's dynamic tables may
+                have diverged.
         """
         version = self._table.version
         try:
@@ -226,8 +228,8 @@ _FIELD_INDEX: Final = {field: index for index, field in reversed(list(enumerate(
 def encode_stateless(fields: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encode a block without a dynamic table: static indices and literals without indexing.
 
-    Such a block has the same meaning on every connection at any time, so it can be pre-encoded and queued in
-    any order."""
+    A block without dynamic table references has the same meaning on every connection at any time, so it can
+    be pre-encoded and queued in any order."""
     out = bytearray()
     for name, value in fields:
         index = _FIELD_INDEX.get((name, value))

@@ -3,9 +3,9 @@
 A connection serves one request at a time, in order, and calls the handler once the request is complete.
 Pipelined requests wait in a bounded buffer. `http1_request` does the parsing.
 
-Like the HTTP/2 connection, this module does no I/O. Both kinds of connection present the same interface to
-`oarlock.rpc.http2.aio`, which passes bytes to `receive_data`, writes the result of ``output.take()``, and
-calls `tick` with the time.
+Like the HTTP/2 connection, this module does no I/O. HTTP/1.1 and HTTP/2 connections present the same
+interface to `oarlock.rpc.http2.aio`, which passes bytes to `receive_data`, writes the result of
+``output.take()``, and calls `tick` with the time.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ class Http1Connection:
     Attributes:
         output: the bytes that still have to be sent.
         closed: whether the connection is finished and flushed, so that the transport can be closed.
-        peer, encrypted: the client's address, and whether TLS is used. `oarlock.rpc.http2.aio` sets both.
+        peer, encrypted: the client's address, and whether TLS is used. `oarlock.rpc.http2.aio` sets `peer`
+            and `encrypted`.
         kept: memory in bytes that the handler uses to build the response.
     """
 
@@ -332,7 +333,7 @@ class OutputQueue:
             self.wake()
 
     def take(self) -> bytes:
-        """Return the next bytes to write. Call this again until it returns nothing."""
+        """Return the next bytes to write. Call this method repeatedly until it returns nothing."""
         self.scheduled = True  # bytes that are queued during this call are part of the same flush
         batch = self._limits.output_batch
         pieces: list[bytes | memoryview] = []

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 _SWEEPS_PER_PERIOD: Final = 4
 _KEEPALIVE: Final = b"oarlock?"
 _LATE: Final = 3
-"""A timeout check is skipped if it runs this many ticks late.
+"""A periodic timeout check is skipped if it is late by this many check intervals.
 
-Such a delay means that the process was suspended or blocked.
+A check that runs so late means that the process was suspended or blocked.
 """
 
 

@@ -70,12 +70,15 @@ class Limits:
     KiB needs only five frames."""
 
     header_table: int = 4096
-    """Size of the peer's HPACK dynamic table. RFC 7541's default is several times what gRPC needs."""
+    """Size of the peer's HPACK dynamic table.
+
+    The default from RFC 7541 is several times larger than gRPC needs.
+    """
 
     cached_blocks: int = 512
     """Number of decoded header blocks to cache (see `oarlock.rpc.http2.hpack`).
 
-    A client needs one header block per method, so our client and etcd's Go client use about ten.
+    A client needs one header block per method, so Oarlock's client and etcd's Go client use about ten.
     """
 
     cached_block_size: int = 1024
@@ -85,8 +88,11 @@ class Limits:
     """
 
     output_batch: int = 256 * 1024
-    """Maximum size of one write to the transport. Further output is queued per stream, so that control frames
-    and other streams can overtake it."""
+    """Maximum size of one write to the transport.
+
+    Output beyond this size is queued per stream, so that control frames and other streams can be sent ahead
+    of it.
+    """
 
     soft_output: int = 16 * 1024 * 1024
     """Soft limit on a connection's queued response bytes, above which responses larger than 1 KiB are
@@ -130,8 +136,8 @@ class Limits:
 
     max_resets: int = 3_000
     """Maximum burst of streams that a client may cancel within a second or two of opening them (rapid reset,
-    CVE-2023-44487). Older streams do not count: a client may legitimately cancel thousands of watches at
-    once."""
+    CVE-2023-44487). Cancelling an older stream does not count towards the limit, because a client may
+    legitimately cancel thousands of watches at once."""
 
     resets_per_second: int = 300
     """Sustained rate of stream resets allowed per second.
@@ -183,7 +189,8 @@ class Limits:
     max_http_body: int = 4 * 1024 * 1024
     """Maximum body size of a plain HTTP request.
 
-    A gRPC server sets this to twice its maximum message size, because base64 in JSON adds a third.
+    A gRPC server sets this limit to twice its maximum message size, because base64 encoding makes JSON bodies
+    a third larger.
     """
 
     close_timeout: float = 5.0
@@ -195,8 +202,9 @@ class Limits:
     max_held: int = 512 * 1024 * 1024
     """Memory that all connections of a server may hold in total, as queued output and unconsumed input.
 
-    The total is checked at every tick. Above the limit, the connections that use the most memory are closed.
-    The default is enough for one client that reaches all its limits, or for many slow readers.
+    The total is checked periodically, together with the timeouts. Above the limit, the connections that use
+    the most memory are closed. The default is enough for one client that reaches all its limits, or for many
+    slow readers.
     """
 
     max_connections: int = 10_000

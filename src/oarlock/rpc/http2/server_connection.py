@@ -20,8 +20,10 @@ _REFUSAL_STRIKES: Final = 3
 """Extra cost, counted against the flood protection limit, of opening more streams than the server allows."""
 
 Accept = Callable[["ServerConnection", int, HeaderBlock], Stream]
-"""Creates the stream object for a request with valid headers. It may raise `Http2StreamError` to reject
-the request."""
+"""Creates the stream object for a request with valid headers.
+
+The callback may raise `Http2StreamError` to reject the request.
+"""
 
 
 class ServerConnection(Connection):

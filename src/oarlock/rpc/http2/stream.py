@@ -32,7 +32,10 @@ class Stream:
     """One HTTP/2 request and its response. On a closed stream, all methods do nothing."""
 
     responded: bool = False
-    """On the client: whether the final response headers have arrived. Any later header block is trailers."""
+    """On the client: whether the final response headers have arrived.
+
+    Any header block after the final response headers contains the trailers.
+    """
 
     fast_data: bool
     """Whether DATA may use the fast path: the peer's side is open, and no content-length must be checked."""
@@ -63,7 +66,11 @@ class Stream:
     """Number of bytes in `queue` that are still to be sent."""
 
     full: bool = False
-    """Whether the send queue is full: true from `Limits.stream_output` bytes until half of that is left."""
+    """Whether the send queue is full.
+
+    The flag is set when the queue reaches `Limits.stream_output` bytes, and cleared when the queue has
+    drained to half that size.
+    """
 
     queued_end: bytes | None = None
     """What ends the stream once its queue is empty: encoded trailers, or b"" for a bare END_STREAM."""
@@ -118,7 +125,10 @@ class Stream:
     # ---- Actions
 
     def send_headers(self, block: bytes, *, end: bool = False) -> None:
-        """Send an encoded header block after all queued data. With ``end``, the block is the trailers."""
+        """Send an encoded header block after all queued data.
+
+        If ``end`` is true, the block contains the trailers and ends the stream.
+        """
         if not self.closed and not self.local_closed:
             self.connection.output.headers(self, block, end)
 
