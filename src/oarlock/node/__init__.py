@@ -4,8 +4,8 @@ The server, the library and the simulator all start their members with `Node`. R
 
 - `rules` has the states and all decisions, as pure functions. The modules `bootstrap` and `high_water_marks`
   have no side effects either.
-- `node` drives the state transitions, `instance` assembles a member's components, and `ports` defines what
-  they need.
+- `node` drives the state transitions, `instance` assembles a member's components, and `ports` defines the
+  settings and interfaces that `Node` needs.
 - `admission` checks each peer during the handshake, and `history` tracks the ID that tells unrelated clusters
   apart.
 - `suspect_data` records why data must not be used, `replacement` obtains a new member ID, and `quarantine`

@@ -6,12 +6,12 @@ receives messages.
 
 - **An initial member without data** may be new, or may have lost its data. A member without data participates
   once enough other initial members confirm that it has never run before: `oarlock.node.bootstrap` explains
-  the rule. If all other initial members have been replaced, a member without data is assumed to have lost its
-  data.
+  the rule. If all other initial members have been replaced, the cluster is not new, so an initial member
+  without data is assumed to have lost its data.
 - **A member with data** may have a stale data directory: see `oarlock.node.high_water_marks`. A member with
   data waits for replies from its reachable peers, for at most one election timeout.
-- **A peer with a different history ID** has an unrelated log, so it is rejected and cannot report data loss
-  for this member: see `oarlock.node.history`.
+- **A peer with a different history ID** has an unrelated log, so the peer is rejected and its claims about
+  this member's data are ignored: see `oarlock.node.history`.
 
 A member that must not use its data fails with `DataLost`. The failed member can then rejoin the cluster with
 a new ID.
@@ -47,14 +47,15 @@ WARN_SECONDS = 2.0
 """Delay before the first warning about missing members. The delay doubles up to `WARN_SECONDS_MAX`."""
 WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
-"""How long an initial member without data still waits to bootstrap after it sees a non-initial member."""
+"""Grace period in which an empty initial member may still bootstrap after it learns that the cluster has
+added a member."""
 _DIALERS_MAX = 16
 _SKIP = (
     "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_founding_check=True` (a Replica)"
 )
 
 _SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
-"""Handshake rejection codes that show that an initial member without data was in the cluster before."""
+"""If a peer rejects an empty initial member with one of these codes, the member was in the cluster before."""
 
 
 class IncarnationStore(Protocol):
@@ -114,7 +115,7 @@ def _no_entries(index: int) -> None:
 
 
 class Admission(HandshakePolicy):
-    """Asks the peers whether this member may participate in Raft, and answers the same question for them.
+    """Checks with the peers that this member has not lost data, and responds to the peers' own checks.
 
     Args:
         patience: seconds to wait for replies before participating with the existing data.
@@ -126,8 +127,8 @@ class Admission(HandshakePolicy):
     Attributes:
         on_admitted: called when this member starts to participate.
         admitted: whether this member participates.
-        fork: an explanation, which is set if this member stopped participating because its leader lacks
-            committed entries.
+        fork: the error message, if this member has stopped participating because its leader lacks committed
+            entries.
     """
 
     def __init__(
@@ -163,8 +164,8 @@ class Admission(HandshakePolicy):
         self._position: Callable[[], tuple[int, int]] | None = None
         self._has_leader: Callable[[], bool] = lambda: False
         self._fail: Callable[[BaseException], None] | None = None
-        """Called on data loss. It is None while `begin` is still running, because `begin` raises errors
-        directly."""
+        """Called on data loss. This callback is None until `begin` returns, because `begin` itself raises
+        the error."""
         self._lost: DataLost | None = None
         self._deferred_to: set[NodeId] = set()
         self._quorum: BootstrapQuorum | None = None
@@ -192,15 +193,15 @@ class Admission(HandshakePolicy):
         has_leader: Callable[[], bool] = lambda: False,
         raft: Raft | None = None,
     ) -> None:
-        """Start the admission check, which calls `take_part` once it passes, possibly after this returns.
+        """Start the check for data loss; `take_part` is called when the check passes, which may be later.
 
         Args:
             configuration: returns the current configuration.
             position: returns this member's term, and the last index of its log.
             fail: called with the error if data loss is detected later.
             has_leader: returns whether this member knows a leader, possibly itself.
-            raft: this member's core. If `raft` is None, only `position` is compared with what the peers have
-                seen from this member.
+            raft: this member's Raft core. If `raft` is None, the check for stale data uses only the term and
+                index that `position` returns.
 
         Raises:
             DataLost: this member has lost its data, or its data is stale.
@@ -250,7 +251,7 @@ class Admission(HandshakePolicy):
                 self._suspect(LossCause.REPLACED)
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
-        """Reject all peers from now on, because this leader and its followers have lost committed entries."""
+        """Reject all peers from now on, because `leader` and its followers have lost committed entries."""
         if self.fork:
             return
         self.fork = f"the leader {leader:x} has lost acknowledged writes: {error}"
@@ -259,7 +260,7 @@ class Admission(HandshakePolicy):
             self._transport.disconnect(peer)
 
     def reject_0_1(self) -> None:
-        """Reject peers that run release 0.1 from now on, and disconnect those that may. Idempotent."""
+        """Reject release 0.1 peers from now on, and disconnect any peer that might run 0.1. Idempotent."""
         if not self._rejects_0_1:
             self._rejects_0_1 = True
             for peer in sorted(self._transport.peer_status()):
@@ -411,7 +412,7 @@ class Admission(HandshakePolicy):
         return configuration.ids == (self._transport.node_id,) and not configuration.removed
 
     def _on_hello(self, hello: Hello, same_history: bool) -> None:
-        """Handle an inbound `Hello`, which shows that the peer expects a member at this address."""
+        """Handle an inbound handshake request, which shows that the peer expects a member at this address."""
         if hello.incarnation:
             return  # the peer has no data either
         if hello.sender in self._dialers or len(self._dialers) < _DIALERS_MAX:
@@ -472,7 +473,8 @@ class Admission(HandshakePolicy):
     def _defer_to(self, peer: NodeId, answer: HelloAccepted | HelloRejected | None) -> None:
         """Let a peer with more committed entries campaign first, in case a majority has stale data.
 
-        Each peer gets one chance, because it may be unable to campaign, for example as a learner.
+        This member delays its election only once per peer, because the peer may be unable to campaign, for
+        example as a learner.
         """
         raft, theirs = self._raft, None if answer is None else answer.history
         if raft is None or theirs is None or raft.leader_id != NOBODY or peer in self._deferred_to:
@@ -553,7 +555,7 @@ class Admission(HandshakePolicy):
             fail(error)
 
     def waiting_for(self) -> str:
-        """List the initial members that have yet to confirm that this member is new, or return ""."""
+        """Return a message naming the initial members that have yet to confirm this member as new, or ""."""
         statuses = self._transport.peer_status()
         missing = []
         for member_id in () if self._quorum is None else self._quorum.missing:
@@ -585,7 +587,7 @@ class Admission(HandshakePolicy):
             )
 
     def _bind(self, hello: Hello, accepted: HelloAccepted) -> HelloAccepted | HelloRejected:
-        """Record an initial member's incarnation (data directory ID), and reject the member if it changed."""
+        """Record an initial member's data directory ID, and reject the member if that ID has changed."""
         try:
             bound = self._record.bind(hello.sender, hello.incarnation)
             rejection = HelloRejected(

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 async def to_completion(work: Awaitable[T]) -> T:
-    """Wait for a thread even on cancellation, so that the data directory stays locked until it finishes."""
+    """Wait for a worker thread even if cancelled, so that the data directory stays locked while in use."""
     running = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(running)

@@ -5,25 +5,24 @@ directory. But a member that has lost data must not participate: Raft relies on 
 entries (dissertation 3.8).
 
 To distinguish a first start from data loss, each initial member keeps a random number in its data directory,
-its *incarnation*. The other initial members durably record the first incarnation that they see from a member,
-and reject any later one. An initial member without data participates once enough other initial members have
-recorded this random number. If a member later loses its directory, it returns with a new incarnation, which
-its peers reject.
+its *incarnation*. The other initial members durably record the first incarnation (data directory ID) that a
+member presents, and reject the member if it later presents a different ID. An initial member without data
+participates once enough other initial members have recorded its data directory ID. If a member later loses
+its directory, it restarts with a new data directory ID, which its peers reject.
 
-**How many are enough?** Up to f = n - quorum of the n initial members may lose their directories, and with
-them the incarnations that they have recorded. The member that asks for confirmation may itself be one of the
-f members that lost their data. If m other initial members are able to record incarnations, the required
-number of confirmations is::
+**How many are enough?** Up to f = n - quorum of the n initial members may lose their directories, including
+the data directory IDs that they have recorded for their peers. The member that asks for confirmation may
+itself be one of the f members that lost their data. If m other initial members are able to record data
+directory IDs, the required number of confirmations is::
 
     (m + f - 1) // 2 + 1
 
-Any two sets of that many members have a common member with intact data, so a member cannot be confirmed as
-new twice. A new member needs two confirmations in a cluster of three, and three confirmations in a cluster of
-five.
+Any two confirmation quorums overlap in a member with intact data, so no member can be confirmed as new twice.
+A new member needs two confirmations in a cluster of three, and three confirmations in a cluster of five.
 
-**Members that run early builds of release 0.1** skip this bootstrap check, and do not record incarnations. If
-too many initial members run such builds, a member without data never gets enough confirmations to
-participate.
+**Members that run early builds of release 0.1** skip this bootstrap check, and do not record data directory
+IDs. If too many initial members run early builds of 0.1, a member without data never gets enough
+confirmations to participate.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ class BootstrapQuorum:
         self._losses = (len(everyone) - 1) // 2
         """How many initial members may lose their directories: n - quorum."""
         self._bound: dict[NodeId, bool] = {}
-        """The peers that have confirmed that this member is new, and whether each already participates."""
+        """Maps each peer that has confirmed this member as new to whether that peer already participates."""
         self._unaware: dict[NodeId, None] = {}
         """The peers whose release is too old to confirm that a member is new (compat: 0.1)."""
         self._new: dict[NodeId, None] = {}
@@ -96,7 +95,7 @@ class BootstrapQuorum:
 
     @property
     def hopeless(self) -> bool:
-        """Whether too many initial members run an old release for this member to ever be confirmed as new."""
+        """Whether this member can never be confirmed as new, because too many peers run an old release."""
         unaware = len(self._unaware)
         return bool(self._others) and len(self._others) - unaware < self._needed(unaware)
 
@@ -106,5 +105,5 @@ class BootstrapQuorum:
         return [member for member in self._others if member not in self._bound]
 
     def _needed(self, excused: int) -> int:
-        """Return the number of confirmations needed if `excused` initial members cannot give one."""
+        """Return how many confirmations are required if `excused` initial members are unable to confirm."""
         return max(1, (len(self._others) - excused + self._losses - 1) // 2 + 1)

@@ -48,7 +48,7 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
                 return
             answering = await _probe(recovered, environment)
             if not obeys(others_answer=bool(answering)):
-                _log.error("--force-new-cluster has no effect: %s still answers", answering)
+                _log.error("--force-new-cluster has no effect: %s is still reachable", answering)
                 return
             cluster_id = await to_completion(
                 in_thread(begin_new_cluster, files, directory, environment.random, environment.date())
@@ -61,14 +61,14 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
             "this member's data was marked as unusable, and may be incomplete: %s", recovered.given_up
         )
     _log.warning(
-        "--force-new-cluster: this member is now the only one of the new cluster %x, with its data up to "
+        "--force-new-cluster: this member now forms the new single-member cluster %x, with data up to "
         "term %d, index %d. Add the other members again with `oarlock member add`",
         *(cluster_id, recovered.term, recovered.index),
     )
 
 
 async def _probe(recovered: RecoveredMember, environment: Environment) -> str:
-    """Describe a peer that responds within `PROBE_SECONDS`; "" if none does.
+    """Return a description of a peer that responds within `PROBE_SECONDS`, or "" if no peer responds.
 
     This member also listens while it probes, so that members that start simultaneously with
     `--force-new-cluster` detect each other.

@@ -1,22 +1,24 @@
 """Forced recovery: starts a new cluster from one member's data, after the permanent loss of a majority.
 
 The member keeps its whole log and appends one entry: a configuration with itself as the only member. The
-effect is as if the member had won an election alone and committed its whole log. The tail of the log may not
-have been committed before, but it is kept, because the lost members may have acknowledged it.
+effect is as if the member had won an election alone and committed its whole log. Even entries that are not
+known to be committed are kept, because the lost members may have committed them.
 
 **The new cluster has a new ID**, because the lost members may come back, and a majority of them could elect a
 leader and serve clients as the old cluster. If the old and the new cluster had the same ID, they would accept
 each other's messages, and acknowledged writes would be lost. The new cluster ID is random, because an
 operator may run a forced recovery on two different members. The new cluster records which cluster it
-supersedes. A member of the old cluster that contacts it stops participating until that member is added again.
+supersedes. If a member of the old cluster contacts the new cluster, the old member stops participating until
+an operator adds it again.
 
 **`--force-new-cluster`** may be left in a unit file, or be part of a template for all members. The flag
-therefore takes effect only if the member has data and none of its peers responds. A start with the flag
-creates the file FORCED, and the flag is ignored while that file exists. A start without the flag removes the
-file. Restoring a backup also creates the file FORCED.
+therefore takes effect only if the member has data and none of its peers responds. Starting with
+`--force-new-cluster` creates the file FORCED, and later starts ignore the flag while that file exists.
+Starting without `--force-new-cluster` removes the file FORCED. Restoring a backup also creates the file
+FORCED.
 
 **Crash safety.** Replacing the file IDENTITY is the commit point between the old cluster and the new one. The
-new IDENTITY also marks the recovery as incomplete, so that the next start can finish it.
+new IDENTITY also marks the recovery as incomplete, so that the next start can finish the recovery.
 """
 
 from __future__ import annotations
@@ -76,16 +78,16 @@ class RecoveredMember(msgspec.Struct, frozen=True):
     member: Member
     """The member, with its `id`, `name` and `peer_urls`."""
     others: tuple[Member, ...]
-    """The other members of its cluster. Empty in a single-member cluster."""
+    """The other members of the surviving member's cluster. Empty in a single-member cluster."""
     cluster_id: int
     term: int
-    """The term of the last entry in its log."""
+    """The term of the last entry in the member's log."""
     index: int
-    """The index of the last entry in its log."""
+    """The index of the last entry in the member's log."""
     given_up: str = ""
     """The reason why this member's data may be incomplete, or "" if no problem is known."""
     history: HistoryStatus | None = None
-    """How and when its cluster was created; None if its data is from release 0.1."""
+    """How and when the member's cluster was created; None if the data is from release 0.1."""
 
 
 Survivor = RecoveredMember  # compat: 0.1
@@ -230,15 +232,14 @@ class _StoredLog(NamedTuple):
     log: Log
     tail: LogTail | None
     reset: CompactedPrefix | None
-    """The last entry that the snapshot covers. It is set only if the log lacks that entry and must be
-    reset."""
+    """The snapshot's last entry, if the log lacks that entry and must therefore be reset."""
     last: CompactedPrefix
     time: Milliseconds
     """Time on the cluster's clock at the last entry."""
     configuration: Configuration
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of an entry; None if it is not among those that were loaded."""
+        """Return the term of an entry, or None if the entry was not loaded."""
         entries = self.log.recovered.entries
         position = index - entries[0].index if entries and self.reset is None else -1
         if 0 <= position < len(entries):
@@ -294,7 +295,7 @@ def _identity(files: Files, path: Path) -> Identity:
 
 
 def examine(files: Files, path: Path) -> RecoveredMember:
-    """Describe a directory's member, and how recent its data is.
+    """Describe the member that owns a data directory, and how recent its data is.
 
     Raises the same exceptions as `recover`, and also `OSError`.
     """

@@ -1,13 +1,14 @@
 """Tracks each peer's *high-water mark*: the latest term, vote and entry that it is known to have stored.
 
 A member that starts with a stale data directory has lost votes and acknowledgements, but cannot detect that.
-Its peers can detect the loss, because they have seen the terms and indexes in the member's votes and
-acknowledgements. The member had stored those terms and entries durably before it sent the messages. A leader
-reports how much of its own log is durable. Each handshake reply includes the high-water mark of the
-connecting member. The connecting member compares that mark with its own data, in
-`oarlock.node.rules.is_stale`.
+The member's peers can detect the loss, because they have seen the terms and indexes in its earlier votes and
+acknowledgements. A member always stores a term or an entry durably before it votes or acknowledges. A leader
+reports how much of its own log is durable. Each handshake reply includes the connecting member's high-water
+mark: the latest term and index seen from that member. The connecting member compares that mark with its own
+data, in `oarlock.node.rules.is_stale`.
 
-High-water marks are not persisted, so a stale directory goes undetected if every peer has restarted since.
+High-water marks are not persisted, so a stale directory goes undetected if every peer has restarted in the
+meantime.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class HighWaterMarks:
         return self._known.get(member, _NONE)
 
     def heard(self, messages: list[Message], term: Term, term_at: Callable[[Index], Term | None]) -> None:
-        """Advance the high-water marks of the senders of these messages.
+        """Record the latest term, vote and acknowledged index of each message's sender.
 
         Args:
             term: this member's current term. An index that a peer acknowledges in the current term refers to

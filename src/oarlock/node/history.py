@@ -1,18 +1,18 @@
 """Tracks the history ID, which identifies the origin of a member's log, and detects peers with another ID.
 
 Cluster IDs and member IDs are derived from flags, so unrelated logs can share them. Each bootstrap, restore
-and forced recovery therefore starts a *history* with a random ID, which every handshake carries. A leader
-commits the history ID as part of the configuration, once all members are connected and support history IDs.
-Until the history ID is committed, the incarnations (random data directory IDs) of the initial members are
-compared instead.
+and forced recovery therefore generates a random *history ID* for the log, and every handshake carries that
+ID. A leader commits the history ID as part of the configuration, once all members are connected and support
+history IDs. Until the history ID is committed, the incarnations (random data directory IDs) of the initial
+members are compared instead.
 
 Logs with the same history ID can still diverge (*fork*), if a majority starts with stale data. To detect a
-fork, members compare *landmarks*: records of a few committed entries of each recent term, which are kept
-after log compaction.
+fork, members compare *landmarks*: the index, term and checksum of a few committed entries from each recent
+term. These records of committed entries are kept even after log compaction.
 
 The history ID is stored in the file HISTORY, and the records for fork detection in the file LANDMARKS.
-Release 0.1 does not update these two files. Each file therefore contains the cluster ID and the member ID,
-and is ignored if the member's IDs have changed since.
+Release 0.1 updates neither HISTORY nor LANDMARKS. Both files therefore contain the cluster ID and the member
+ID, and a file is ignored if those IDs are out of date.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ T = TypeVar("T")
 
 HISTORY, LANDMARKS = "HISTORY", "LANDMARKS"
 CONFLICT_SECONDS = 5.0
-"""How long a peer with a conflicting log is reported after its latest handshake. Peers dial at least once a
-second."""
+"""How long the status keeps reporting a peer's conflicting log after the peer's latest handshake. Peers
+dial at least once a second."""
 _ORIGINS = {origin.value: origin.name.lower() for origin in Origin}
 
 
@@ -114,7 +114,7 @@ def write_history(files: Files, directory: Path, member_id: NodeId, history: His
 def id_of_log(files: Files, directory: Path) -> int:
     """Return the history ID stored in `wal/`, or 0.
 
-    It can differ from HISTORY if the wrong volume is mounted.
+    The log's ID can differ from the ID in the file HISTORY if the wrong volume is mounted.
     """
     with suppress(DataLost):
         found = read_file(files, directory / "wal" / HISTORY, HistoryFile)
@@ -124,7 +124,7 @@ def id_of_log(files: Files, directory: Path) -> int:
 
 
 def check_log_belongs(history: History, log_id: int) -> None:
-    """Raise `SuspectDataError` if the log's history ID differs from that of the other files."""
+    """Raise `SuspectDataError` if the log and the rest of the data directory have different history IDs."""
     if log_id and history.id and log_id != history.id:
         reason = f"the log belongs to history {log_id:x}, but the other files to {history.id:x}"
         raise SuspectDataError(SuspectData(reason, cause=LossCause.MIXED))
@@ -144,7 +144,7 @@ def describe(history: History) -> HistoryStatus:
 
 
 def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
-    """Return the `Landmark` that identifies a log entry, or None if the log does not have the entry."""
+    """Return a log entry's index, term and checksum, or None if the log does not have the entry."""
     term = log.term_at(index)
     if term is None or index <= BOOTSTRAP_INDEX:  # initial members may know each other by different addresses
         return None
@@ -157,7 +157,8 @@ def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
 def logged_id(raft: Raft) -> int:
     """Return the history ID that the log has committed for this member; 0 if there is none yet.
 
-    A new member may replay entries from before a forced recovery, whose history ID does not apply.
+    A new member may replay entries from before a forced recovery; the history ID in those entries is
+    obsolete.
     """
     configuration = raft.committed_configuration
     return configuration.history if raft.id in configuration.ids else 0
@@ -173,7 +174,7 @@ def _term_boundaries(log: RaftLog, last: Index) -> Iterator[Index]:
 
 
 class HistoryTracker:
-    """Tracks the `History` (log origin) of this member, and the one that each peer sent in its handshake.
+    """Tracks the origin (`History`) of this member's log, and the origin that each peer reports for its log.
 
     Args:
         history: the stored history, or a new one.
@@ -217,7 +218,7 @@ class HistoryTracker:
         return replace(self._history, landmarks=rules.thinned((*self._history.landmarks, *found)))
 
     def _committed(self, indexes: Iterator[Index]) -> list[Landmark]:
-        """Return a `Landmark` for each of the given entries that is committed and still in memory."""
+        """Return the index, term and checksum of each given entry that is committed and still in memory."""
         if self._raft is None:
             return []
         log = self._raft.log
@@ -249,8 +250,8 @@ class HistoryTracker:
         """Compare a peer's history with this member's, in a handshake.
 
         Args:
-            learn: whether to copy the history ID and the incarnations from the peer, if the two histories
-                match.
+            learn: whether to copy the history ID and the initial members' data directory IDs from the peer,
+                if the two histories match.
         """
         own, raft = HandshakeParty(self._member_id, self.current()), self._raft
         # Entries in memory allow an exact comparison, whichever landmarks the peer has chosen.
@@ -286,8 +287,8 @@ class HistoryTracker:
     def one_is_empty(self, theirs: History) -> bool:
         """Return whether this member or the peer has no data, in which case no operator has to intervene.
 
-        A peer with only uncommitted entries also appears to have no data, but that peer reports the history
-        conflict in its own status.
+        A peer with only uncommitted entries also counts as having no data here. Such a peer reports the
+        conflict between the logs in its own status.
         """
         own, raft = self.current(), self._raft
         if own.cluster_id != theirs.cluster_id or _is_blank(own) == _is_blank(theirs):
@@ -299,11 +300,11 @@ class HistoryTracker:
         return self._peers.get(peer)
 
     def forget(self, peer: NodeId) -> None:
-        """Discard a peer's recorded `History`, because its handshake shows that it was downgraded to 0.1."""
+        """Discard the `History` recorded for a peer that has been downgraded to release 0.1."""
         self._peers.pop(peer, None)
 
     def update(self) -> None:
-        """Update this member's `History` from the committed log, and compare it with every peer's again."""
+        """Update this member's `History` from the committed log, and recheck all peers for conflicts."""
         raft = self._raft
         if raft is None:
             return
@@ -354,7 +355,7 @@ def _is_blank(history: History) -> bool:
 
 
 def _remember(known: dict[NodeId, T], peer: NodeId, value: T) -> None:
-    """Add a peer to a dictionary, evicting the oldest entry if it is full, to bound memory use."""
+    """Add a peer to a size-limited dictionary, evicting the oldest entry if the dictionary is full."""
     if peer not in known and len(known) >= MEMBERS_MAX:
         del known[next(iter(known))]
     known[peer] = value

@@ -1,8 +1,7 @@
 """Opens a member's components in dependency order, and closes them in reverse.
 
-::
-
-    data directory (lock) → history → transport → state machine → snapshots, log → runtime → background work
+The components are opened in this order: data directory lock, history ID, transport, state machine, snapshots
+and log, runtime, background tasks.
 """
 
 from __future__ import annotations
@@ -56,9 +55,9 @@ from oarlock.wire.handshake import History, JoinResponse, Origin
 _log = logging.getLogger("oarlock.node")
 
 SWEEP_SECONDS = 2.0
-"""Interval between checks for quarantined data that was deleted or is no longer needed."""
+"""How often to check whether quarantined data has been deleted or is no longer needed."""
 MOUNT_SECONDS = 1.0
-"""Interval between checks that no other directory was mounted over the data directory."""
+"""How often to check whether a volume has been mounted over the data directory."""
 
 
 class MemberIds(NamedTuple):
@@ -69,7 +68,9 @@ class MemberIds(NamedTuple):
 
 
 class MemberInstance:
-    """The components of a running member. A member that is reopened or gets a new ID has a new instance.
+    """The components of a running member.
+
+    A new instance is created whenever the member is reopened or gets a new ID.
 
     Args:
         quarantines: the directories of quarantined old data in the data directory. The instance keeps this
@@ -175,7 +176,10 @@ class MemberInstance:
             self._store_peers(directory.path)
 
     def exclude_0_1(self) -> None:
-        """Keep release 0.1 out of the data directory and the cluster, permanently. Raises `StorageError`."""
+        """Permanently prevent release 0.1 from opening the data directory or connecting to this member.
+
+        Raises `StorageError`.
+        """
         if self._directory is not None:
             self._directory.mark_extended()
         self.admission.reject_0_1()
@@ -314,7 +318,7 @@ class MemberInstance:
                 pass  # the next write reports a failed disk
 
     async def _sweep(self, path: Path) -> None:
-        """Delete quarantined data that the cluster provably has, and stop tracking data that is gone."""
+        """Delete quarantined data once the cluster provably has all of it, and stop tracking deleted data."""
         runtime, in_thread = self.runtime, self._environment.host().in_thread
         while self._quarantines:
             await asyncio.sleep(SWEEP_SECONDS)

@@ -1,8 +1,9 @@
 """`Node`: drives one member through its life cycle.
 
-If a member's data is lost, stale or corrupt, the node closes it and requests a new ID from the cluster.
-Between attempts, the member re-examines its data, because the right volume may have been mounted. The old
-data is moved into quarantine only after the cluster has accepted the member's new ID.
+If a member's data is lost, stale or corrupt, the node closes the member and requests a new ID from the
+cluster. Between requests for a new ID, the member re-examines its data, because an operator may have mounted
+the correct volume in the meantime. The old data is moved into quarantine only after the cluster has accepted
+the member's new ID.
 """
 
 from __future__ import annotations
@@ -65,8 +66,8 @@ class Node:
     Attributes:
         state: where the member is in its life cycle.
         on_state: called when `state` changes.
-        runtime: runs the member. It is None until the member has loaded its log, and while the member is
-            closed.
+        runtime: runs the member. `runtime` is None until the member has loaded its log, and while the member
+            is closed.
         instance: the member's components, as of the last time that it was opened.
     """
 
@@ -141,7 +142,7 @@ class Node:
             await self.instance.parts.aclose()
 
     async def _close(self, error: BaseException) -> None:
-        """Close the member after an error. The shutdown counts as clean unless the disk state is unknown."""
+        """Close the member after an error. The shutdown counts as clean if the disk state is known."""
         self.runtime = None
         self._enter(State.STARTING, self._waiting)
         if self.instance is not None and isinstance(error, _RECOVERABLE):
@@ -187,7 +188,7 @@ class Node:
                     raise
 
     async def _handle(self, error: BaseException) -> SuspectData | None:
-        """Convert an error into the reason why the member must not use its data.
+        """Convert an error into a record of why the member must not use its data.
 
         If the member cannot continue, halt it or raise an exception.
         """
@@ -328,7 +329,8 @@ class Node:
             if join_response is not None:
                 await self._quarantine(path, suspicion)
                 _log.warning(
-                    "this member returns as %x, and gets its data from the others", join_response.member_id
+                    "this member rejoins as %x, and will receive its data from the leader",
+                    join_response.member_id,
                 )
             elif not rules.is_proven(suspicion.cause):
                 clear_suspicion(self._files, path)
@@ -400,7 +402,7 @@ class Node:
         )
         self._quarantines = quarantine.quarantines(self._files, path)
         if target is not None:
-            _log.warning("this member's earlier data is in quarantine: %s", target)
+            _log.warning("this member's old data has been quarantined in %s", target)
 
     # ---- Opening
 
@@ -437,7 +439,7 @@ class Node:
         return runtime
 
     async def _find_others(self, instance: MemberInstance) -> None:
-        """Look up the peers' addresses for the transport, unless a leader sends a configuration first."""
+        """Look up the peers' addresses for the transport; stop early if a leader sends a configuration."""
         bootstrap, runtime = self._settings.bootstrap, instance.runtime
         if bootstrap is not None:
             urls = set(self._settings.peer_urls)

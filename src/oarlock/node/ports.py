@@ -43,9 +43,9 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     peer_urls: tuple[str, ...]
     """The URLs at which peers reach this member."""
     data_dir: Path | None
-    """If it is None, all data is kept in memory."""
+    """The data directory, or None to keep all data in memory."""
     bootstrap: Bootstrap | None
-    """None if this member joins an existing cluster when it has no data."""
+    """The cluster to create if this member has no data, or None to join an existing cluster instead."""
     join: tuple[str, ...] = ()
     """Peer URLs of members of the cluster to join."""
     peers: tuple[Member, ...] = ()
@@ -114,7 +114,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReopenRequired(StorageError):
-    """The member can continue in this process after it is closed and reopened."""
+    """The member must be closed and reopened, but the process can keep running."""
 
 
 class HaltRequired(StorageError):
@@ -143,10 +143,14 @@ class Application:
     def has_started(self, learner: Member) -> bool:
         """Return whether a learner is known to have run before.
 
-        If the answer is unknown, the peer handshake still detects a learner that has lost its data.
+        Returning False when in doubt is safe, because the peer handshake also detects a learner that has lost
+        its data.
         """
         return False
 
     async def diagnose(self, error: BaseException) -> BaseException:
-        """Before closing, convert an error to `ReopenRequired`, `HaltRequired` or `DataLost` if it fits."""
+        """Reclassify a failure as `ReopenRequired`, `HaltRequired` or `DataLost`, where appropriate.
+
+        This method is called before the member is closed.
+        """
         return error

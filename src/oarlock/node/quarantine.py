@@ -1,4 +1,4 @@
-"""Moves a replaced member's old data aside, and deletes it once the cluster provably has all of it.
+"""Quarantines a replaced member's old data, and deletes the data once the cluster provably has a full copy.
 
 Even a cluster with a working quorum may lack some of the data that a replaced member had. A replaced member's
 data is therefore moved to `quarantine/NAME` in the data directory. Each such subdirectory, called a
@@ -37,7 +37,7 @@ RECORD = "QUARANTINE"
 _FILES = (LANDMARKS, HISTORY, "FOUNDING", "LAST_USE", "IDENTITY")
 """The metadata files of a data directory, in the order in which they are moved into quarantine."""
 _PARTS = ("wal", "snapshots", "kv")
-"""Only the files in these directories are moved, because each directory may be a mount point."""
+"""These directories may be mount points, so their files are moved but the directories stay in place."""
 _NO_DATA = (RESERVE_NAME, PREPARED_NAME)
 _OWN_NAME = re.compile(
     r"(\d{20}\.log|[0-9a-f-]{16,}\.(snap|part|tmp)|(data|lock)\.mdb|HISTORY)(\.later|\.tmp)*"
@@ -86,7 +86,7 @@ def move_to_quarantine(files: Files, directory: Path, suspicion: SuspectData, no
         now: Unix time.
 
     Returns:
-        The quarantine; None if the data consisted only of the bootstrap entry.
+        The quarantine directory, or None if the data consisted only of the bootstrap entry.
 
     Raises:
         StorageError: the disk failed. The next start resumes the move.
@@ -117,7 +117,7 @@ def move_to_quarantine(files: Files, directory: Path, suspicion: SuspectData, no
 
 
 def quarantines(files: Files, directory: Path) -> dict[Path, QuarantineRecord]:
-    """Return the quarantines in a data directory, oldest first."""
+    """Return the directories of quarantined data in a data directory, oldest first."""
     found = {}
     try:
         names = _names(files, directory / QUARANTINE)
@@ -140,7 +140,7 @@ def delete(files: Files, quarantine: Path) -> None:
     """Delete a quarantine. The file QUARANTINE is deleted last, so an interrupted deletion is retried.
 
     Raises:
-        StorageError: the quarantine is in use, or has files that no member has written.
+        StorageError: the quarantine directory is in use, or contains files that Oarlock did not write.
         OSError: the disk failed.
     """
     if _has_foreign_files(files, quarantine):
@@ -161,7 +161,7 @@ def _is_blank(extent: LogExtent | None) -> bool:
 
 
 def _has_foreign_files(files: Files, quarantine: Path) -> bool:
-    """Return whether a quarantine has files that an operator may have added, such as a backup."""
+    """Return whether a quarantine directory has files that an operator may have added, such as a backup."""
     known = {*_FILES, *_PARTS, RECORD, "LOCK"}
     if any(name.removesuffix(".tmp") not in known for name in _names(files, quarantine)):
         return True

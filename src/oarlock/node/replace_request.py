@@ -21,7 +21,7 @@ from oarlock.storage.datadir import unusable
 
 
 def request_replacement(path: Path) -> None:
-    """Make a member request a new ID at its next start, from any cluster that runs at its peers' addresses.
+    """Make a member request a new ID at its next start, from whichever cluster its peers then belong to.
 
     Raises:
         UsageError: the member knows no peers, or the data belongs to another user.
@@ -46,7 +46,10 @@ def request_replacement(path: Path) -> None:
 
 
 def cancel_replacement(path: Path) -> bool:
-    """Cancel a replacement request, and return whether there was one. Raises like `request_replacement`."""
+    """Cancel a replacement request, and return whether a request was pending.
+
+    Raises the same exceptions as `request_replacement`.
+    """
     files = RealFiles()
     _check(path)
     with locked(files, path, create=True):

@@ -1,8 +1,9 @@
 """Gives new members their IDs, and replaces members that cannot use their data.
 
 `oarlock.runtime.replacement` explains how a member rejoins with a new ID. The rejoining member chooses its
-new ID itself, and retries until the cluster has accepted that ID. The request is therefore idempotent,
-whichever member handles it. `oarlock.node.quarantine` explains what happens to the member's old data.
+new ID itself, and retries until the cluster has accepted that ID. A request to rejoin is therefore
+idempotent, whichever member handles it. `oarlock.node.quarantine` explains what happens to the member's old
+data.
 """
 
 from __future__ import annotations
@@ -180,7 +181,7 @@ class JoinHandler:
     def _reject_lost_member(
         self, configuration: Configuration, join: Join, found: Member
     ) -> JoinResponse | HelloRejected:
-        """Reject a server that has lost its data but does not request a new ID."""
+        """Reject a server that has lost its data but has not requested a new ID."""
         answer = invitation_for(configuration, self._cluster_id, join)
         if isinstance(answer, HelloRejected):
             return answer
@@ -210,5 +211,5 @@ class JoinHandler:
         else:
             self._problem = ""
             _log.warning(
-                "member %s (%x) has lost its data, and returns as %x", lost.label, lost.id, change.add[0].id
+                "member %s (%x) has lost its data, and rejoins as %x", lost.label, lost.id, change.add[0].id
             )

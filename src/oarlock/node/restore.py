@@ -29,10 +29,9 @@ from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
 T = TypeVar("T")
 
 UNFINISHED = ".oarlock-restoring"
-"""The staging directory. If this directory exists but the file IDENTITY does not, a restore was
-interrupted."""
+"""The staging directory. If it exists but the file IDENTITY is missing, a restore was interrupted."""
 _PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, "IDENTITY")
-"""The parts of a data directory, in the order in which they are moved. The lock file is not moved."""
+"""The contents of a data directory, in the order in which they are moved. The lock file is not moved."""
 TERM = 1
 """Term of the restored state. A new cluster starts in the same term: see `oarlock.raft.bootstrap`."""
 

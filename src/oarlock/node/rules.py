@@ -37,7 +37,7 @@ class State(enum.StrEnum):
     SUSPECT = "suspect"
     """The member does not use its data, and requests a new ID from its cluster."""
     HALTED = "halted"
-    """The member cannot apply an entry, and waits to be restarted with fixed software."""
+    """The member cannot apply an entry, and waits to be restarted with a bug fix or a newer release."""
 
 
 TRANSITIONS = {
@@ -107,7 +107,7 @@ def _same_history(own: HandshakeParty, peer: HandshakeParty, known: bool) -> boo
 
 
 def _agreements(one: History, other: History) -> list[bool]:
-    """For each initial member in both histories, return whether both record the same data directory ID."""
+    """Compare the data directory IDs that two histories record, with one result per common initial member."""
     theirs = dict(other.incarnations)
     return [incarnation == theirs[member] for member, incarnation in one.incarnations if member in theirs]
 
@@ -125,7 +125,7 @@ def has_forked(one: Iterable[Landmark], other: Iterable[Landmark]) -> bool:
 
 
 def merged(own: HandshakeParty, peer: History) -> History:
-    """Merge a peer's `History` into this member's matching `History`, leaving `landmarks` unchanged."""
+    """Add a compatible peer's history ID and data directory IDs to this member's `History`."""
     history = own.history
     if history.origin == Origin.UPGRADE != peer.origin and not peer.id:
         return history  # it may be an initial member that has started without its volume
@@ -136,13 +136,13 @@ def merged(own: HandshakeParty, peer: History) -> History:
 
 
 def with_incarnations(history: History, member: NodeId, known: dict[NodeId, int]) -> History:
-    """Add as many incarnations to a `History` as its size limit allows, always including this member's."""
+    """Store data directory IDs in a `History` up to its size limit, starting with this member's own ID."""
     kept = sorted(known.items(), key=lambda item: (item[0] != member, item[0]))[:INCARNATIONS_MAX]
     return replace(history, incarnations=tuple(sorted(kept)))
 
 
 def thinned(landmarks: Iterable[Landmark]) -> tuple[Landmark, ...]:
-    """Return only the first and the last `Landmark` of each recent term, to limit the size of a handshake."""
+    """Keep only the first and the last recorded entry of each recent term, to limit the handshake's size."""
     by_index = {landmark.index: landmark for landmark in sorted(landmarks)}  # preferably with a checksum
     kept: list[Landmark] = []
     for _, of_term in groupby(by_index.values(), key=lambda landmark: landmark.term):
@@ -203,9 +203,9 @@ class LogPosition(NamedTuple):
 def is_stale(own: LogPosition, mark: HighWaterMark) -> bool:
     """Return whether a member's data lacks a term, vote or entry that a peer has seen from it.
 
-    A leader of a later term may have replaced acknowledged entries, so the log is checked only if the member
-    is still in the term in which the peer last saw it. Comparing log lengths is not enough, because stale
-    data may have a longer tail that was later truncated.
+    The log is checked only if the member's term equals the term that the peer last saw, because a later
+    leader may have overwritten acknowledged entries. Comparing log lengths is not enough, because stale data
+    may have a longer tail that was later truncated.
     """
     if own.term != mark.term:
         return own.term < mark.term
@@ -219,13 +219,13 @@ def is_stale(own: LogPosition, mark: HighWaterMark) -> bool:
 def yields_to(own: HandshakeParty, peer: HandshakeParty, *, has_data: bool, alone: bool) -> LossCause | None:
     """Return why a member must abandon its data and join a conflicting peer's cluster, or None.
 
-    A member leaves its cluster only if that cluster was bootstrapped automatically, or if an operator has
-    replaced it in a forced recovery.
+    A member leaves its own cluster in only two cases: the cluster was bootstrapped automatically, or an
+    operator has replaced the cluster in a forced recovery.
 
     Args:
         has_data: whether the member has anything but the bootstrap entry.
-        alone: whether its cluster has never had another member. Such a member only asks this about peers
-            that have dialed it, whose cluster therefore has a member with this address.
+        alone: whether this member has always been the only member of its cluster. If `alone` is true, `peer`
+            has dialed this member, so the peer's cluster has a member at this address.
     """
     ours, theirs = own.history, peer.history
     if supersedes(theirs, ours):
@@ -242,7 +242,7 @@ def yields_to(own: HandshakeParty, peer: HandshakeParty, *, has_data: bool, alon
 
 
 def is_proven(cause: LossCause) -> bool:
-    """Return whether detected data loss must be recorded on disk, because only peers have the evidence.
+    """Return whether this kind of data loss must be recorded on disk, because the data does not reveal it.
 
     Other kinds of data loss are detected again at the next start.
     """
@@ -270,7 +270,7 @@ def history_to_rejoin(cause: LossCause, own: History | None) -> History | None:
 
 
 def may_replace(own: History, wanted: History | None) -> bool:
-    """Return whether this cluster may give a new ID to a member that expects the history `wanted`."""
+    """Return whether this cluster may give a new ID to a member that wants to rejoin the cluster `wanted`."""
     return (
         wanted is None
         or supersedes(own, wanted)
@@ -303,9 +303,9 @@ def remedy(*, rebuilt: bool, damaged: bool, entry: Index, failed_before: Index) 
     """Choose the response to a state machine failure.
 
     Args:
-        rebuilt: whether the state machine was rebuilt and has not passed a consistency check against a
-            majority since.
-        damaged: whether the state is unreadable or differs from the majority's, regardless of any entry.
+        rebuilt: whether the state machine was rebuilt and has yet to pass a consistency check against a
+            majority.
+        damaged: whether the state itself is unreadable or differs from the majority's state.
         entry: the entry that failed; 0 if none did.
         failed_before: the entry that failed before the state was rebuilt; 0 if none did.
     """
@@ -324,13 +324,13 @@ class LogExtent(msgspec.Struct, frozen=True):
 
     history: History
     last: Landmark
-    """The last entry of its log."""
+    """The last entry in the directory's log."""
     commit_index: Index
     """The last entry known to be committed, according to the log, a snapshot or the state machine."""
 
 
 def is_redundant(cause: LossCause, extent: LogExtent | None, current: History) -> bool:
-    """Return whether the cluster is proven to have committed everything that quarantined data has.
+    """Return whether the cluster has provably committed every entry in the quarantined data.
 
     Two logs that have an entry with the same index and term are identical up to that entry (dissertation
     3.5). Uncommitted entries are ignored if the cluster has overwritten them in a later term, because Raft

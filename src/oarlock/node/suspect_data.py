@@ -21,7 +21,7 @@ from oarlock.storage.files import Files, RealFiles
 
 LOST, PEERS = "LOST", "PEERS"
 _WAS_PROVEN = ("old copy", "data names no other")
-"""compat: 0.1 stored only a message, in which these words indicate a stale data directory."""
+"""Release 0.1 stored only a message, in which these words indicate a stale data directory (compat: 0.1)."""
 
 
 class SuspectData(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class SuspectData(msgspec.Struct, frozen=True):
     """The state machine's applied index. An applied entry is known to be committed, even if the stored commit
     index is lower."""
     quarantine: str = ""
-    """The name of the quarantine directory for the old data. It is set once the member has a new ID."""
+    """The name of the quarantine directory for the old data. The name is set once the member has a new ID."""
     earlier: SuspectData | None = None
     """The record that the file LOST held before an operator requested the member's replacement."""
 
@@ -57,7 +57,7 @@ class PeersFileContent(msgspec.Struct, frozen=True):
 
 
 def suspicion_of(error: BaseException) -> SuspectData:
-    """Convert one of the errors in `oarlock.errors.LOST_DATA` to a `SuspectData` record."""
+    """Convert a data loss error (`oarlock.errors.LOST_DATA`) to a `SuspectData` record."""
     return error.suspicion if isinstance(error, SuspectDataError) else SuspectData(str(error))
 
 
@@ -82,7 +82,7 @@ def clear_suspicion(files: Files, directory: Path) -> None:
 
 
 def _set_format(files: Files, directory: Path, version: int) -> None:
-    """Set the directory's format version, so that builds that would ignore the file LOST cannot open it."""
+    """Set the data directory's format version, to lock out older builds that would ignore the file LOST."""
     with suppress(DataDirError):  # those releases also reject a damaged file
         identity = DataDir.identity(directory, files)
         if identity is not None and identity.format_version != version and not identity.recovering:
@@ -92,7 +92,7 @@ def _set_format(files: Files, directory: Path, version: int) -> None:
 def stored_suspicion(directory: Path, files: Files | None = None) -> SuspectData | None:
     """Return the content of the file LOST, or None if there is no such file.
 
-    Raises `StorageError` if it cannot be read.
+    Raises `StorageError` if the file cannot be read.
     """
     try:
         found = read_file(files or RealFiles(), directory / LOST, SuspectData)
