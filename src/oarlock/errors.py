@@ -6,7 +6,7 @@
     ├── InvariantViolated          a bug in Oarlock: please report it
     │   └── LogForked              the leader lacks committed entries, because a majority had stale data
     ├── UsageError                 an argument, flag, file or address is wrong
-    │   ├── NotAvailable           something that the settings name is missing now, but may appear
+    │   ├── NotAvailable           a resource named in the settings does not exist yet
     │   └── HistoryError           a history that cannot be checked (in oarlock.linearizability)
     ├── StorageError
     │   ├── CorruptLog             the log is damaged, and not just by an interrupted write
@@ -26,21 +26,21 @@
     │   ├── OutcomeUnknown         the command may or may not be applied
     │   ├── CommandFailed          the command raised an exception
     │   ├── SessionExpired
-    │   ├── WrongVersion           the cluster's version of the state machine does not allow it
+    │   ├── WrongVersion           the cluster's state machine version does not allow the request
     │   ├── ChangeRefused          a membership change or leadership transfer is not allowed
     │   └── Stopped                this member is stopping or has stopped
-    ├── LeadershipLost             this member has stepped down, or may have: see `Replica.leadership`
-    ├── LockLost                   the lease of a lock, a semaphore or a task has expired, or may have
+    ├── LeadershipLost             this member may no longer be the leader: see `Replica.leadership`
+    ├── LockLost                   the lease of a lock, a semaphore or a task may have expired
     ├── RpcError                   a gRPC call failed (in oarlock.rpc.grpc)
     ├── Full                       a replicated collection is full (in oarlock.batteries)
     ├── CaptureFailed              the state could not be captured for a snapshot (in oarlock.machine)
     ├── StormFailed                a state machine has failed its test (in oarlock.sim)
     ├── Compacted                  a watch needs compacted revisions (in oarlock.client)
-    │   └── ClusterRestored        the cluster has lost the history that a watch has followed
+    │   └── ClusterRestored        a watch cannot resume, because the cluster was restored or replaced
     └── LeaseLost                  a lease has ended, along with its lock or leadership (in oarlock.client)
 
-Details are in attributes, so that no program has to parse messages. For example, `outcome_unknown` of a
-`RequestError` says whether the command may still be applied.
+Exceptions expose their details as attributes, so that no program has to parse error messages. For example,
+`outcome_unknown` of a `RequestError` says whether the command may still be applied.
 """
 
 from __future__ import annotations
@@ -59,13 +59,13 @@ class OarlockError(Exception):
 
 
 class InvariantViolated(OarlockError):
-    """A bug in Oarlock has violated a rule that keeps the data correct. The process must not continue."""
+    """A bug in Oarlock has violated a safety invariant. The process must not continue."""
 
 
 class LogForked(InvariantViolated):
     """The leader lacks committed entries.
 
-    A fork indicates a bug, unless a majority was started with stale data.
+    The cause is either a bug, or a majority of members that was started with stale data.
     """
 
 
@@ -111,7 +111,7 @@ class CorruptSnapshot(StorageError):
 
     Attributes:
         path: The damaged file.
-        reason: What is wrong with it.
+        reason: What is wrong with the file.
     """
 
     def __init__(self, path: Path | str, reason: str) -> None:
@@ -170,7 +170,7 @@ class LeadershipLost(OarlockError):
 
 
 class LockLost(OarlockError):
-    """The lease of a lock, a semaphore or a task has expired, or may have: another process may hold it."""
+    """The lease on a lock, a semaphore or a task may have expired, so another process may be the holder."""
 
 
 class SnapshotUnavailable(OarlockError):
@@ -200,7 +200,10 @@ class NotLeader(RequestError):
 
 
 class Busy(RequestError):
-    """A limit was reached, for example the number of waiting requests. Nothing was done: try again later."""
+    """A limit was reached, for example the number of waiting requests.
+
+    The request had no effect: try again later.
+    """
 
 
 class OutOfSpace(Busy):
@@ -236,8 +239,8 @@ class CommandFailed(RequestError):
 class SessionExpired(RequestError):
     """The client session has expired or never existed. This call did not execute the command.
 
-    If the call retried an earlier attempt, the cluster no longer knows whether that attempt executed the
-    command (Raft dissertation, 6.3).
+    If the call was a retry, the cluster no longer knows whether an earlier attempt executed the command (Raft
+    dissertation, 6.3).
     """
 
 
@@ -264,7 +267,7 @@ class ChangeReason(enum.IntEnum):
     NOT_FOUND = 2
     """There is no such member."""
     ALREADY_THERE = 3
-    """A member with this ID, name or one of these peer URLs exists."""
+    """An existing member already has the same ID, name or peer URL."""
     WAS_REMOVED = 4
     """The member was removed, and its ID cannot be reused."""
     NOT_A_LEARNER = 5
@@ -280,7 +283,7 @@ class ChangeReason(enum.IntEnum):
     INVALID = 10
     """The change contradicts itself."""
     NO_TARGET = 11
-    """There is no transfer target: the chosen member is not a voter, not connected, or does not exist."""
+    """There is no transfer target: the chosen member is a non-voter, is disconnected, or does not exist."""
     ABORTED = 12
     """The leadership transfer timed out, and the old leader remains the leader."""
 

@@ -1,10 +1,9 @@
 """Checks whether a history of operations is linearizable, according to a model of the object.
 
 The operations are validated, parsed and, if the model allows it, partitioned by key. The checker then
-searches each partition for a linearization. The searches run round-robin with a growing step budget, so a
-partition that is slow to check does not prevent the checker from finding a violation in another partition. If
-the step or memory limit is reached before a violation is found, the verdict is UNDECIDED, which is not a
-pass.
+searches each partition for a linearization. The searches run round-robin with a growing step budget, so one
+slow partition cannot hide a violation in another partition. If the step or memory limit is reached before a
+violation is found, the verdict is UNDECIDED, which is not a pass.
 """
 
 from __future__ import annotations
@@ -23,7 +22,10 @@ from oarlock.linearizability.search import Search
 STEPS_MAX = 20_000_000
 """The default step budget: about a minute of CPU time."""
 POINTS_MAX = 3_000_000
-"""Maximum number of memoized search states across all partitions. This many states take less than 1 GB."""
+"""Maximum number of memoized search states across all partitions.
+
+At this limit, the states use less than 1 GB of memory.
+"""
 BRIEF = 120
 """Maximum length of an argument or result in a message."""
 _FIRST_STEPS = 2_000
@@ -64,11 +66,14 @@ class Partition(msgspec.Struct):
     verdict: Verdict
     steps: int = 0
     order: list[int] = []
-    """The indices of the operations in linearized order. For a VIOLATION, a longest partial linearization."""
+    """The indices of the operations in linearized order.
+
+    For a VIOLATION, the list holds the longest partial linearization found.
+    """
     dead_ends: list[DeadEnd] = []
     """For a VIOLATION, the longest partial linearizations that end in distinct states."""
     blocked: int | None = None
-    """For a VIOLATION, the first operation, by return time, that fits into no partial linearization."""
+    """For a VIOLATION, the earliest-returning operation that fits into no partial linearization."""
     conflict: str = ""
     """An explanation of the VIOLATION, if it is caused by two operations that contradict each other."""
 
@@ -174,7 +179,7 @@ def _split(operations: Sequence[Operation], model: Model[Any]) -> list[tuple[str
 def _search(
     searches: list[Search], steps_max: int, points_max: int, stop: Callable[[], bool] | None, one_round: bool
 ) -> None:
-    """Search the partitions round-robin with more steps per round, until the verdict or a limit is reached.
+    """Search the partitions round-robin with a growing step budget, until a verdict or a limit is reached.
 
     Args:
         one_round: a violation is already known, so one round is enough.

@@ -1,14 +1,14 @@
 """Histories for the checker: each client's requests, their timing, and the responses.
 
-A history is a file of JSON lines. The first line is a header, each following line is one operation::
+A history is a file of JSON lines. The first line is a header, and each following line is one operation::
 
     {"oarlock_history": 1, "model": "kv"}
     {"client": 1, "key": "k", "call": 1, "return": 3, "op": "put", "args": ["a"], "result": {"revision": 2}}
     {"client": 2, "key": "k", "call": 2, "return": null, "op": "delete"}
 
 All times come from one clock, in any unit. An operation without a `return` got no response: it may take
-effect at any time after its call, or never. Clients omit operations that definitely failed. If one
-operation's return time equals another operation's call time, the two count as concurrent. A coarse clock
+effect at any time after its call, or never. Operations that definitely failed are left out of the history. If
+one operation's return time equals another operation's call time, the two count as concurrent. A coarse clock
 therefore causes no false positives.
 
 A client has one operation in flight at a time. A client starts its next operation after a response or a
@@ -76,7 +76,7 @@ class History(msgspec.Struct, frozen=True):
     operations: Sequence[Operation]
     model: str = ""
     lines: Sequence[int] = ()
-    """Line number of each operation, if they were read from a file."""
+    """The line number of each operation, if the history was read from a file."""
 
 
 class _Header(msgspec.Struct, forbid_unknown_fields=True):
@@ -125,8 +125,8 @@ def validate(operations: Sequence[Operation], lines: Sequence[int] | None = None
     """Check that times are finite and ordered, and that completed operations of one client do not overlap.
 
     Raises:
-        HistoryError: a check failed. The error has the line number or, without `lines`, the operation's
-            number.
+        HistoryError: a check failed. The error includes the line number, or the operation's number if `lines`
+            is not given.
     """
 
     def wrong(index: int, message: str) -> HistoryError:

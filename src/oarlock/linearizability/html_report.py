@@ -1,4 +1,4 @@
-"""An HTML page with pictures that show why a history is not linearizable.
+"""An HTML page with diagrams that show why a history is not linearizable.
 
 The page is one file without scripts, fonts or network access.
 """

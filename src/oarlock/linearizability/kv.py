@@ -18,16 +18,16 @@ keys that occur in it.
 What is checked
 ---------------
 
-All keys share one revision, so they are not independent. Two checks together account for the shared revision:
+All keys share one revision counter, so the keys are not independent. Two checks together account for the
+shared revision counter:
 
 1. *Each key separately.* The state is the value with its create and mod revisions and its version. Each write
-   gets a revision higher than the key's previous revision. Answered operations take effect in the order of
-   their revisions:
-  a read that saw revision r comes after all writes up to r, and before all later ones.
+   gets a revision higher than the key's previous revision. Operations that got a response take effect in
+   revision order: a read at revision r comes after all writes up to r, and before all later writes.
 2. *Across keys* (`across`, one sweep over all events). If one operation returned before another was called,
-  the later one does not show a lower revision. A write has a higher revision than any operation that returned
-  before it was called. No two writes have the same revision. If a read shows that one key was created or
-  changed at a revision, no write to another key has this revision.
+  the later operation must not report a lower revision. A write has a higher revision than any operation that
+  returned before it was called. No two writes have the same revision. If a read shows that one key was
+  created or changed at a revision, no write to another key has this revision.
 
 The per-key and cross-key checks find every violation if all revisions are known. If writes to two keys both
 have unknown revisions, the per-key checks may assign the same revision to both writes, and so miss a
@@ -36,8 +36,8 @@ violation. The proof is in `docs/internals/decisions/0006-keys-are-checked-separ
 While a write's revision is unknown, the model keeps bounds for that revision. The bounds exclude revisions
 that are known to belong to other writes. Once a response reveals a write's revision, the exact value replaces
 its bounds. If a write got no response but a client observed its unique value, the write certainly took
-effect, as in `oarlock.linearizability.register`. A write whose value nobody observed still matters, because
-it increments the key's version. All such values are replaced by one placeholder.
+effect, as in `oarlock.linearizability.register`. A write still matters if no client observed its value,
+because the write increments the key's version. All unobserved values are replaced by one placeholder.
 """
 
 from __future__ import annotations
@@ -57,10 +57,11 @@ from oarlock.linearizability.values import UNOBSERVED, show
 Create = int | tuple[int, int]
 """A key's create revision, or lower and upper bounds for it. An upper bound of 0 means no bound is known."""
 State = tuple[Any, Create, int, int]
-"""Value, create revision, mod revision, version.
+"""The state of a key: value, create revision, mod revision and version.
 
 A negative mod revision -n means that the real revision is unknown but at least n. Version 0 means that the
-key does not exist. The mod revision is then a lower bound for the revision at which the key was deleted.
+key does not exist. For a key that does not exist, the mod revision is a lower bound for the revision at which
+the key was deleted.
 """
 
 
@@ -174,7 +175,7 @@ class KeyValueModel(Model[State]):
 
 
 def _bind(state: State, kv: Any, revision: int) -> State | None:
-    """Narrow the state's unknown revisions to match a returned key-value pair; None if they cannot match."""
+    """Narrow the state's unknown revisions to match a returned key-value pair; return None on a mismatch."""
     value, create, mod, version = state
     if kv is None:
         return state if version == 0 and (not revision or revision >= mod) else None
@@ -205,7 +206,7 @@ def _must_equal(state: State, target: str, expected: Any) -> bool:
 
 
 def _assume(state: State, target: str, expected: Any) -> State | None:
-    """Return the state, assuming that a compare-and-swap succeeded; None if it cannot succeed."""
+    """Return the state implied by a successful compare-and-swap, or None if the comparison must fail."""
     if _must_equal(state, target, expected):
         return state
     value, create, mod, version = state
@@ -230,7 +231,7 @@ def _assume(state: State, target: str, expected: Any) -> State | None:
 
 
 def _use_seen_values(operations: Sequence[Operation]) -> list[Operation | None]:
-    """Treat a write without a response as done if its value was observed.
+    """Treat a write that got no response as executed if a client observed its value.
 
     Make all unobserved values equal.
     """

@@ -50,7 +50,7 @@ def _reported_revisions(operation: Operation) -> Iterator[int]:
 
 
 def _find_decrease(operations: Sequence[Operation]) -> Conflict | None:
-    """Find an operation whose revision is too low compared to operations that returned before it began."""
+    """Find an operation whose revision is too low, given the operations that returned before its call."""
     revisions = _known_revisions(operations)
     events = [
         (operation.called, 0, index) for index, operation in enumerate(operations) if index in revisions
@@ -80,7 +80,7 @@ def _known_revisions(operations: Sequence[Operation]) -> dict[int, tuple[int, bo
     """Map each operation to its known revision, and to whether the operation created that revision.
 
     A put that got no response has a known revision if its value is unique and a read returned that value. The
-    read's mod revision is then the put's revision.
+    revision of such a put is the mod revision that the read returned.
     """
     writers: dict[tuple[object, object], int | None] = {}
     found: dict[tuple[object, object], int] = {}

@@ -1,11 +1,9 @@
 """Model of a whole key-value store, which checks all keys together.
 
 The model in `oarlock.linearizability.kv` checks each key separately and may miss some contradictions. The
-whole-store model misses no contradictions, but is slow if many writes got no response. Use it only for small
-histories.
-
-Both models have the same operations. In this model, the store starts empty at revision 1, and the history
-must contain every write.
+whole-store model misses no contradictions, but is slow if many writes got no response. Use the whole-store
+model only for small histories. The per-key model and the whole-store model have the same operations. In the
+whole-store model, the store starts empty at revision 1, and the history must contain every write.
 """
 
 from __future__ import annotations

@@ -1,16 +1,17 @@
-"""Model of locks: each has one owner at a time, and a fencing token that grows from owner to owner.
+"""Model of locks: each has one owner at a time, and a fencing token that increases with each owner.
 
 - `acquire` [owner] → the token, a positive integer, or false if another owner holds the lock. An owner that
-  already holds the lock gets the same token again. Locks without tokens return true instead.
+  already holds the lock gets the same token again. For locks without fencing tokens, a successful `acquire`
+  returns true.
 - `release` [owner] → true if the owner held the lock and has released it, or false if it did not hold it.
 - `holder` [] → the owner, or null.
 
 Operations name the owner explicitly, because a client's name in the history can change. Some clients continue
 under a new name after a request times out, but still own their locks.
 
-If a lock can expire, add a `release` operation without a response to the history, and set its call time to
-the time at which the lock was acquired. A `release` without a response may take effect at any later time, or
-never.
+To model a lock that can expire, add a `release` operation that has no response to the history. Set the call
+time of that `release` to the time at which the lock was acquired. A `release` without a response may take
+effect at any later time, or never.
 
 The `key` of an operation names the lock. Each lock is checked separately.
 """

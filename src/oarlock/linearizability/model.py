@@ -14,8 +14,8 @@ methods. For example, a counter::
 
 `step` returns the state after an operation with the given result, or None if that result is impossible in
 this state. If an operation got no response, its result is `UNKNOWN`, and `step` must return the state after
-executing the operation. `step` need not handle the possibility that such an operation was never executed,
-because the checker tries that case itself.
+executing the operation. An operation without a response may never have been executed, but the checker tries
+that case itself, so `step` need not handle it.
 
 States must be hashable and not None. Two states must be equal if and only if no later operation can
 distinguish them.
@@ -63,7 +63,7 @@ class StateTransition(msgspec.Struct, frozen=True):
     """
 
     state: Any = None
-    """The state that the operation expects, as in a compare-and-swap; None if it ignores the state."""
+    """The state that the operation expects, as in a compare-and-swap; None if the state is irrelevant."""
     needed: bool = False
     """Whether the operation is valid only in `state`."""
     brings: Any = None
@@ -78,7 +78,10 @@ class Model(ABC, Generic[State]):
 
     name: str = ""
     partitioned: bool = True
-    """Whether to check each key separately. This is sound for independent keys (Herlihy and Wing 1990)."""
+    """Whether to check each key separately.
+
+    Checking keys separately is sound if the keys are independent (Herlihy and Wing 1990).
+    """
 
     @abstractmethod
     def init(self) -> State:
@@ -86,7 +89,7 @@ class Model(ABC, Generic[State]):
 
     @abstractmethod
     def step(self, state: State, op: str, args: Sequence[Any], result: Any) -> State | None:
-        """Return the state after the operation, or None if it cannot have this result in this state."""
+        """Return the state after the operation, or None if the given result is impossible in this state."""
 
     def read(self, operation: Operation) -> Operation:
         """Convert an operation's arguments and result to the hashable form that `step` receives.
@@ -99,9 +102,10 @@ class Model(ABC, Generic[State]):
     def simplify(self, operations: Sequence[Operation]) -> list[Operation | None]:
         """Simplify the parsed operations of one partition, using information from all of them.
 
-        An operation may be replaced by a more precise one, or by None if it can be omitted. For example, if a
-        write got no response but a read returned its value, the write took effect before that read returned.
-        The new history must be linearizable if and only if the old one is.
+        This method may replace an operation with a more precise version, or with None to omit the operation.
+        For example, if a write got no response but a read returned its value, the write took effect before
+        that read returned. The simplified history must be linearizable if and only if the original history
+        is.
         """
         return list(operations)
 
@@ -125,7 +129,7 @@ class Model(ABC, Generic[State]):
         return None
 
     def too_late(self, state: State, order: int) -> bool:
-        """Whether the state has advanced too far for an operation with this sort key (see `order`)."""
+        """Whether an operation with this sort key (see `order`) can no longer take effect in this state."""
         return False
 
     def informed(self, operations: Sequence[Operation]) -> Self:

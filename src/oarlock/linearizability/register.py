@@ -2,30 +2,32 @@
 
 A register is initially null. `key` names the register; each register is checked separately.
 
-How the model reduces the search space --------------------------------------
+The model reduces the search space in two ways.
 
-*Values that were seen.* Let v be a value, not null, that only one operation w writes. An operation x shows
-that the register was v if x is a read that returned v, or a compare-and-swap that expected v and succeeded.
-Then w takes effect before x does, and so before x returns. Let x be the first such operation to return. If w
-returned after x, the search may assume that w returned when x did. The search may also assume this return
-time if write w got no response, because x proves that w was executed.
+*Values that were seen.* Suppose that only one operation, w, writes the non-null value v. An operation
+*observes* v if it is a read that returned v, or a successful compare-and-swap that expected v. If only one
+operation writes a value, that write takes effect before any observer of the value returns. If an operation
+observes a write's value and returns before the write does, the search assumes that the write returned at the
+same time as that observer. If a write got no response but its value was observed, the write was certainly
+executed, so it gets the return time of its first observer.
 
-*Values that were not seen.* Let w be an unanswered operation that writes v. Other operations may write v,
-too. Then w can be left out if
+*Values that were not seen.* Let w be an operation that writes the value v and got no response. Other
+operations may write v, too. The write w can be left out of the history if
 
-- no operation shows that the register was v,
-- no compare-and-swap expects v, and
-- no answered compare-and-swap has failed.
+- no operation observes the value v,
+- no compare-and-swap expects the value v, and
+- no compare-and-swap has reported a failure.
 
 Proof: take a valid linearization that includes the write w, and remove w from it. No compare-and-swap expects
-v, so the register was v until the next write. Only the operations between w and that write depend on w. No
-operation between w and the next write got a response. Otherwise the history would contain a read of v or a
-failed compare-and-swap. The unanswered operations in between changed nothing, so they can be removed, too.
-Conversely, an order without w also explains the history with w, because w may never have been executed.
+the value v, so the register held v until the next write. Only the operations between the write w and the next
+write depend on w. None of the operations between the two writes got a response, because that response would
+be a read of v or a failed compare-and-swap. The operations between the two writes also changed nothing, so
+they can be removed along with w. Conversely, a linearization without the write w is also valid for the full
+history, because w may never have been executed.
 
-If the history contains a failed compare-and-swap, the write w may have caused the failure, so w cannot be
-left out. However, all values that no operation saw or expects can be replaced by one placeholder. Writes of
-the placeholder are interchangeable, so the search tries them only in call order.
+If the history contains a failed compare-and-swap, an unobserved write may have caused the failure, so such
+writes cannot be left out. However, all values that no operation saw or expects can be replaced by one
+placeholder. Writes of the placeholder are interchangeable, so the search tries them only in call order.
 """
 
 from __future__ import annotations
@@ -101,7 +103,7 @@ class RegisterModel(Model[State]):
 
 
 def _shown(operation: Operation) -> Any:
-    """Return the register's value when the operation took effect; UNKNOWN if the result does not tell."""
+    """Return the register's value when the operation took effect; UNKNOWN if the result does not show it."""
     if operation.returned is not None:
         if operation.op == "read":
             return operation.result
@@ -117,9 +119,9 @@ def _may_write(operation: Operation) -> bool:
 
 
 def _mark_seen_writes(operations: list[Operation | None]) -> bool:
-    """If an operation saw a write's unique value and returned first, give the write that return time.
+    """Move each write's return time back to the first return of an operation that saw its unique value.
 
-    Return whether this gave a return time to any write that had none.
+    Return whether any write without a response was given a return time.
     """
     present = [operation for operation in operations if operation is not None]
     writers = Counter(operation.args[-1] for operation in present if _may_write(operation))

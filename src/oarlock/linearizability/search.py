@@ -5,32 +5,34 @@ operations have an order in which the model accepts every response. The order mu
 returned before B was called, A comes first.
 
 The search builds a linearization one operation at a time. The *candidates* for the next position are the
-operations called before any remaining operation returned. The search appends one candidate to the
-linearization ("places" it) and continues. If the model accepts no candidate, the search backtracks.
+operations that were called before the earliest return of a remaining operation. The search appends one
+candidate to the linearization ("places" it) and continues. If the model accepts no candidate, the search
+backtracks.
 
 What makes it fast (Wing and Gong 1993, Lowe 2017, and some additions):
 
 - Calls and returns are in a linked list. An operation is removed from the list when it is linearized, and
   reinserted when the search backtracks.
-- Memoization. The set of placed operations and the resulting state form a *point* of the search. Points are
-  memoized, so the search never explores the same set of operations and state twice.
+- Memoization. The set of placed operations and the resulting state form a *point* of the search. The search
+  memoizes each combination of linearized operations and state, so it never explores a combination twice.
 - A read that is valid in the current state is linearized immediately, without backtracking, because it cannot
   affect other operations.
-- Among several candidates the one that returns first is tried first, because it has the least time left.
-- A model may report which state each operation requires (`Model.interest`). The search then never overwrites
-  a state that a remaining operation requires, unless another operation can restore that state. All states
+- The candidate with the earliest return time is tried first, because it is the most constrained.
+- A model may report which state each operation requires (`Model.interest`). If a remaining operation requires
+  the current state, the search overwrites that state only if another operation can restore it. All states
   that no operation depends on are treated as one state.
-- A model may know the order of some operations, such as writes with revisions. The search then tries those
-  operations only in that order.
+- A model may know the order of some operations, such as writes with revisions. The search tries such
+  operations only in the order that the model reports.
 
-An *unanswered* operation is one that got no response, so it has no return time. An unanswered operation may
-take effect at any time after its call, or never. The search therefore succeeds as soon as all operations with
-a response are linearized. Unanswered operations are tried last, and are pruned by three rules:
+An *unanswered* operation is one that got no response, so it has no return time. An operation without a
+response may take effect at any time after its call, or never. The search therefore succeeds as soon as all
+operations with a response are linearized. Operations without a response are tried last, and are pruned by
+three rules:
 
-- An unanswered operation that leaves the state unchanged is left out of the linearization.
-- Identical unanswered operations are interchangeable, so they are linearized only in call order.
-- The search skips a partial linearization that differs from a failed one only by additional unanswered
-  operations, because it leaves even fewer choices.
+- An operation without a response is left out of the linearization if it leaves the state unchanged.
+- Identical operations without a response are interchangeable, so they are linearized only in call order.
+- If a partial linearization has failed, the search skips variants that merely use additional operations
+  without a response, because such variants leave even fewer choices.
 
 The search is a loop, not a recursion, and can be paused and resumed: `run` takes a number of steps.
 """
@@ -65,14 +67,14 @@ class SearchFrame:
         self.mark = mark
         """Number of operations linearized so far."""
         self.low, self.ahead = low, ahead
-        """Which completed operations are linearized: the first `low`, and those in the bitmask `ahead`."""
+        """The completed operations linearized so far: the first `low`, plus those in the bitmask `ahead`."""
         self.used = used
         """A bitmask of the operations without a response that have been linearized."""
         self.first_return = first_return
         self.moves: list[tuple[int, Any]] = []
         """The candidates for the next position, each with its resulting state.
 
-        The last one is tried first.
+        The last candidate in the list is tried first.
         """
         self.late = False
         """Whether the candidates already include the operations that got no response."""
@@ -87,7 +89,8 @@ class Search:
     Attributes:
         found: whether a linearization exists; None until this is known.
         steps: number of model calls.
-        points: number of memoized points. A point is a set of linearized operations and the resulting state.
+        points: number of memoized search states, each a set of linearized operations and the resulting model
+            state.
         dead_ends: the longest orders that could not be extended, in order of discovery.
     """
 
@@ -112,7 +115,10 @@ class Search:
         self._watch(operations if look_ahead else [None] * len(operations))
         self._seen: dict[tuple[int, int, Hashable], list[int]] = {}
         self._trail: list[int] = []
-        """The linearization so far. Operation n appears as n, or as ~n if it got no response."""
+        """The linearization so far.
+
+        Operation number n is stored as n, or as ~n if the operation got no response.
+        """
         self._low = self._ahead = self._used = self._placed = 0
         self._frames: list[SearchFrame] = []
         self._enter(model.init())
@@ -120,7 +126,10 @@ class Search:
     # ---- Events
 
     def _lay_out(self, operations: Sequence[Operation | None]) -> None:
-        """Number the operations in call order, and sort their calls and returns by time (calls win ties)."""
+        """Number the operations in call order, and sort all calls and returns by time.
+
+        A call sorts before a return with the same timestamp.
+        """
         present = [(i, operation) for i, operation in enumerate(operations) if operation is not None]
         present.sort(key=lambda pair: pair[1].called)
         answered = [(i, operation) for i, operation in present if operation.returned is not None]
@@ -169,7 +178,7 @@ class Search:
         return list(groups.values())
 
     def _order(self, operations: Sequence[Operation | None]) -> None:
-        """Rank the operations whose order the model knows; the others have rank -1."""
+        """Rank the operations whose order the model knows; all other operations get rank -1."""
         numbers = []
         for index in self._answered:
             operation = operations[index]
@@ -193,7 +202,7 @@ class Search:
         self._dependents: Counter[Hashable] = Counter()
         self._producers: Counter[Hashable] = Counter()
         self._has_mismatch = False
-        """Whether any completed operation can be valid outside its expected state, as a failed cas is."""
+        """Whether any completed operation, such as a failed cas, is valid in a state it did not expect."""
         for index in [*self._answered, *reversed(self._unanswered)]:
             operation = operations[index]
             interest = None if operation is None else self._model.interest(operation)
@@ -242,7 +251,7 @@ class Search:
         return self.found
 
     def _enter(self, state: Any) -> None:
-        """Linearize all valid reads, then explore the resulting search state unless already visited."""
+        """Linearize all valid reads, then explore the resulting search state if it is new."""
         moves, first_return = self._place_reads(state)
         if self._placed == len(self._answered):
             self.found = True
@@ -258,7 +267,7 @@ class Search:
         self._frames.append(frame)
 
     def _place_reads(self, state: Any) -> tuple[list[tuple[int, Any]], int]:
-        """Linearize the reads that are valid in this state, until no such read is a candidate.
+        """Repeatedly linearize the candidate reads that are valid in this state, until none is left.
 
         Returns:
             the other valid candidates, each with its resulting state, and the position of the earliest
@@ -327,10 +336,10 @@ class Search:
         return self._rank < len(self._numbers) and self._model.too_late(state, self._numbers[self._rank])
 
     def _is_idle(self, state: Any, reached: Any) -> bool:
-        """Whether an operation is a write whose old and new states matter to no remaining operation.
+        """Whether no remaining operation depends on the state before or after this write.
 
-        Such a write can be linearized immediately. Moving it earlier keeps a linearization valid, because no
-        operation depends on the value that it writes.
+        A write that no operation depends on can be linearized immediately, because moving the write earlier
+        keeps a linearization valid.
         """
         if not self._footprints or self._has_mismatch:
             return False
@@ -363,7 +372,7 @@ class Search:
                 self._rank += 1
 
     def _undo(self, frame: SearchFrame) -> None:
-        """Backtrack to a frame, recording the current order if it is among the longest."""
+        """Backtrack to a frame, recording the current partial linearization if it is among the longest."""
         stuck = len(self._trail) > frame.mark or not frame.moves
         if stuck and self._placed >= self._longest:
             self._remember()
@@ -394,5 +403,8 @@ class Search:
 
     @property
     def order(self) -> list[int]:
-        """The linearization so far, as operation indices. It is complete once the search has succeeded."""
+        """The linearization so far, as operation indices.
+
+        The linearization is complete once the search has succeeded.
+        """
         return [self._unanswered[~move] if move < 0 else self._answered[move] for move in self._trail]

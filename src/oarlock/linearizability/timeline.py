@@ -20,11 +20,14 @@ from oarlock.linearizability.checker import Partition, describe
 from oarlock.linearizability.history import Operation
 
 BEFORE = 14
-"""Number of operations shown from the end of the partial linearization."""
+"""How many of the last operations in the partial linearization to draw."""
 AFTER = 8
-"""Number of operations shown that could not be linearized."""
+"""How many of the operations that could not be linearized to draw."""
 STEP_MIN, STEP_MAX, WIDTH = 44, 160, 1_000
-"""Minimum and maximum distance between two events. Within these bounds, the picture fills `WIDTH`."""
+"""Minimum and maximum distance between two events.
+
+The distance is chosen so that the diagram fills `WIDTH`, if these bounds allow it.
+"""
 ROW = 40
 BAR = 26
 LEFT = 96
@@ -139,7 +142,7 @@ def _bar(operation: Operation, kind: str, span: tuple[int, int], row: int) -> st
 
 
 def _dots(partition: Partition, bars: dict[int, tuple[tuple[int, int], int]], step: int) -> list[str]:
-    """Position each linearization point after the calls of its own and all preceding operations."""
+    """Draw each linearization point after its operation's call, and after all preceding points."""
     serial = {index: number for number, index in enumerate(partition.order, 1)}
     shown = [index for index in partition.order if index in bars]
     gaps: dict[int, list[int]] = {}

@@ -4,11 +4,12 @@ Applications subclass `StateMachine` and decorate its methods with `command` and
 implements the lower-level `Machine` interface, whose commands are bytes.
 
 Reading order: `declare` (the application's API), `calls` (encoding of commands and queries), `ports` (the
-runtime's interface), `adapter` (connects the two), `clock` (the cluster clock), `sessions` (exactly-once
-execution), `snapshot` (serialization) and `parts` (composition). `versions` and `commands` support rolling
-upgrades of a class, and `incremental` takes copy-on-write snapshots of large built-in collections. `generics`
-resolves type arguments, and `pydantic_models` supports Pydantic. `round_trip`, `direct_calls`, `schema`,
-`snapshot_verification` and `fingerprints` detect application bugs.
+runtime's interface), `adapter` (connects the application to the runtime), `clock` (the cluster clock),
+`sessions` (exactly-once execution), `snapshot` (serialization) and `parts` (nested state machines). The
+modules `versions` and `commands` support rolling upgrades of a state machine class, and `incremental` takes
+copy-on-write snapshots of large built-in collections. `generics` resolves type arguments, and
+`pydantic_models` supports Pydantic. `round_trip`, `direct_calls`, `schema`, `snapshot_verification` and
+`fingerprints` detect application bugs.
 """
 
 from oarlock.machine.adapter import MachineAdapter

@@ -47,14 +47,14 @@ class MachineAdapter:
     A command in a client session (`oarlock.machine.sessions`) is executed at most once. Every member caches
     the outcome (the encoded result, or the exception's message) and returns it for retries.
 
-    An entry that this code cannot execute is never skipped: `apply` raises `IncompatibleCode`, and the state
-    is undefined until a snapshot replaces it.
+    If the application's code cannot execute an entry, `apply` raises `IncompatibleCode` instead of skipping
+    the entry. After `IncompatibleCode`, the state is undefined until a snapshot is installed.
 
     Attributes:
-        commands: The commands of the machine and its parts.
+        commands: The commands of `machine` and of its nested state machines.
         extensions: The built-in locks and the TTLs of keys.
-        on_change: A callback that receives the name and arguments of each executed command. After a snapshot
-            is installed, the name is "".
+        on_change: A callback that receives the name and arguments of each executed command. When a snapshot
+            is installed, the callback receives "" as the name.
         running: The command that is being applied.
         parts: The state machines that are attributes of `machine`.
         inside: Whether a method of the state machine is running. Only the state machine's own methods may
@@ -97,7 +97,7 @@ class MachineAdapter:
         self._applied_index = 0
         self.fingerprints = Fingerprints()
         self._wanted = 0
-        """The future log index at which to save the state for `state_at`, or 0."""
+        """The log index at which `state_at` has requested a copy of the state, or 0."""
         self._wanted_state: tuple[int, bytes] | None = None
 
     @property
@@ -151,7 +151,7 @@ class MachineAdapter:
         return id_ in self._sessions
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
-        """Run a query at the time given by `clock`, so that the query sees earlier deadlines as expired."""
+        """Run a query, treating all deadlines up to the time of `clock` as expired."""
         before = query_clock.set(clock)
         try:
             return self.ask(query)
@@ -159,7 +159,7 @@ class MachineAdapter:
             query_clock.reset(before)
 
     def _as_machine(self, method: Callable[[], T]) -> T:
-        """Run the state machine's `snapshot` or `restore`, allowing it to call commands directly."""
+        """Run the state machine's `snapshot` or `restore` method, with direct calls to commands allowed."""
         inside, self.inside = self.inside, True
         try:
             return self.ask(method)
@@ -186,7 +186,7 @@ class MachineAdapter:
 
     @property
     def has_sums(self) -> bool:
-        """Whether the state can be captured for checksums (see `capture_state`)."""
+        """Whether checksums of the state can be computed (see `capture_state`)."""
         return self._methods is not None
 
     @property
@@ -226,7 +226,7 @@ class MachineAdapter:
     def _apply_after_capture(self, command: Command) -> Any:
         """Apply a command.
 
-        If `state_at` has requested the state before this command, save that state first.
+        If `state_at` is waiting for the state that precedes this command, save a copy of the state first.
         """
         if 0 < self._wanted < command.index:
             self._capture_wanted()
@@ -368,7 +368,10 @@ class MachineAdapter:
         return spec, result
 
     def _failure(self, error: Exception | SystemExit, name: str, command: Command) -> CommandFailed:
-        """Return the result of a command that raised an exception. Re-raise a failure of this process."""
+        """Return the result of a command that raised an exception.
+
+        Errors that are local to this process, such as `MemoryError`, are re-raised.
+        """
         if isinstance(error, MemoryError | RecursionError | SystemExit):
             error.add_note(
                 f"The command {name} at index {command.index} has stopped this member. {skip_advice(command)}"

@@ -1,7 +1,8 @@
 """`BytesAdapter`: adds client sessions and result checksums to a user's `Machine`.
 
-Sessions live in memory and in snapshots, not in the machine. On every start, the adapter therefore resets the
-machine to the latest snapshot and replays the log. As a result, the machine never has to fsync its own files.
+Client sessions are stored in memory and in snapshots, not in the user's state machine. On every start, the
+adapter therefore resets the machine to the latest snapshot and replays the log. As a result, the machine
+never has to fsync its own files.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ from oarlock.machine.sessions import SessionRecord, Sessions
 from oarlock.machine.snapshot import DecodedSnapshot
 
 _MAGIC = b"\xc1\x01"
-"""The snapshot prefix: a byte that MessagePack never uses, then the format number."""
+"""The snapshot prefix: a byte that MessagePack never uses, followed by the format number."""
 _SIZE_BYTES = 4
 _METHODS = ("applied_index", "apply", "can_snapshot", "capture", "prepare", "install", "close")
 _decode_head = msgspec.msgpack.Decoder(tuple[int, list[SessionRecord]]).decode
 
 
 class _BytesStateMachine(StateMachine):
-    """A stand-in `StateMachine` that defines the log encoding of a `Machine`'s commands."""
+    """A placeholder `StateMachine` that defines the log encoding of a low-level `Machine`'s commands."""
 
     @command
     def apply(self, data: bytes) -> Any: ...
@@ -37,7 +38,7 @@ class _BytesStateMachine(StateMachine):
 
 @dataclass
 class ChunkSource:
-    """An implementation of `Capture` that delegates its methods to two functions."""
+    """A snapshot source (`Capture`) that delegates its methods to two callbacks."""
 
     chunks: Callable[[], Iterator[bytes]]
     close: Callable[[], None]

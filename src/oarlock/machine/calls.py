@@ -2,7 +2,7 @@
 
 A command is stored as a MessagePack array of its name and arguments. The arguments are validated against the
 method's annotations on submission, and again before execution. The caller gets a copy of the result, so
-mutating it cannot affect the member's state.
+mutating the result cannot affect the member's state.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from oarlock.machine.unordered_checksum import unordered
 DEPTH_MAX = 200
 """Maximum nesting depth of an argument, so that copying or comparing it cannot overflow the stack."""
 _NO_CONTAINERS = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
-"""All bytes that cannot start a MessagePack array or map."""
+"""All byte values that cannot be the first byte of a MessagePack array or map."""
 _SPECS = "__oarlock_specs__"
 _ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
@@ -51,12 +51,12 @@ class MethodSignature:
 
     Args:
         function: The method that is marked as a command or query.
-        machine: The state machine. If the state machine is generic, its type arguments replace type
-            variables: in ``Dict[str, int]()``, values are integers.
+        machine: The state machine. The type arguments of a generic state machine are substituted into the
+            annotations: in ``Dict[str, int]()``, values are integers.
 
     Attributes:
         former_names: The command's previous names.
-        since: For each number of arguments, the lowest state machine version that allows such a call.
+        since: The lowest state machine version that allows a call, indexed by the call's argument count.
         result_shape: A hash of the result's type, which is included in the checksum of each result.
         converts_result: Whether a result must be normalized before it is checksummed (see `comparable`).
         defaults: The default values of the fields in the arguments.
@@ -91,9 +91,9 @@ class MethodSignature:
         self.since = self._versions(since)
         needs = extension_from(function)
         self.plain_arguments = len(parameters) if needs is None else needs - 1
-        """The most arguments that a call can have without using features that Oarlock 0.1 lacks.
+        """The highest argument count with which a call is still compatible with Oarlock 0.1.
 
-        The value is -1 if every call needs such features (`oarlock.machine.extensions`).
+        The value is -1 if every call needs features that 0.1 lacks (`oarlock.machine.extensions`).
 """
         schema = Schema(result)
         self._optional = schema.optional
@@ -213,7 +213,7 @@ class MethodSignature:
             return result
 
     def exact_result(self, result: Any, encoded: bytes) -> bytes:
-        """Return an encoding that keeps the result's time zones, or b"" if `encoded` loses none."""
+        """Re-encode a result with its time zones preserved; return b"" if `encoded` already has them."""
         if self._compare_result is None or not may_lose_zones(encoded):
             return b""
         try:
@@ -275,7 +275,7 @@ def _reason(error: Exception) -> str:
 def spec_of(function: Callable[..., Any], machine: object = None) -> MethodSignature:
     """Return a method's cached `MethodSignature`.
 
-    For a `GenericMachine`, it depends on the type arguments.
+    For a generic state machine, the signature depends on the type arguments.
     """
     kind = getattr(machine, "__orig_class__", type(machine)) if isinstance(machine, GenericMachine) else None
     specs: dict[object, MethodSignature] = function.__dict__.setdefault(_SPECS, {})
@@ -300,7 +300,7 @@ class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
     serial: int = 0
     """The command's serial number in its session, starting at 1."""
     lowest: int = 0
-    """The lowest serial number still awaiting a response when the client sent this command."""
+    """The lowest serial number for which the client had no response when it sent this command."""
     defaults: Defaults | None = None
     """The caller's default values for the argument fields, if known.
 
@@ -332,7 +332,7 @@ def encode_call(
     """Encode a command call for the log.
 
     Args:
-        machine: The state machine; required if it is `GenericMachine`.
+        machine: The state machine; required if it is a `GenericMachine`.
         prefix: The prefix of the command name: the name of the nested state machine and a dot, or "" for the
             root state machine.
         session, serial, lowest: See `Call` and `oarlock.machine.sessions`.

@@ -11,7 +11,7 @@ from typing import Any
 from oarlock.errors import UsageError
 
 SECONDS_MAX = 24 * 60 * 60.0
-"""The longest lease of a lock or a task."""
+"""The maximum lease duration of a lock or of a task in a work queue."""
 
 
 class CommandClock:
@@ -39,7 +39,7 @@ class CommandClock:
 
 
 class QueryClock:
-    """The cluster time that one run of a query sees, and how long its result remains valid.
+    """The cluster time at which a query runs, and the time until which the query's result remains valid.
 
     Attributes:
         valid_until: The earliest future deadline that the query has checked with `has_passed`.
@@ -62,9 +62,8 @@ def now() -> float:
     """Return the time of the running command in seconds, on the cluster clock.
 
     The leader timestamps each log entry, so a command's time is the same on every member and on replay, and
-    never decreases. The cluster clock counts the seconds for which the cluster has had a leader since
-    bootstrap, with millisecond resolution. The result is not wall-clock time: use it for timeouts and
-    intervals.
+    never decreases. The cluster clock starts at bootstrap, advances only while the cluster has a leader, and
+    has millisecond resolution. The result is not wall-clock time: use it for timeouts and intervals.
 
     Raises:
         UsageError: No command is running.
@@ -100,7 +99,7 @@ def has_passed(until: float) -> bool:
 
 
 def running_extensions() -> Any:
-    """Return the `Extensions` of the state machine whose command is running, or None."""
+    """Return the built-in lock and TTL state of the state machine whose command is running, or None."""
     clock = _current.get()
     return None if clock is None else clock.extensions
 
@@ -110,7 +109,7 @@ def at(seconds: float) -> Iterator[None]:
     """Set the time for commands that a unit test calls without a replica: ``with at(5.0): locks.acquire(…)``.
 
     Raises:
-        UsageError: Called inside a command, whose time is fixed by its log entry.
+        UsageError: `at` was called inside a command, where the time is fixed by the log entry.
     """
     clock = _current.get()
     if clock is not None and clock.milliseconds is not None:

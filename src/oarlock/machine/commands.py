@@ -1,8 +1,8 @@
 """`CommandTable`: finds the method for a log entry, and decides which calls may enter the log.
 
-A call is validated twice: before it is appended to the log, and when it is applied. If the first validation
-fails, the caller gets an exception. Once a call is in the log, other members may have executed it, so a
-member that cannot execute it must stop.
+A call is validated twice: before it is appended to the log, and when it is applied. If a call fails
+validation before it is appended, the caller gets an exception. Once a call is in the log, other members may
+have executed it, so a member that cannot execute it must stop.
 """
 
 from __future__ import annotations
@@ -31,23 +31,23 @@ from oarlock.machine.versions import check_version, declared_by
 
 
 class BoundCommand(NamedTuple):
-    """A command of a state machine or of one of its parts."""
+    """A command of the root state machine or of a nested state machine."""
 
     name: str
     """The command's current name, such as `stock.set`.
 
-    To save memory, `Fingerprints` stores this one string object for every execution of the command.
+    To save memory, all recorded executions of the command (`Fingerprints`) share this string object.
 """
     method: Callable[..., Any]
     spec: MethodSignature
 
 
 class CommandTable:
-    """The commands and upgrades of a state machine and its parts.
+    """The commands and upgrade methods of a state machine, including its nested state machines.
 
     Attributes:
         by_name: The commands, under their current and former names.
-        extensions: The built-in state, whose commands are included.
+        extensions: The built-in lock and TTL state, whose commands are also in the table.
         upgrades: The state migration methods, each with its target version.
 
     Raises:

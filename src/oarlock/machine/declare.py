@@ -57,9 +57,9 @@ class StateMachine:
     Args:
         version: The version of this code, by default 1. The cluster switches to a version once all members
             support it: see `machine_version`, `command` and `upgrade`.
-        retired: A mapping from the names of obsolete commands, fields and parts to the version that removes
-            each one. Once the cluster reaches that version, calls to a retired command are rejected, and
-            later code may omit the method.
+        retired: A mapping from the names of obsolete commands, fields and nested state machines to the
+            version that removes each one. Once the cluster reaches the version that retires a command, calls
+            to the command are rejected, and later code may omit the method.
         skip: Log entries that crash every member, as identified by `oarlock inspect`. Skipped entries fail
             without being executed.
     """
@@ -88,17 +88,17 @@ def command(
 ) -> Function | Callable[[Function], Function]:
     """Mark a method as a command, which may change the state and is replicated.
 
-    If the method raises, the caller gets `CommandFailed`. Changes made before the exception are not rolled
-    back on any member, so validate first and mutate afterwards.
+    If the method raises, the caller gets `CommandFailed`. State changes that a command made before it raised
+    are not rolled back, so validate first and mutate afterwards.
 
     The log stores commands by name and arguments by position, so add new parameters only at the end, with a
     default.
 
     Args:
         since: The version that added the command, or a mapping from parameter names to the versions that
-            added them. A call that needs a version the cluster has not reached raises `WrongVersion`.
-        was: The former name of a renamed command, or several, oldest first. Log entries keep using the
-            command's oldest name.
+            added them. A call raises `WrongVersion` if the cluster has not reached the required version.
+        was: The former name of a renamed command, or several former names, oldest first. Log entries keep
+            using the command's oldest name.
     """
     former = (was,) if isinstance(was, str) else tuple(was)
     if not all(isinstance(name, str) and name.isidentifier() for name in former):
@@ -140,7 +140,7 @@ def query(function: Function) -> Function:
 def extension(parameter: str = "") -> Callable[[Function], Function]:
     """Mark a method of a built-in data structure as one that Oarlock 0.1 does not have.
 
-    If `parameter` is given, only that parameter and those after it are marked as new.
+    If `parameter` is given, only that parameter and the following parameters are marked as new.
     """
 
     def mark(function: Function) -> Function:
@@ -152,7 +152,7 @@ def extension(parameter: str = "") -> Callable[[Function], Function]:
 
 
 def extension_from(function: object) -> int | None:
-    """Return the fewest arguments with which a call uses a feature that Oarlock 0.1 lacks, or None."""
+    """Return the lowest argument count at which a call becomes incompatible with Oarlock 0.1, or None."""
     return getattr(function, _EXTENSION, None)
 
 

@@ -35,7 +35,10 @@ class CommandRunner(Protocol):
 
 
 _runners: list[weakref.ref[Any]] = []
-"""The `CommandRunner` of each replicated state machine. This is a list because machines may be unhashable."""
+"""The `CommandRunner` of each replicated state machine.
+
+A list is used because state machines may be unhashable.
+"""
 
 
 def refuse_direct_calls(runner: CommandRunner) -> None:

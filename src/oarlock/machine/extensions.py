@@ -1,12 +1,15 @@
 """`Extensions`: the built-in locks and the TTLs of keys, which are replicated alongside a state machine.
 
-Like client sessions, this state is stored outside the application's `snapshot`. The snapshots and checksums
-of existing classes, including subclasses of batteries, are therefore unaffected.
+Like client sessions, locks and TTLs are stored separately from the result of the application's `snapshot`
+method. The snapshots and checksums of existing classes, including subclasses of the built-in collections, are
+therefore unaffected.
 
-Oarlock 0.1 has no extensions, and would skip their commands silently. Commands and parameters that are marked
-with `extension` are therefore rejected until `Extensions.enable` has run. Only a log entry that is proposed
-once all members run 0.2 calls it: `ENABLE`, or a version switch. From then on, 0.1 rejects the data directory
-and the snapshots, and the members reject peers that run 0.1.
+Oarlock 0.1 has neither built-in locks nor TTLs, and would silently skip their commands. Commands and
+parameters that are marked with `extension` are therefore rejected until `Extensions.enable` has run. Two
+kinds of log entries call `Extensions.enable`: the `ENABLE` command, and a switch to a new state machine
+version. The built-in locks and TTLs are enabled only after all members run Oarlock 0.2. Once these features
+are enabled, Oarlock 0.1 rejects the data directory and the snapshots, and the members reject peers that run
+0.1.
 """
 
 from __future__ import annotations
@@ -30,34 +33,34 @@ from oarlock.machine.parts import parts_of
 from oarlock.machine.pydantic_models import fields_of, from_fields
 
 BUILT_IN = "oarlock/"
-"""The prefix of the built-in commands. It cannot collide with the name of a method or a part."""
+"""The prefix of the built-in commands. The prefix cannot collide with a method or attribute name."""
 LOCKS = f"{BUILT_IN}locks."
 ENABLE_NAME = f"{BUILT_IN}enable"
 ENABLE = msgspec.msgpack.encode((ENABLE_NAME, ()))
-"""The encoded command that enables the extensions."""
+"""The encoded command that enables the built-in locks and TTLs."""
 _OBSOLETE_MAX = 100
-"""The expiry heap tolerates at least this many obsolete entries before it is rebuilt."""
+"""The expiry heap is never rebuilt while it has fewer than this many obsolete entries."""
 _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 class NotEnabled(WrongVersion):
-    """A call needs the extensions, which the cluster has not enabled yet."""
+    """A call needs a feature of Oarlock 0.2, such as locks or TTLs, that the cluster has not enabled yet."""
 
 
 class StoredExtensions(msgspec.Struct, array_like=True, frozen=True):
-    """The extensions, as a snapshot stores them."""
+    """The built-in locks and the TTLs of keys, as stored in a snapshot."""
 
     last_token: int
     semaphores: dict[str, Semaphore]
     deadlines: dict[str, tuple[msgspec.Raw, list[float]]]
-    """The expiring keys of each battery and their deadlines, keyed by the battery's prefix."""
+    """Each collection's expiring keys and their deadlines, keyed by the collection's command prefix."""
 
 
 class Deadlines:
-    """The expiry times of one battery's keys.
+    """The expiry times of the keys in one replicated collection.
 
     Args:
-        battery: Returns the battery, or None if it no longer exists.
+        battery: Returns the collection, or None if it no longer exists.
     """
 
     def __init__(self, battery: Callable[[], Any]) -> None:
@@ -83,7 +86,7 @@ class Deadlines:
             self._heap = sorted(current.values())
 
     def expire(self, now: float) -> list[Any]:
-        """Delete the expired keys from the battery, and return them."""
+        """Delete the expired keys from the collection, and return them."""
         keys = []
         while self.earliest <= now:
             keys.append(key := heapq.heappop(self._heap)[2])
@@ -94,11 +97,12 @@ class Deadlines:
 
 
 class Extensions(StateMachine):
-    """The extensions of one state machine.
+    """The built-in locks and the TTLs of keys that belong to one state machine.
 
     Attributes:
         enabled: Whether the state may contain something that Oarlock 0.1 does not understand.
-        deadlines: The TTLs of each battery that has used them, by its prefix, such as "cache.".
+        deadlines: The expiry times in each collection that has used TTLs, keyed by the collection's command
+            prefix, such as "cache.".
         on_deadline: Called when a key gets a TTL.
     """
 
@@ -119,7 +123,10 @@ class Extensions(StateMachine):
         return min(each.earliest for each in self.deadlines.values()) if self.deadlines else math.inf
 
     def add_deadlines(self, battery: StateMachine) -> Deadlines:
-        """Start tracking TTLs for a battery. Raises `UsageError` if a restore could not locate it."""
+        """Start tracking TTLs for a collection.
+
+        Raises `UsageError` if the collection is neither the state machine nor one of its attributes.
+        """
         for prefix, each in _with_parts(self._machine, ""):
             if each is battery:
                 self.deadlines[prefix] = Deadlines(partial(self._find, prefix))
@@ -130,7 +137,7 @@ class Extensions(StateMachine):
         )
 
     def encode(self) -> bytes:
-        """Encode the state for a snapshot; b"" while the extensions are not enabled."""
+        """Encode the state for a snapshot; return b"" if locks and TTLs are not enabled yet."""
         deadlines = {
             prefix: (msgspec.Raw(_encode(list(each.by_key))), list(each.by_key.values()))
             for prefix, each in sorted(self.deadlines.items())
@@ -140,7 +147,7 @@ class Extensions(StateMachine):
         return _encode(stored) if self.enabled else b""
 
     def install(self, stored: StoredExtensions | None) -> None:
-        """Replace the state, after the state machine itself was restored."""
+        """Restore the locks and TTLs from a snapshot, after the state machine itself has been restored."""
         self.enabled = stored is not None
         stored = stored or StoredExtensions(0, {}, {})
         self.locks.last_token, self.locks.semaphores = stored.last_token, stored.semaphores
@@ -154,7 +161,10 @@ class Extensions(StateMachine):
                     deadlines.add(key, until)
 
     def _find(self, prefix: str) -> Any:
-        """Look up a battery by prefix. The result is not cached, as `restore` may replace the battery."""
+        """Look up a collection by its command prefix.
+
+        The result is not cached, because `restore` may replace the collection.
+        """
         found: Any = self._machine
         for name in prefix.split(".")[:-1]:
             found = getattr(found, "__dict__", {}).get(name)
@@ -170,7 +180,7 @@ def _with_parts(machine: StateMachine, prefix: str) -> Iterator[tuple[str, State
 # ---- For the commands of batteries
 
 _unreplicated: list[Deadlines] = []
-"""The TTLs of batteries that a unit test calls without a replica."""
+"""The TTLs in collections that a unit test uses without a replica."""
 
 
 def _expire_unreplicated(now: float) -> None:
@@ -183,7 +193,7 @@ clock.on_test_time.append(_expire_unreplicated)
 
 
 def require_extensions() -> None:
-    """Raise `UsageError` unless the running command may store something that Oarlock 0.1 would misread."""
+    """Raise `UsageError` if the cluster has not yet enabled the features that Oarlock 0.1 lacks."""
     if (extensions := clock.running_extensions()) is not None and not extensions.enabled:
         raise UsageError(
             "this cluster has not enabled TTLs, delays and dead letters yet: call `upgrade()` once, while "
@@ -192,7 +202,10 @@ def require_extensions() -> None:
 
 
 def deadlines_of(battery: StateMachine) -> dict[Any, float]:
-    """Return the expiry times of a battery's keys. Deleting an entry makes its key permanent."""
+    """Return the expiry times of a collection's keys.
+
+    Deleting a key from the returned dictionary removes the key's TTL.
+    """
     found = _find_deadlines(battery)
     return {} if found is None else found.by_key
 
@@ -201,8 +214,8 @@ def prepare_expiry(battery: StateMachine, ttl: float) -> Callable[[Any], None]:
     """Return a function that makes a key expire after `ttl` seconds.
 
     Raises:
-        UsageError: The TTL is invalid, or is not available here. Call this function before changing any
-            state, so that the error leaves the state intact.
+        UsageError: The TTL is invalid, or this cluster or collection cannot use TTLs. Call this function
+            before changing any state, so that the error leaves the state intact.
     """
     if not 0 < ttl < math.inf:
         raise UsageError(f"a TTL must be a positive number of seconds, not {ttl}")

@@ -1,7 +1,7 @@
 """Keeps checksums of recent command results, so that replicas can find where they diverged.
 
-A command must have the same result on every replica. A nondeterministic command, or a change to its code,
-shows up as a differing result sooner or later.
+A command must have the same result on every replica. If a command is nondeterministic or its code differs
+between replicas, the results eventually differ.
 
 The top byte of a checksum is a hash of the result's type, or 0 if the command failed. Results of different
 types are not compared, so adding a field to a result type does not count as divergence.
@@ -26,7 +26,7 @@ _encode_sorted = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
 def shape_bits(shape: int) -> int:
-    """Reduce the hash of a result's type (`Schema.shape`) to the top byte of a result checksum."""
+    """Reduce the hash of a result's type (`Schema.shape`) to one byte, the top byte of the checksum."""
     return (shape % 255 + 1) << _VALUE_BITS
 
 

@@ -22,7 +22,8 @@ def hints_of(function: Callable[..., Any], machine: object) -> dict[str, Any]:
     """Return the annotations of a method as types.
 
     Args:
-        machine: The state machine whose type arguments replace type variables, if it is `GenericMachine`.
+        machine: The state machine. The type arguments of a `GenericMachine` are substituted into the
+            annotations.
 
     Raises:
         UsageError: An annotation cannot be evaluated.

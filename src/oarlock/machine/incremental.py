@@ -10,7 +10,10 @@ from oarlock.machine.round_trip import ATOMS
 
 
 class FrozenState(NamedTuple):
-    """A point-in-time view of a collection's state, which is a struct whose last field is a list of items."""
+    """A point-in-time view of a collection's state.
+
+    The state of a collection is a struct, and the struct's last field is the list of items.
+    """
 
     head: tuple[Any, ...]
     """All fields of the state's struct except the final list of items."""
@@ -27,7 +30,10 @@ class CopyOnWriteMachine:
     """
 
     _readers: tuple[list[bool], ...] = ()
-    """One flag per snapshot in progress: a list that the encoding thread empties when it has finished."""
+    """One flag per snapshot in progress.
+
+    Each flag is a list that is emptied when the snapshot has been encoded.
+    """
 
     @abstractmethod
     def _freeze(self) -> FrozenState:
@@ -41,7 +47,7 @@ class CopyOnWriteMachine:
 def is_incremental(machine: object) -> bool:
     """Whether the machine can use copy-on-write snapshots.
 
-    Overriding `snapshot` or `restore` disables them.
+    Overriding `snapshot` or `restore` disables copy-on-write snapshots.
     """
     for base in type(machine).__mro__ if isinstance(machine, CopyOnWriteMachine) else ():
         if vars(base).keys() & {"_freeze", "snapshot", "restore"}:
@@ -60,7 +66,10 @@ def own_attributes(machine: object) -> list[str]:
 
 
 def freeze(machine: Any) -> tuple[FrozenState, list[bool]]:
-    """Return a view of a `CopyOnWriteMachine`'s state, and a list that the caller empties to release it."""
+    """Return a copy-on-write view of a collection's state, and an in-use flag.
+
+    The flag is a list, which the caller empties to release the view.
+    """
     reading = [True]
     machine._readers = (*filter(None, machine._readers), reading)
     return machine._freeze(), reading

@@ -26,8 +26,9 @@ class Parts(StateMachine):
                 self.orders.put(item)  # first, because it may raise `Full`, which undoes nothing
                 self.stock[item] -= 1
 
-    All state must live in the parts. Snapshots store parts by name, so a new version of the program can add
-    parts but not rename them. Any state machine with `snapshot` and `restore` methods can be a part.
+    All state must be kept in the nested state machines. Snapshots store nested state machines by attribute
+    name, so a new version of the program can add such attributes but not rename them. Any state machine with
+    `snapshot` and `restore` methods can be nested.
     """
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -55,10 +56,10 @@ def _has_snapshots(value: object) -> bool:
 
 
 def parts_of(machine: object) -> dict[str, Any]:
-    """Return the parts of a state machine by name.
+    """Return the nested state machines (parts) of a state machine, by attribute name.
 
-    In a subclass of `Parts`, every attribute that is a state machine is a part. In other classes, the parts
-    are the attributes that are built-in data structures (batteries).
+    For a subclass of `Parts`, the result includes every attribute that is a state machine. For classes that
+    do not inherit from `Parts`, the result includes only the built-in data structures (`oarlock.batteries`).
     """
     return {
         name: each
@@ -68,7 +69,10 @@ def parts_of(machine: object) -> dict[str, Any]:
 
 
 def name_of_part(machine: object, part: StateMachine) -> str:
-    """Return the name of a part. Raises `UsageError` if the part does not belong to this state machine."""
+    """Return the attribute name of a nested state machine.
+
+    Raises `UsageError` if `part` is not nested in `machine`.
+    """
     parts = parts_of(machine)
     for name, each in parts.items():
         if each is part:

@@ -1,7 +1,7 @@
 """The interface between the runtime and a state machine: commands as bytes, results as objects.
 
-The key-value store `oarlock.server.kv` implements this interface directly. `MachineAdapter` implements the
-interface for a `StateMachine`, whose commands are Python methods.
+The key-value store `oarlock.server.kv` implements the `Machine` interface directly. `MachineAdapter`
+implements the interface for a `StateMachine`, whose commands are Python methods.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Command(msgspec.Struct, frozen=True, gc=False):
     data: bytes
     """The bytes that were proposed."""
     request: Any = None
-    """An object proposed along with the bytes, such as their decoded form.
+    """An object that was proposed along with the command's bytes, such as the decoded command.
 
     Only the proposing member has this object, so the object must not affect the command's result.
     """
@@ -76,8 +76,9 @@ class Machine(Protocol):
     """A state machine that applies batches of commands.
 
     `apply` must be deterministic: the same commands in the same order produce the same state and results on
-    every member. A failed command returns its exception as its result. Apart from `TakesLong`, `apply` raises
-    only if the member cannot continue, for example because of a full disk or a bug.
+    every member. If a command fails, `apply` returns the exception as the command's result. Apart from
+    `TakesLong`, `apply` raises only if the member cannot continue, for example because of a full disk or a
+    bug.
     """
 
     @property
@@ -111,7 +112,9 @@ class Machine(Protocol):
         """
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
-        """Decode the chunks of a `Capture` for `install`. Called in a worker thread, while `apply` continues.
+        """Decode the chunks of a snapshot, and return the value to pass to `install`.
+
+        This method is called in a worker thread, while `apply` continues.
 
         Raises:
             StorageError: The bytes are invalid, or the disk is full.

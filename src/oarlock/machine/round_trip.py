@@ -1,7 +1,7 @@
 """Detects values that would not survive a round trip through MessagePack.
 
-An annotated value is decoded as its annotated type, so it usually round-trips. Two kinds of values may change
-in a round trip:
+A value with a type annotation is decoded as that type, so it usually survives a round trip. Two kinds of
+values may change in a round trip:
 
 - Values without an annotation: a tuple becomes a list, for example, because MessagePack has no tuples.
 - A timezone-aware `datetime`: it is converted to UTC, so its date may change.
@@ -31,7 +31,7 @@ _TIMESTAMPS = (b"\xd6\xff", b"\xd7\xff", b"\xc7\x0c\xff")
 
 
 def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | None:
-    """Return a function that detects round-trip changes in values of this type; None if none can occur.
+    """Return a function that detects round-trip changes in values of this type, or None if the type is safe.
 
     Args:
         objects: Whether values annotated as `object` must keep their type, like unannotated values.
@@ -53,7 +53,7 @@ def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | No
 def has_annotated_dates(annotation: Any) -> bool:
     """Whether the type can contain datetimes, but only in places that are annotated as datetimes.
 
-    `with_zones` can encode only values of such types.
+    `with_zones` can encode a value only if this function returns True for its type.
     """
     found: dict[Any, Comparison] = {}
     _comparison(types.type_info(annotation), found)
@@ -63,13 +63,13 @@ def has_annotated_dates(annotation: Any) -> bool:
 def with_zones(value: Any, encoded: bytes, decode: Callable[[bytes], Any], compare: Comparison) -> bytes:
     """Encode a value with its datetimes as strings, which preserves their UTC offsets.
 
-    Every Oarlock version can decode these strings where the annotation is a datetime.
+    Every Oarlock version can decode a datetime string, provided that the value is annotated as a datetime.
 
     Args:
         encoded: The same value, encoded with its datetimes in UTC.
 
     Returns:
-        The encoding, or b"" if the value cannot be stored this way or would change.
+        The encoded value, or b"" if this encoding cannot represent the value exactly.
     """
     kept = (bytes, bytearray, memoryview)
     try:

@@ -1,7 +1,7 @@
 """`Schema`: finds fields that are in stored data but missing from the annotated type.
 
-msgspec and Pydantic ignore unknown fields. Older code would drop the fields written by a newer version of a
-class, and its next snapshot would make the loss permanent.
+msgspec and Pydantic ignore unknown fields. If unknown fields went undetected, older code would drop the
+fields that a newer version of a class has written, and the next snapshot would make the loss permanent.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.pydantic_models import encode_value, is_model
 
 Defaults = dict[str, list[int]]
-"""Maps field and part names to the `checksum` of each of their default values."""
+"""Maps the name of each field or nested state machine to the checksums of its default values."""
 
 _RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
 _EMPTY = (list, dict, set, frozenset, tuple)
@@ -25,7 +25,7 @@ _EMPTY = (list, dict, set, frozenset, tuple)
 
 
 def checksum(value: Any) -> int:
-    """Return a checksum of a value that stays the same if the value is converted to builtin types."""
+    """Return a value's checksum, which is unaffected by converting the value to builtin types."""
     return crc32(encode_value(value))
 
 
@@ -41,7 +41,7 @@ class _Record:
             self.fields[0 if self.by_position else self.tag_field] = types.NoneType()
 
     def stored_fields(self, plain: Any) -> Any:
-        """Return the field names and values in decoded data, or nothing if the data is not of this class."""
+        """Return the field names and values in decoded data, or nothing if the data has another type."""
         if not isinstance(plain, list if self.by_position else dict):
             return ()
         found: Any = dict(enumerate(plain)) if self.by_position else plain
@@ -58,7 +58,7 @@ class Schema:
             the same `shape`.
         defaults: The default values of all fields.
         optional: The default values of the fields that may be missing from an encoding. Two equal dataclass
-            instances can differ in this way, because msgspec encodes such a field only if it was set.
+            instances can have different encodings, because msgspec omits some fields unless they were set.
         converts: Whether decoding may change how a value is encoded, for example from 0 to 0.0.
         has_decimals: Whether decoding may turn a number into a string.
         ordered: Whether equal values have the same encoding in every process. Sets do not.

@@ -6,25 +6,27 @@ that the client may still need. A retry returns the cached outcome instead of ex
 expires, its cached outcomes are discarded. A retry then fails with `SessionExpired`, whether or not the
 command was executed.
 
-`oarlock.library.session` uses the functions below. Each function encodes a command for
+`oarlock.library.session` uses the functions of this module. Each function encodes a command for
 `Runtime.submit(command, request=True)`.
 
-1. ``encode_open(timeout_ms)`` opens a session, and the result is the session ID. A retry may open a second
-   session; the client uses one, and the other expires.
+1. ``encode_open(timeout_ms)`` opens a session, and the result is the session ID. Retrying `encode_open` may
+   open a second session, in which case the unused session expires.
 2. ``encode_in_session(encode_call(Machine.method, args, kwargs), id, serial=n, lowest=m)`` calls a method and
    returns the method's result. Serial numbers start at 1, and several commands may be in flight. `lowest` is
-   the lowest serial number still awaiting a response; members discard the outcomes below it. A retry has the
-   same serial number as the first attempt, but may acknowledge more responses with a higher `lowest`.
+   the lowest serial number that still awaits a response; members discard the cached outcomes of lower serial
+   numbers. A retry has the same serial number as the first attempt, but may have a higher `lowest` if
+   responses have arrived in the meantime.
 3. ``encode_keep_alive(id)`` renews the session. An idle client sends a keepalive about three times per
-   timeout.
+   session timeout.
 4. ``encode_close(id)`` closes the session.
 
 **Time** is measured on the cluster clock. The leader timestamps each entry, so all members expire a session
-at the same command. A command with time t expires the sessions last used before t - timeout. The clock stops
-while there is no leader, so no session expires during that time.
+at the same command. Applying a command with the timestamp t expires every session that has been idle for
+longer than its timeout at time t. The cluster clock stops while there is no leader, so no session expires
+during such an outage.
 
-**Limits** depend only on the log, never on a member's memory use, to keep execution deterministic. At
-`SESSIONS_MAX` sessions, no more can be opened. If a session has `OUTSTANDING_MAX` cached outcomes, or the
+**Limits** depend only on the log, never on a member's memory use, to keep execution deterministic. At most
+`SESSIONS_MAX` sessions can be open at a time. If a session has `OUTSTANDING_MAX` cached outcomes, or the
 cached outcomes take too much space, new commands are rejected with `Busy`. The `Busy` error is cached as the
 command's outcome, so the client must use a new serial number to try again. If a client keeps sending commands
 after `Busy`, its session is closed.
@@ -52,19 +54,21 @@ OUTCOME_BYTES_MAX = 1 << 20
 ALL_OUTCOMES_BYTES_MAX = 256 << 20
 """When the cached outcomes of all sessions reach this size in bytes, new commands are rejected.
 
-At twice this limit, a session that
-sends another command is closed."""
+If the total size reaches twice this limit, any session that sends another command is closed."""
 OUTCOME_BYTES = 100
 """Approximate memory overhead of an outcome, excluding its result."""
 ERROR_CHARACTERS_MAX = 500
-"""Maximum length of a cached exception message. Every exception counts as this size toward the limits."""
+"""Maximum length of a cached exception message.
+
+Every cached exception counts as this many bytes toward the size limits.
+"""
 TIMEOUT_MAX_MS = 24 * 60 * 60 * 1000
 
 OPEN = "session/open"
 KEEP_ALIVE = "session/keep-alive"
 CLOSE = "session/close"
 MANAGEMENT = frozenset({OPEN, KEEP_ALIVE, CLOSE})
-"""The session management commands. Their names cannot clash with method names."""
+"""The session management commands. These command names cannot clash with method names."""
 
 _STALE_MAX = 100
 """How many stale entries `Sessions._due` tolerates before the heap is rebuilt."""
@@ -79,7 +83,7 @@ REFUSED = 3
 
 
 def encode_open(timeout_ms: int) -> bytes:
-    """Encode a command that opens a session. Its result is the session's ID.
+    """Encode a command that opens a session. The command's result is the session's ID.
 
     Args:
         timeout_ms: The idle time in milliseconds after which the session expires, at most `TIMEOUT_MAX_MS`.
@@ -119,7 +123,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     data: bytes
     """The encoded result for `VALUE`, empty for `REFUSED`, otherwise the exception's message."""
     exact: bytes = b""
-    """A second encoding of the result that keeps its time zones, if `data` does not.
+    """A second encoding of the result that preserves time zones; set only if `data` loses them.
 
     Oarlock 0.1 lacks this field, so the field is excluded from `size` and from snapshots.
 """
@@ -132,7 +136,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     def size(self) -> int:
         """The size that counts toward the limits.
 
-        It is the same on all members, even if error messages differ.
+        The size is the same on all members, even if error messages differ.
         """
         if self.kind == VALUE:
             return OUTCOME_BYTES + len(self.data)
@@ -149,7 +153,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
 
 
 class SessionRecord(msgspec.Struct, array_like=True, frozen=True):
-    """A client session as a snapshot stores it."""
+    """A client session, as stored in a snapshot."""
 
     id: int
     timeout: int
@@ -210,7 +214,8 @@ class Sessions:
         self._due: list[tuple[int, int]] = []
         """A heap with one (time, session ID) entry per session, for finding expired sessions.
 
-        An entry's time is never later than the session's expiry. The heap may include closed sessions.
+        The time in a heap entry is never later than the session's actual expiry time. The heap may include
+        closed sessions.
 """
 
     def __len__(self) -> int:
@@ -265,9 +270,9 @@ class Sessions:
             heapq.heapify(self._due)
 
     def enter(self, id_: int, serial: int, lowest: int) -> Outcome | None:
-        """Look up a command before it is executed, and return its cached outcome if it is a retry.
+        """Check whether a command is a retry, and if so, return the cached outcome of the first attempt.
 
-        If this returns None, the caller executes the command and passes the outcome to `leave`.
+        If this method returns None, the caller executes the command and passes the outcome to `leave`.
 
         Raises:
             SessionExpired: The session does not exist, or has expired.

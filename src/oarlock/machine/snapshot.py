@@ -1,8 +1,9 @@
 """Serializes the state of a `StateMachine` through its `snapshot` and `restore` methods.
 
-The result of `snapshot` is encoded on the event loop, and decoded again there to verify it. A worker thread
-would not help, because the encoder does not release the GIL. The built-in collections (batteries) are an
-exception: a worker thread encodes them in slices (`oarlock.machine.incremental`), producing the same bytes.
+The result of `snapshot` is encoded on the event loop, and is immediately decoded again for verification. A
+worker thread would not help, because the encoder does not release the GIL. Only the built-in collections are
+encoded in a worker thread, a small batch of items at a time (`oarlock.machine.incremental`). Encoding in
+batches produces the same bytes as encoding all at once.
 """
 
 from __future__ import annotations
@@ -42,17 +43,20 @@ from oarlock.machine.versions import NewerVersion, VersionDeclaration, at_versio
 FORMAT = 1
 """The format of `SnapshotContent` while the cluster is at version 1 of its state machine."""
 VERSIONED_FORMAT = 2
-"""The snapshot format from state machine version 2 on, which Oarlock 0.1 rejects."""
+"""The snapshot format for state machine versions 2 and later. Oarlock 0.1 rejects this format."""
 EXTENDED_FORMAT = 3
-"""The snapshot format once `oarlock.machine.extensions` is enabled. Oarlock 0.1 rejects this format."""
+"""The snapshot format once the built-in locks and TTLs are enabled. Oarlock 0.1 rejects this format."""
 CHUNK_BYTES = 1 << 20
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
-"""Size of the slices in which a large collection is encoded. Each holds the GIL for about a millisecond."""
+"""Size limits of the batches in which a large collection is encoded.
+
+Encoding one batch holds the GIL for about a millisecond.
+"""
 
 StateSums = dict[str, int]
-"""A checksum of each part of a state.
+"""The checksums of a state, with a separate checksum for each nested state machine.
 
-Each key consists of the part's name and a hash of its type (`Schema.shape`).
+Each key consists of a state machine's attribute name and a hash of the state's type (`Schema.shape`).
 """
 
 
@@ -67,15 +71,16 @@ class SnapshotContent(msgspec.Struct, array_like=True, frozen=True):
     version: int = 1
     """The cluster's version of the state machine."""
     defaults: Defaults = {}
-    """Checksums of default values, which let older code drop new fields and parts that are still unused.
+    """Checksums of the default values of fields and nested state machines.
 
-    This mapping is empty once the cluster has switched to the new state machine version.
-"""
+    Older code may drop an unknown field or nested state machine that still has its default value. This
+    mapping is empty once the cluster has switched to the new state machine version.
+    """
     extensions: StoredExtensions | None = None
 
 
 class DecodedSnapshot(msgspec.Struct, frozen=True):
-    """A decoded snapshot: the state and the client sessions that replace a state machine's current ones."""
+    """A decoded snapshot: the state and the client sessions, ready to be installed."""
 
     sessions: Sessions
     state: Any
@@ -85,7 +90,7 @@ class DecodedSnapshot(msgspec.Struct, frozen=True):
 
 
 class _CapturedPart(typing.NamedTuple):
-    """The captured state of one state machine or part: encoded bytes, or a copy-on-write view."""
+    """The captured state of one root or nested state machine: encoded bytes, or a copy-on-write view."""
 
     methods: SnapshotMethods
     state: bytes | FrozenState
@@ -93,7 +98,7 @@ class _CapturedPart(typing.NamedTuple):
 
 
 class StateCapture:
-    """The state of a `StateMachine` at one index, as the source of a snapshot or of checksums."""
+    """The state of a `StateMachine` at one log index, used to write a snapshot or to compute checksums."""
 
     def __init__(self, pieces: Sequence[bytes | _CapturedPart]) -> None:
         self._pieces: Sequence[bytes | _CapturedPart] | None = pieces
@@ -129,7 +134,7 @@ class SnapshotMethods:
     """Calls a state machine's `snapshot` and `restore`, and encodes and decodes the state.
 
     Args:
-        path: The machine's dotted part name, or "" for the root machine.
+        path: The dotted attribute path of a nested state machine, or "" for the root state machine.
         declared: The root machine's declarations.
 
     Attributes:
@@ -197,7 +202,7 @@ class SnapshotMethods:
         return SnapshotMethods(machine) if there else None
 
     def all_keys(self) -> list[str]:
-        """Return the checksum keys of the state machine and all its parts."""
+        """Return the checksum keys of this state machine and all nested state machines."""
         return (
             [key for part in self._parts.values() for key in part.all_keys()] if self._parts else [self.key]
         )
@@ -263,7 +268,7 @@ class SnapshotMethods:
         return pieces
 
     def encoded(self, state: bytes | FrozenState) -> Iterator[bytes]:
-        """Yield a captured state as bytes, checking that each slice of a large collection round-trips.
+        """Yield a captured state as bytes, checking that the items of a large collection round-trip.
 
         Raises `CaptureFailed`.
         """
@@ -277,7 +282,7 @@ class SnapshotMethods:
             yield encoded
 
     def checksums(self, state: bytes | FrozenState) -> Iterator[int]:
-        """Yield the running checksum of a captured state, in the form that `restore` would receive."""
+        """Yield the running checksum of a captured state, computed over the data that `restore` would get."""
         try:
             if isinstance(state, bytes):
                 typed = encode_value(self._decoder.decode(state)) if self._schema.has_decimals else state
@@ -297,7 +302,7 @@ class SnapshotMethods:
             raise self._failed(error) from error
 
     def _slices(self, state: FrozenState) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
-        """Split a captured collection into slices, and yield each with its encoding and its decoded copy."""
+        """Yield a captured collection's items in batches, each with its encoding and a decoded copy."""
         left, count = iter(state.items), 1
         while items := list(islice(left, count)):
             header = _frozen_header(state, len(items))
@@ -426,7 +431,7 @@ class SnapshotMethods:
                 drop(str(name), given[name])
 
     def _dropping(self, version: int, defaults: Defaults) -> Callable[[str, Any], None]:
-        """Return a function that raises `IncompatibleCode` if an unknown field or part is unsafe to drop."""
+        """Return a function that raises `IncompatibleCode` if dropping an unknown field would lose data."""
 
         def drop(name: str, value: Any) -> None:
             if checksum(value) not in defaults.get(name, ()) and not self._declared.is_retired(name, version):
@@ -528,7 +533,7 @@ def _header(size: int, short: int, long: int) -> bytes:
 
 
 def _has(machine: StateMachine, name: str) -> bool:
-    """Whether the class has this method, and it is not marked as a command or query."""
+    """Whether the class has a plain method of this name, as opposed to a command or query."""
     found = getattr(type(machine), name, None)
     return found is not None and kind_of(found) is None
 

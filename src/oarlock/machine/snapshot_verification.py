@@ -1,7 +1,8 @@
 """Verifies that a snapshot can restore the state, before the log is compacted up to that snapshot.
 
-Only `restore` knows how the decoded value is used, so the snapshot is restored into a fresh copy of the state
-machine, which is then compared with the original.
+The check restores the snapshot into a fresh copy of the state machine, and compares the copy with the
+original. Decoding the snapshot would not be enough, because only `restore` knows how the decoded value is
+used.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.unordered_checksum import unordered
 
 _SAMPLE = 8
-"""When two containers are equal, the types of this many of their items are also compared."""
+"""Number of items whose types are compared when two containers compare equal."""
 
 
 def clone(machine: StateMachine) -> StateMachine | None:
@@ -57,7 +58,7 @@ def difference(given: Any, restored: Any) -> str:
 
 
 def changed_attribute(machine: StateMachine, restored: StateMachine) -> str:
-    """Describe an attribute that is equal after `restore` but behaves differently, or return ""."""
+    """Describe a restored attribute that equals the original but behaves differently, or return ""."""
     others = _attributes(restored)
     for name, value in _attributes(machine).items():
         changed = name in others and _changed_class(value, others[name], equal=True)
@@ -102,7 +103,7 @@ def _equal(one: Any, other: Any) -> bool:
 def _changed_class(given: Any, restored: Any, *, equal: bool) -> str:
     """Describe how the type of a restored value has changed, or return "".
 
-    If the values are equal, only a change from one dict class to another is reported.
+    If the restored value equals the original, the only change reported is from one dict class to another.
     """
     left, budget = [(given, restored)], 1000 if equal else -1
     while left and budget:

@@ -1,6 +1,6 @@
 """Order-independent checksums of encoded values, which match on all members whose values are equal.
 
-Equal values may have different encodings. A set, or a list built from one, has a different order in each
+Equal values may have different encodings. A set, or a list built from a set, has a different order in each
 process. A member restored from a snapshot may have 1.0 where others have 1, or omit a field that has its
 default value.
 """
@@ -17,7 +17,7 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.schema import Defaults, checksum
 
 _SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
-"""Larger values are decoded in slices, so that other threads get the GIL in between."""
+"""Values above this size are decoded incrementally, so that other threads can acquire the GIL."""
 _EXACT = frozenset({int, str, bytes, bool, type(None)})
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode

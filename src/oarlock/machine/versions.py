@@ -35,7 +35,10 @@ class VersionDeclaration(msgspec.Struct, frozen=True):
     skip: frozenset[str] = frozenset()
 
     def is_retired(self, name: str, version: int) -> bool:
-        """Whether a command, field or part is retired at a version. Retiring a part retires its commands."""
+        """Whether a command, field or nested state machine is retired (removed) as of a version.
+
+        Retiring a nested state machine also retires its commands.
+        """
         names = (name, name.partition(".")[0])
         return any(self.retired.get(each, version + 1) <= version for each in names)
 
@@ -87,7 +90,10 @@ def mark_of(index: int, command: bytes) -> str:
 
 
 def encode_switch(version: int) -> bytes:
-    """Encode the command that raises the cluster's state machine version. It never lowers the version."""
+    """Encode the command that raises the cluster's state machine version.
+
+    The command never lowers the version.
+    """
     return msgspec.msgpack.encode((SWITCH, [version]))
 
 
@@ -107,9 +113,9 @@ current_version: ContextVar[ClusterVersion | None] = ContextVar("oarlock_machine
 def machine_version() -> int:
     """Return the state machine version in effect for the current command, which is the same on every member.
 
-    The version is 1 until all members run a class with a higher `version` and the cluster has switched to it.
-    When the log is replayed, each command gets the same version as when it first ran. Queries, `snapshot` and
-    `restore` may call this function too.
+    The version starts at 1. The cluster switches to a higher version only after every member runs a class
+    that supports that version. When the log is replayed, each command gets the same version as when it first
+    ran. Queries, `snapshot` and `restore` may call this function too.
 
     Raises:
         UsageError: No method of a replicated state machine is running.

@@ -1,6 +1,6 @@
 """Observability for a member: health, status, cluster events and metrics.
 
 `health` decides whether a member can serve requests. `pages` and `metrics` are HTTP handlers. An embedded
-member serves both through `listener`, and `oarlock.server` serves both on its client URLs. `doctor` diagnoses
-a cluster from the statuses of its members.
+member serves the HTTP handlers through `listener`, and `oarlock.server` serves them on its client URLs.
+`doctor` diagnoses a cluster from the statuses of its members.
 """

@@ -31,7 +31,7 @@ _APPLY_LAG = 5_000
 _SLOW_WRITE_SHARE = 0.2
 """A disk counts as slow if its p99 write latency exceeds this fraction of the election timeout."""
 _RECENT_TIMEOUTS = 10.0
-"""Age in election timeouts after which a rejected vote is no longer reported."""
+"""A rejected vote is reported for this many election timeouts."""
 _NO_CONFIGURATION = ConfigurationStatus(index=0, committed=True, joint=False, voters=())
 
 
@@ -106,7 +106,7 @@ class _ClusterView:
         known = [status.configuration for status in participating if status.configuration.voters]
         self.configuration = max(known, key=lambda each: each.index, default=_NO_CONFIGURATION)
         self.halves = [half for half in (self.configuration.voters, self.configuration.outgoing) if half]
-        """The sets of voters that each need a majority: two during joint consensus."""
+        """The voter sets in which a majority is required; there are two during joint consensus."""
         self.members = {member.id: member for member in self.configuration.members}
         self._of_url = {url: member for member in self.members.values() for url in member.client_urls}
         leaders = [status for status in participating if status.role == "leader"]
@@ -191,7 +191,7 @@ _WAITING = {
     "halted": "start the member with a release that can apply the entry: its data is intact",
     "serving": HISTORY_CONFLICT_ADVICE,
 }
-"""Advice for the operator about a member that does not participate yet, by life cycle state."""
+"""Advice for the operator, for each life cycle state in which a member does not participate in Raft."""
 
 
 def _waiting(view: _ClusterView) -> Iterator[Finding]:
@@ -368,7 +368,7 @@ def _versions(view: _ClusterView) -> Iterator[Finding]:
 
 
 def _blocked_commits(view: _ClusterView) -> Iterator[Finding]:
-    """Find followers that do not acknowledge entries, so that the leader cannot commit them."""
+    """Find followers that block commits by failing to acknowledge entries."""
     leader = view.leader
     if leader is None:
         return

@@ -35,7 +35,7 @@ def health_because(problem: str) -> Health:
 
 
 def stopped(status: Status) -> str:
-    """Return the reason why a member has stopped inside a running process, or "" if it has not stopped."""
+    """Return why a member has stopped while its process keeps running, or "" if the member is running."""
     return f"this member has stopped: {status.failed}" if status.failed else ""
 
 

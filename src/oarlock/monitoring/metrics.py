@@ -1,7 +1,7 @@
 """A member's Prometheus metrics, named as in etcd so that etcd's dashboards work.
 
 Servers and embedded members export the same metrics, and a server adds metrics for its store and clients. All
-metrics are computed at scrape time from existing state. Metrics that etcd does not have begin with
+metrics are computed at scrape time from existing state. Metrics that have no etcd equivalent use the prefix
 ``oarlock_``. Member IDs in labels are hexadecimal, as in etcd.
 """
 

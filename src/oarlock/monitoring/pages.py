@@ -2,8 +2,8 @@
 
 The health checks return 200 under these conditions:
 
-- /livez: the process serves requests, and its member has not failed. A member that is waiting for its peers,
-  its data or an operator counts as live.
+- /livez: the process serves requests, and its member has not failed. A member counts as live even while it
+  waits for its peers, for its data or for an operator.
 - /health: the member knows a leader, and no alarm is active. ``exclude=NOSPACE`` ignores the NOSPACE alarm.
   On a member that is cut off from the majority, /health fails within two election timeouts.
 - /health?serializable=true: no alarm is active, with or without a leader. For a liveness probe, add
@@ -19,7 +19,7 @@ The other endpoints always return 200, with JSON:
 - /version: the version
 
 /livez and /readyz consist of named checks, as in later releases of etcd 3.5: ``?verbose`` lists them,
-``?exclude=NAME`` omits one, and ``/readyz/NAME`` runs only that one.
+``?exclude=NAME`` skips the named check, and ``/readyz/NAME`` runs only the named check.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _CHECKS = {
 
 
 class StatusSource(Protocol):
-    """The member that the endpoints report on: a `Runtime`, or a `Node` in any state."""
+    """The member that the endpoints report on: a `Runtime`, or a `Node` in any life cycle state."""
 
     def status(self) -> Status: ...
 
