@@ -1,9 +1,10 @@
 """Serves range requests: filters, order, limit and count, as defined by etcd.
 
 `count` is the number of keys in the range, before filters and limit. Keys are counted in the index, without
-reading their records. If a request asks for key order and has no filters, only the records that it returns
-are read. With filters or another sort order, all records of the range are read, filtered and sorted before
-the limit applies.
+reading their records, and only once per paginated list (`oarlock.server.kv.list_counts`). If a request asks
+for key order and has no filters, only the records that it returns are read, and a keys-only request is served
+from the index. With filters or another sort order, all records of the range are read, filtered and sorted
+before the limit applies.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from typing import Any
 
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv.errors import InvalidSortOption, KeyNotProvided
+from oarlock.server.kv.protobuf import varint
 from oarlock.server.kv.read_budget import ReadBudget
+from oarlock.server.kv.records import LEASED, MAIN_TOP, SHORT_KEY, unpack_entry
 from oarlock.server.kv.results import RangeResult
 from oarlock.server.kv.scan import Index, TooManyKeys
 
@@ -27,6 +30,7 @@ _TARGETS: dict[int, Callable[[kv_pb2.KeyValue], Any]] = {
     _Request.MOD: lambda pair: pair.mod_revision,
     _Request.VALUE: lambda pair: pair.value,
 }
+_KEY, _DESCEND = _Request.KEY, _Request.DESCEND  # cached: protobuf's attribute lookup is slow
 _ORDERS = frozenset(_Request.SortOrder.values())
 _SMALL_BYTES = 512
 """For records smaller than this, the value takes less memory than the overhead of the decoded message."""
@@ -54,7 +58,7 @@ def read(
 
     Args:
         revision: the store's current revision. The caller has checked the requested revision against it.
-        at_most: maximum number of keys in the range; 0: no limit.
+        at_most: maximum number of keys to visit; 0: no limit.
         bytes_max: maximum size of the records that are read; 0: no limit.
         response_max: maximum size of the records that are returned in memory; 0: no limit.
         budget: allows key-value pairs to be loaded lazily, unless the request is keys-only or sorts by value.
@@ -71,21 +75,26 @@ def read(
         return RangeResult(revision, kvs, False, len(kvs))
     check_range(request)
     at = request.revision if 0 < request.revision < revision else 0
-    entries = index.find(key, request.range_end, at, at_most)
-    count = len(entries)
+    range_end, limit = request.range_end, request.limit
     if request.count_only:
-        return RangeResult(revision, (), False, count)
-    limit = request.limit
+        return RangeResult(revision, (), False, index.count(key, range_end, at, at_most))
     filtered = bool(
         request.min_mod_revision
         or request.max_mod_revision
         or request.min_create_revision
         or request.max_create_revision
     )
-    ordered = bool(request.sort_order or request.sort_target)
-    if limit > 0 and not filtered and not request.sort_order:
-        # One more than the limit: if only a sort target is given, etcd sorts just these.
-        entries = entries[: limit + 1]
+    ordered = request.sort_target != _KEY or request.sort_order == _DESCEND
+    # One more than the limit: if only a sort target is given, etcd sorts just these.
+    first = limit + 1 if limit > 0 and not filtered and not (ordered and request.sort_order) else 0
+    live = index.live(key, range_end, at, at_most, first)
+    count = len(live)
+    if first and count == first:
+        count = _count_from(index, key, range_end, at or revision, at_most)
+    if request.keys_only and not filtered and not ordered:
+        kvs = _without_values(index, live[:limit] if first else live, bytes_max, response_max)
+        return RangeResult(revision, kvs, len(kvs) < count, count)
+    entries = [entry for _, entry in live]
     if budget is not None and not request.keys_only and request.sort_target != _Request.VALUE:
         if filtered or ordered:
             pairs = _decode_kept(request, map(index.record, entries), filtered, response_max, bare=True)
@@ -96,7 +105,7 @@ def read(
         if taken < len(wanted) and (limit <= 0 or not taken):
             raise TooManyKeys
         return RangeResult(revision, kvs, taken < len(entries), count, unread)
-    if filtered or ordered or request.keys_only:
+    if filtered or ordered:
         # The range may cover the whole store, so only the matching records stay in memory.
         records = index.records(entries, bytes_max) if bytes_max else map(index.record, entries)
         bare = request.keys_only and request.sort_target != _Request.VALUE
@@ -111,6 +120,45 @@ def read(
         kvs = index.records(entries, bytes_max or response_max)
     more = 0 < limit < len(kvs)
     return RangeResult(revision, kvs[:limit] if more else kvs, more, count)
+
+
+def _count_from(index: Index, key: bytes, range_end: bytes, revision: int, at_most: int) -> int:
+    """Count the keys from a page's start to the end of the range, using an earlier page's count if cached."""
+    counts = index.counts
+    if counts is not None and (earlier := counts.before(key, range_end, revision)):
+        start, count = earlier
+        count -= index.count(start, key, revision, at_most)
+    else:
+        count = index.count(key, range_end, revision, at_most)
+    if counts is not None:
+        counts.add(key, range_end, revision, count)
+    return count
+
+
+def _without_values(
+    index: Index, live: Iterable[tuple[bytes, bytes]], bytes_max: int, response_max: int
+) -> list[bytes]:
+    """Encode key-value pairs without their values. Raises `TooManyKeys` as `read` does.
+
+    The index has all other fields, except for a lease ID and the end of a long key.
+    """
+    kvs: list[bytes] = []
+    read_bytes = response_bytes = 0
+    for stored, entry in live:
+        main, _, created, version = unpack_entry(entry)
+        if created < LEASED and len(stored) <= SHORT_KEY:
+            fields = varint(len(stored)), stored, varint(created), varint(MAIN_TOP - main), varint(version)
+            record = encoded = b"\x0a%b%b\x10%b\x18%b\x20%b" % fields
+        else:
+            pair = _decode(record := index.record(entry))
+            pair.value = b""
+            encoded = pair.SerializeToString()
+        read_bytes += len(record)
+        response_bytes += len(encoded)
+        if 0 < bytes_max < read_bytes or 0 < response_max < response_bytes:
+            raise TooManyKeys
+        kvs.append(encoded)
+    return kvs
 
 
 def _decode_kept(

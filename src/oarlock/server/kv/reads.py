@@ -86,8 +86,8 @@ class StoreReader(MappedFile):
 
         Raises:
             KvError: KeyNotProvided, InvalidSortOption, FutureRevision, Compacted.
-            TooManyKeys: the range has more than `at_most` keys or `bytes_max` bytes (unless 0). Use
-            `range_in_thread`.
+            TooManyKeys: the request visits more than `at_most` keys or `bytes_max` bytes (unless 0). Use
+                `range_in_thread`.
         """
         self._check_revision(request.revision)
         return ranges.read(self._current_view(), request, self.revision, at_most, bytes_max)
@@ -299,7 +299,7 @@ class StoreReader(MappedFile):
         with self._txn_in_thread() as txn:
             try:
                 _, revision, compacted = state.load(txn, self._tables.meta)
-                yield Index(txn, self._tables), revision, compacted
+                yield Index(txn, self._tables, self._counts), revision, compacted
             except DAMAGE as error:
                 self.on_damage(error)
                 raise

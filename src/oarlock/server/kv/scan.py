@@ -7,13 +7,15 @@ shortened form (`oarlock.server.kv.records`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import closing
 from itertools import islice
 
 import lmdb
 
 from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.kv.history import ChangeRecords, revision_of
+from oarlock.server.kv.list_counts import ListCounts
 from oarlock.server.kv.records import (
     LONG_PREFIX,
     MAX_STORED_KEY,
@@ -31,6 +33,9 @@ from oarlock.server.kv.records import (
 )
 
 NO_END = b"\0"
+COUNT_SPEEDUP = 3
+"""How many keys `Index.count` visits in the time that `Index.find` takes for one."""
+_UNLIMITED = 1 << 62
 _LACKS_RECORD = "an index entry has no record"
 _PIECE_MAX = 64
 """Maximum number of records that are read between two checks of the total size.
@@ -48,12 +53,17 @@ class Index:
 
     Attributes:
         left: how many more keys may be visited. Visiting more raises `TooManyKeys`. None means no limit.
+        counts: the key counts of recent paginated lists. None in a write transaction, whose current revision
+            is incomplete and may be rolled back.
     """
 
-    __slots__ = ("_index", "_revisions", "left", "txn")
+    __slots__ = ("_index", "_revisions", "counts", "left", "txn")
 
-    def __init__(self, txn: lmdb.Transaction[bytes], tables: Tables) -> None:
+    def __init__(
+        self, txn: lmdb.Transaction[bytes], tables: Tables, counts: ListCounts | None = None
+    ) -> None:
         self.txn = txn
+        self.counts = counts
         self._index = tables.index
         self._revisions = tables.revisions
         self.left: int | None = None
@@ -173,25 +183,61 @@ class Index:
         if not range_end:
             entry = self.at(key, revision) if revision else self.current(key)
             return [] if entry is None else [entry]
-        if not revision:
-            return [entry for _, entry in self.live(key, range_end, at_most)]
-        newest = self._newest(key, range_end, at_most)
+        return [entry for _, entry in self.live(key, range_end, revision, at_most)]
+
+    def live(
+        self, key: bytes, range_end: bytes, revision: int = 0, at_most: int = 0, limit: int = 0
+    ) -> list[tuple[bytes, bytes]]:
+        """Return (stored key, index entry) for the first `limit` keys (0: all) that `find` would find."""
+        if not range_end:
+            return [(stored_key(key), entry) for entry in self.find(key, b"", revision)]
         found = []
-        limit = newest_at(revision)
-        with self.txn.cursor(self._index) as probe:
-            for stored, last in newest:
-                # Most keys have not changed since `revision`: their newest entry is the right one.
-                entry = last if last >= limit else self._live_at(probe, stored, limit)
-                if entry is not None and not is_deletion(entry):
-                    found.append(entry)
+        visible = newest_at(revision) if revision else b""
+        with self.txn.cursor(self._index) as probe, closing(self._newest(key, range_end, at_most)) as walk:
+            for item in walk:
+                stored, newest = item
+                if newest < visible:  # rare: the key has changed since `revision`
+                    if (entry := self._live_at(probe, stored, visible)) is None:
+                        continue
+                    item = stored, entry
+                elif newest[VERSION_AT:] == NO_VERSION:
+                    continue
+                found.append(item)
+                if len(found) == limit:
+                    break
         return found
 
-    def live(self, key: bytes, range_end: bytes, at_most: int = 0) -> list[tuple[bytes, bytes]]:
-        """Return (stored key, index entry) for each key that currently exists in the range."""
-        if not range_end:
-            entry = self.current(key)
-            return [] if entry is None else [(stored_key(key), entry)]
-        return [item for item in self._newest(key, range_end, at_most) if item[1][VERSION_AT:] != NO_VERSION]
+    def count(self, key: bytes, range_end: bytes, revision: int = 0, at_most: int = 0) -> int:
+        """Return the number of keys that `find` would find, without collecting them.
+
+        Raises:
+            TooManyKeys: counting would take longer than `find` takes for `at_most` keys (unless it is 0).
+        """
+        if not range_end or max(len(key), len(range_end)) > LONG_PREFIX:
+            return len(self.find(key, range_end, revision, at_most))
+        if range_end != NO_END and range_end <= key:
+            return 0
+        visible = newest_at(revision) if revision else b""
+        allowed = self._allowed(at_most * COUNT_SPEEDUP)
+        visited = absent = probes = 0
+        with self.txn.cursor(self._index) as cursor, self.txn.cursor(self._index) as probe:
+            # Index entries are unique, so the first one after the range marks its end, and no key is copied.
+            end = cursor.value() if range_end != NO_END and cursor.set_range(range_end) else b""
+            if not cursor.set_range(key):
+                return 0
+            for entry in cursor.iternext_nodup(keys=False, values=True):
+                if entry == end:
+                    break
+                visited += 1
+                if entry < visible:
+                    probes += COUNT_SPEEDUP
+                    absent += self._live_at(probe, cursor.key(), visible) is None
+                elif not entry[-1] and is_deletion(entry):  # the version's last byte rules out most keys
+                    absent += 1
+                if visited + probes > allowed:
+                    raise TooManyKeys
+        self.spend(visited)
+        return visited - absent
 
     def walked(self, key: bytes, range_end: bytes, at_most: int) -> int:
         """The number of keys that `find` visits. Deleted keys count until they are compacted.
@@ -199,7 +245,7 @@ class Index:
         Raises:
             TooManyKeys: the number exceeds `at_most`.
         """
-        return len(self._newest(key, range_end, at_most)) if range_end else 1
+        return sum(1 for _ in self._newest(key, range_end, at_most)) if range_end else 1
 
     def key(self, stored: bytes, entry: bytes) -> bytes:
         """The full key for a stored key and its index entry."""
@@ -215,7 +261,13 @@ class Index:
         entry = cursor.value()
         return None if is_deletion(entry) else entry
 
-    def _newest(self, start: bytes, range_end: bytes, at_most: int) -> list[tuple[bytes, bytes]]:
+    def _allowed(self, at_most: int) -> int:
+        """The number of keys that one scan may visit, given the caller's limit (0: none) and `left`."""
+        return min(at_most or _UNLIMITED, _UNLIMITED if self.left is None else self.left)
+
+    def _newest(
+        self, start: bytes, range_end: bytes, at_most: int
+    ) -> Generator[tuple[bytes, bytes], None, None]:
         """Yield the stored key and newest index entry of every key in the range, including deleted keys.
 
         Long keys are shortened in the index, so those with the same prefix may be out of order there. Long
@@ -223,33 +275,33 @@ class Index:
         """
         end = b"" if range_end == NO_END else range_end
         if end and end <= start:
-            return []
-        if self.left is not None:
-            at_most = min(at_most or self.left + 1, self.left + 1)  # plus one, because 0 means no limit
+            return
+        allowed, visited = self._allowed(at_most), 0
         last_group = end[:LONG_PREFIX]
-        found: list[tuple[bytes, bytes]] = []
         group: list[tuple[bytes, bytes]] = []
         with self.txn.cursor(self._index) as cursor:
             if not cursor.set_range(start[:LONG_PREFIX]):
-                return found
-            walk = cursor.iternext_nodup(keys=True, values=True)
-            for item in islice(walk, at_most + 1) if at_most else walk:
-                stored = item[0]
-                if group and stored[:LONG_PREFIX] != group[0][0][:LONG_PREFIX]:
-                    found += self._ordered(group, start, end)
-                    group = []
-                if len(stored) == MAX_STORED_KEY:
-                    if end and stored[:LONG_PREFIX] > last_group:
+                return
+            try:
+                for item in cursor.iternext_nodup(keys=True, values=True):
+                    stored = item[0]
+                    if group and stored[:LONG_PREFIX] != group[0][0][:LONG_PREFIX]:
+                        yield from self._ordered(group, start, end)
+                        group = []
+                    is_long = len(stored) == MAX_STORED_KEY
+                    if end and (stored[:LONG_PREFIX] > last_group if is_long else stored >= end):
                         break
-                    group.append(item)
-                elif end and stored >= end:
-                    break
-                else:
-                    found.append(item)
-        if at_most and len(found) + len(group) > at_most:
-            raise TooManyKeys
-        self.spend(len(found) + len(group))
-        return found + self._ordered(group, start, end) if group else found
+                    if visited >= allowed:
+                        raise TooManyKeys
+                    visited += 1
+                    if is_long:
+                        group.append(item)
+                    else:
+                        yield item
+            finally:  # the caller may stop early
+                self.spend(visited)
+        if group:
+            yield from self._ordered(group, start, end)
 
     def _ordered(
         self, group: list[tuple[bytes, bytes]], start: bytes, end: bytes

@@ -31,6 +31,7 @@ from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.kv.file import free_pages, lmdb_env
 from oarlock.server.kv.file.lmdb_env import DATA_FILE, DirtyMarker, NoDirtyMarker
 from oarlock.server.kv.file.snapshot import PIECE_BYTES, StoreCapture
+from oarlock.server.kv.list_counts import ListCounts
 from oarlock.server.kv.records import Tables
 from oarlock.server.kv.scan import Index
 
@@ -112,6 +113,7 @@ class MappedFile:
         """Switch to `env`."""
         self._env = env
         self._tables = Tables.of(env)
+        self._counts = ListCounts()
         self._page_size = int(env.stat()["psize"])
         self._map_size = int(env.info()["map_size"])
         self._refused_at = 0
@@ -385,7 +387,7 @@ class MappedFile:
     def _current_view(self) -> Index:
         if self._reader is None:
             self._reader = self._env.begin()
-            self._view = Index(self._reader, self._tables)
+            self._view = Index(self._reader, self._tables, self._counts)
         return self._view
 
     def _drop_reader(self) -> None:
