@@ -478,7 +478,7 @@ async def test_the_force_flag_on_all_members_leaves_one_cluster(cluster: Cluster
         member.start(FORCE)
     await cluster.serves(keys | await cluster.write(cluster.members[0], "later"))
     for member in cluster.members:
-        assert "still answers" in member.log_file.read_text()
+        assert "is still reachable" in member.log_file.read_text()
 
 
 async def test_a_member_without_data_refuses_a_backup(cluster: Cluster) -> None:

@@ -199,7 +199,7 @@ async def test_a_member_of_another_cluster_is_refused(
             member.start()
 
             async def refused() -> bool:
-                return "refuses us: it belongs to cluster" in member.log_tail(50)
+                return "rejected the connection: it belongs to cluster" in member.log_tail(50)
 
             await eventually(refused)
             assert member.running

@@ -142,4 +142,4 @@ async def test_the_last_founder_returns_although_its_flags_name_no_other_member(
         await all_vote(cluster, ("m1", "m4", "m5"))
         async with Client(last.endpoint, timeout=PATIENCE) as client:
             assert (await client.get("k", prefix=True)).count == 1
-        assert last.log_file.read_text().count("this member returns as") == losses
+        assert last.log_file.read_text().count("this member rejoins as") == losses

@@ -854,7 +854,7 @@ async def test_every_member_logs_the_name_of_the_new_leader_and_the_reason(
 
     await team.start("a", "b", "c")
     first = await team.leader()
-    await eventually(lambda: logged(rf"{first.name} leads in term \d+") == 2)
+    await eventually(lambda: logged(rf"{first.name} became leader at term \d+") == 2)
     assert logged(rf"{first.name} was elected leader in term \d+ with the votes of .* and .") == 1
     target = next(name for name in "abc" if name != first.name)
     await first.transfer_leadership(target)

@@ -37,7 +37,7 @@ async def test_the_log_names_the_new_leader_its_voters_and_the_reason(
             rf"m{old.id} was elected leader in term {runtime.term} with the votes of m\d(, m\d)? and m\d",
             elected,
         )
-        assert others == [f"m{old.id} leads in term {runtime.term}"] * 2
+        assert others == [f"m{old.id} became leader at term {runtime.term}"] * 2
 
         cluster.cut_off.add(old.id)
         new, runtime = await successor(cluster)

@@ -60,7 +60,7 @@ def test_an_expired_list_of_another_authority_locks_nobody_out(
     server = server_context(replace(authority.issue("server"), crl_file=str(expired)))
     assert server.objection(shake_hands(server, client_context(bad))) == REVOKED
     assert server.objection(shake_hands(server, client_context(good))) == ""
-    assert "a list has expired on " in caplog.text
+    assert "a revocation list expired on " in caplog.text
 
 
 def test_everybody_below_a_revoked_authority_is_refused(authority: Authority) -> None:
