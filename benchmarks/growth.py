@@ -21,14 +21,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 import uvloop
-from against_etcd import MembersCpu, etcd_binary, leader_of, resident_megabytes
+from harness import peers
+from harness.meters import cpu_seconds, resident_megabytes
+from harness.systems import etcd_program, leader_of
 
 from oarlock.cli.loadgen import Load, Operation, run_load
 from oarlock.cli.loadgen.requests import TXN, key_of
 from oarlock.client.endpoints import Address
 from oarlock.errors import OarlockError
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.server.processes import OARLOCK, ProcessCluster
+from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster
 from oarlock.sim.figures.svg import Axis, Curve, chart
 
 FLAGS = ("--quota-backend-bytes", str(8 << 30))
@@ -42,6 +44,27 @@ TXN_BYTES = 1 << 20
 AT_ONCE = 8
 CALL_SECONDS = 60.0
 WARMUP_SECONDS = 0.3
+
+
+class MembersCpu:
+    """Measures the members' CPU time per request between the first and the last progress report of a load."""
+
+    def __init__(self, members: Sequence[MemberProcess]) -> None:
+        self._pids = [member.pid for member in members]
+        self._first: tuple[int, float] | None = None
+        self._last = (0, 0.0)
+
+    def progress(self, answered: int) -> None:
+        self._last = (answered, sum(cpu_seconds(pid) for pid in self._pids))
+        if self._first is None:
+            self._first = self._last
+
+    @property
+    def microseconds(self) -> float:
+        """Return the CPU seconds per request, or 0 if no request completed."""
+        answered, seconds = self._first or (0, 0.0)
+        requests = self._last[0] - answered
+        return (self._last[1] - seconds) / requests * 1e6 if requests else 0.0
 
 
 async def fill(endpoint: str, keys: int, value_bytes: int) -> None:
@@ -175,7 +198,7 @@ def _curves(measured: Sequence[Measured], position: Callable[[Measured], float])
 
 async def compare(cases: Sequence[tuple[int, int]], options: argparse.Namespace) -> list[Measured]:
     """Measure both systems for each key count and value size, and print the results."""
-    programs = {"oarlock": OARLOCK, "etcd": (etcd_binary(), "--log-level", "error")}
+    programs = {"oarlock": OARLOCK, "etcd": etcd_program(peers.etcd())}
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-")))
         stores: list[Store] = []

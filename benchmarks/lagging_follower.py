@@ -41,7 +41,8 @@ from pathlib import Path
 from typing import Any
 
 import uvloop
-from against_etcd import cpu_seconds, leader_of
+from harness.meters import cpu_seconds
+from harness.systems import leader_of
 
 from oarlock.cli.loadgen import Load, Operation, run_load
 from oarlock.errors import OarlockError

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 import uvloop
-from against_etcd import cpu_seconds
+from harness.meters import cpu_seconds
 
 import oarlock
 from oarlock.server.processes import HOST, PortReservation

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import uvloop
-from against_etcd import cpu_seconds
+from harness.meters import cpu_seconds
 
 from oarlock.cli.loadgen import Load, Operation, run_load
 from oarlock.cli.loadgen.failover import leader_endpoint

@@ -17,7 +17,8 @@ import time
 from pathlib import Path
 
 import uvloop
-from against_etcd import etcd_binary
+from harness import peers
+from harness.systems import etcd_program
 
 from oarlock.cli.loadgen import parse_endpoint
 from oarlock.cli.loadgen.requests import PUT, TXN
@@ -83,7 +84,7 @@ async def next_write(endpoints: list[str]) -> float:
 
 async def compare(keys: int, rounds: int, directory: Path) -> dict[str, list[float]]:
     """Return the seconds from the start of all members to the next write, for each program and round."""
-    programs = {"oarlock": OARLOCK, "etcd": (etcd_binary(), "--log-level", "error")}
+    programs = {"oarlock": OARLOCK, "etcd": etcd_program(peers.etcd())}
     clusters = {name: ProcessCluster(directory / name, program=program) for name, program in programs.items()}
     seconds: dict[str, list[float]] = {name: [] for name in programs}
     try:

@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 import uvloop
-from against_etcd import cpu_seconds
+from harness.meters import cpu_seconds
 
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, ClientStream

@@ -1,0 +1,55 @@
+"""Formats results as Markdown, and describes the machine that produced them."""
+
+from __future__ import annotations
+
+import os
+import platform
+import sys
+import sysconfig
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+MISSING = "n/a"
+
+
+def rounded(value: float | None, unit: str = "") -> str:
+    """Format `value` with two significant digits. More would only show noise."""
+    if value is None:
+        return MISSING
+    mantissa, _, exponent = f"{value:.1e}".partition("e")
+    return f"{float(f'{mantissa}e{exponent}'):,.{max(0, 1 - int(exponent))}f} {unit}".rstrip()
+
+
+def ratio(ours: float | None, theirs: float | None) -> str:
+    return f"{ours / theirs:.2f}" if ours is not None and theirs else MISSING
+
+
+def print_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+    """Print a Markdown table whose columns also line up in a terminal. Print nothing if it has no rows."""
+    lines = [titles, *rows]
+    if len(lines) == 1:
+        return
+    widths = [max(3, *map(len, column)) for column in zip(*lines, strict=True)]
+    lines.insert(1, ["-" * widths[0], *(":".rjust(width, "-") for width in widths[1:])])
+    print()
+    for first, *others in lines:
+        print("|", " | ".join([first.ljust(widths[0]), *map(str.rjust, others, widths[1:])]), "|")
+
+
+def machine() -> str:
+    return f"{len(os.sched_getaffinity(0))} cores ({platform.machine()}), Python {platform.python_version()}"
+
+
+def warn_if_unoptimized() -> None:
+    """Warn if the interpreter was built without profile-guided optimization."""
+    options = " ".join(str(sysconfig.get_config_var(name)) for name in ("CONFIG_ARGS", "PY_CORE_CFLAGS"))
+    # Debian optimizes its interpreter, but ships the configuration of the separately built libpython.
+    debian = sys.base_prefix == "/usr" and Path("/etc/debian_version").exists()
+    optimized = debian or "--enable-optimizations" in options or "-fprofile-use" in options
+    if not optimized or sysconfig.get_config_var("Py_DEBUG"):
+        print(
+            f"warning: the Python in {sys.base_prefix} is not an optimized build (--enable-optimizations), "
+            "which slows Oarlock down.\n"
+            "To use your distribution's Python: make clean setup PYTHON=/usr/bin/python3",
+            file=sys.stderr,
+        )
