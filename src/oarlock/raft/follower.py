@@ -48,7 +48,7 @@ def accept(raft: Raft, message: AppendEntries) -> None:
 def _store_entries(raft: Raft, message: AppendEntries) -> None:
     """Append the missing entries.
 
-    Append new entries. The log is truncated only on a conflict, so that a delayed message is harmless.
+    The log is truncated only on a conflict, so that a delayed message is harmless.
     """
     position, conflict = raft.log.first_conflict(message.entries)
     if position == len(message.entries):

@@ -230,7 +230,7 @@ class SnapshotPermit(_Message, frozen=True, tag=16):
     newest: StoredSnapshot | None = None
     """The sender's newest snapshot, which other followers can fetch.
 
-    This field is set when the sender has finished writing, and releases its permission to write a snapshot.
+    This field is only set together with `done`.
     """
     in_doubt: bool = False
     """Whether the sender's state machine may be corrupt, in which case it serves no snapshots."""

@@ -34,7 +34,7 @@ class SnapshotTransfer:
         self.waiting_since = math.inf
         """When the follower started waiting for a snapshot; infinity if it is unresponsive or not waiting."""
         self.writer_seen_at = -math.inf
-        """The last time at which another member was permitted to write a snapshot for this follower."""
+        """When the leader last saw another member with a permit to write a snapshot."""
         self.buffer_after: Index = 0
         """The follower is asked to buffer the entries after this index."""
         self.buffered_index: Index = 0
