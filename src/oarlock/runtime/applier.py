@@ -83,9 +83,9 @@ class Applier:
         self._clock = self.host.clock
         self._term = 0
         self._task: asyncio.Task[None] | None = None
-        """Applies a slow batch."""
+        """Applies a batch that is slow or waits for disk space."""
         self._waiting: deque[Ready] = deque()
-        """The Readys that wait while a worker thread applies a slow batch of entries."""
+        """The Readys that wait while an earlier batch runs in a worker thread, or waits for disk space."""
         self._stopped = False
         self.halted: OarlockError | None = None
         self._held: list[Ready] = []

@@ -51,7 +51,8 @@ OnDone = Callable[[Any, BaseException | None], None]
 Ours = dict[int, bytes]
 """Locates this member's own proposals in a committed batch.
 
-Each key is the position at which a group of proposals starts, and the value is the ID of that group.
+Each key is the position at which a group of proposals starts, and the value is the tag of the group's
+first proposal.
 """
 
 _TAG = struct.Struct(">QQ")
@@ -79,7 +80,7 @@ def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None
 class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
     """A group of proposals that are sent together and share a deadline.
 
-    The group is identified by the unique ID (tag) of its first proposal.
+    The group is identified by the tag of its first proposal.
     """
 
     commands: list[bytes]
@@ -115,7 +116,7 @@ class Proposals:
             rejections of batches from before a restart do not match new ones.
         count_max: maximum number of pending proposals, above which `add` raises `Busy`.
         bytes_max: maximum total size of pending proposals.
-        batch_bytes_max: size of the commands that are sent to the leader in one message.
+        batch_bytes_max: maximum size of the commands that are sent to the leader in one message.
     """
 
     def __init__(
@@ -131,11 +132,11 @@ class Proposals:
         self.failed = 0
         """Number of proposals that failed or whose outcome is unknown."""
         self._waiting: dict[bytes, _ProposalBundle] = {}
-        """All pending groups of proposals, keyed by the ID of their first proposal."""
+        """All pending groups of proposals, keyed by the tag of their first proposal."""
         self._queue: deque[bytes] = deque()
-        """IDs of the groups of proposals that are waiting to be sent.
+        """The groups of proposals that are waiting to be sent, each given as its first tag.
 
-        The queue may still contain the IDs of proposals that have already completed.
+        The queue may still contain groups that have already completed.
         """
         self._open: _ProposalBundle | None = None
         """The newest group of proposals, if more proposals can still be added to it."""
@@ -143,7 +144,7 @@ class Proposals:
         """Number of bytes that can still be added to the newest group of proposals."""
         self._batch = first_batch
         self._batches: dict[int, tuple[bytes, ...]] = {}
-        """The proposals in each batch forwarded to the leader, kept in case the batch is rejected."""
+        """The groups of proposals in each batch forwarded to the leader, in case the batch is rejected."""
         self._applied_term: Term = 0
         self._refused_in: Term = 0
         """The latest term in which a batch was rejected. A rejection means that the term's leader has stepped
@@ -195,7 +196,7 @@ class Proposals:
     def join(self, data: bytes, on_done: OnDone, request: Any, timeout: float, only_in: Term) -> bool:
         """Try to append a proposal to the group of proposals that the last `add` call started.
 
-        Return whether it was.
+        Return whether the proposal was appended. If not, the caller must use `add`.
         """
         bundle = self._open
         if bundle is None or timeout != bundle.timeout or only_in != bundle.only_in:
@@ -214,7 +215,7 @@ class Proposals:
         return True
 
     def _seal(self) -> None:
-        """Close the newest batch of proposals, and restart its timeout so that no proposal expires early."""
+        """Close the newest group of proposals, and restart its timeout so that no proposal expires early."""
         bundle, self._open = self._open, None
         if bundle is not None and len(bundle.commands) > 1:
             bundle.deadline = asyncio.get_running_loop().time() + bundle.timeout
@@ -341,7 +342,7 @@ class Proposals:
     def _next_batch(self, term: Term) -> tuple[dict[bytes, _ProposalBundle], list[bytes]]:
         """Take the next batch of proposals from the queue.
 
-        Return the groups of proposals, keyed by ID, and the list of their commands.
+        Return the groups of proposals, keyed by their first tag, and the list of their commands.
         """
         bundles: dict[bytes, _ProposalBundle] = {}
         commands: list[bytes] = []

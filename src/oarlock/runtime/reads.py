@@ -96,7 +96,7 @@ class Reads:
             self._confirmed.append((index, asked, waiters))
 
     def rejected(self, context: int) -> None:
-        """Requeue the reads of a ReadIndex request, because the leader changed."""
+        """Requeue the reads of a ReadIndex request that was rejected or got no reply."""
         _, waiters = self._requested.pop(context, (0.0, []))
         self._queue = [waiter for waiter in waiters if not waiter.done] + self._queue
 

@@ -93,6 +93,7 @@ def complete_replacement(
 def _lost_voter_name(name: str, lost: NodeId) -> str:
     """Return the placeholder name for a voter that has lost its data.
 
-    The placeholder name identifies the member that replaces the voter. Stored: never reword it.
+    The placeholder name identifies the member that replaces the voter. The name is stored in the log, so its
+    format must never change.
     """
     return f"{name} (data lost, {lost:x})"
