@@ -240,7 +240,7 @@ class Channel:
         return call
 
     def _submit(self, call: OutgoingCall, timeout: float | None) -> None:
-        """Start a call that has a deadline, must wait for a free stream, or has no connection."""
+        """Start or queue a call, or fail it if there is no connection."""
         loop = self._loop = self._loop or asyncio.get_running_loop()
         encode_metadata(call.metadata)  # raises in the caller if the metadata is invalid
         connection = self._connection

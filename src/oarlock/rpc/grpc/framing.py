@@ -36,7 +36,7 @@ def check_prefix(flags: int, size: int, max_message: int, encoding: bytes = b"")
 
     Raises:
         RpcError: UNIMPLEMENTED for a compression other than gzip, RESOURCE_EXHAUSTED for a message that is
-            too large.
+            too large, INTERNAL for a compressed message without an encoding.
     """
     if flags and encoding in (b"", b"identity"):
         text = "grpc: compressed flag set with identity or empty encoding"

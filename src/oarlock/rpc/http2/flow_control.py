@@ -211,7 +211,7 @@ class FrameSender:
                 ready[stream_id] = stream
 
     def _send_piece(self, stream: Stream) -> bool:
-        """Send up to `TURN_BYTES` from the queue of ``stream``. Return whether more is queued."""
+        """Send up to `TURN_BYTES` from the queue of ``stream``. Return whether it needs another turn."""
         size = min(
             self.window,
             self.initial_window + stream.window_delta,

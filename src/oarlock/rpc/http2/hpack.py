@@ -40,11 +40,13 @@ class HeaderBlock:
     """Decoded headers. Requests or responses with equal headers share one instance.
 
     Attributes:
-        fields: name-value pairs in order of arrival. The pairs are never modified. oversize: whether the list
-            exceeded the limit, in which case ``fields`` is incomplete and must not be used. memo: what the
-            application derived from the fields; None until then. role: the kind of block, set by validation
-            (`oarlock.rpc.http2.headers`): request, response or trailers; "" until then. content_length:
-            declared length of the body, set by validation; None if it is not declared.
+        fields: name-value pairs in order of arrival. The pairs are never modified.
+        oversize: whether the list exceeded the limit, in which case ``fields`` is incomplete and must not be
+            used.
+        memo: what the application derived from the fields; None until then.
+        role: the kind of block, set by validation (`oarlock.rpc.http2.headers`): request, response or
+            trailers; "" until then.
+        content_length: declared length of the body, set by validation; None if it is not declared.
     """
 
     __slots__ = ("content_length", "fields", "memo", "oversize", "role")

@@ -309,9 +309,10 @@ class OutputQueue:
         queued: their total size in bytes.
         taken: bytes that the transport accepted since the caller last reset this to 0.
         full: whether the handler should wait. `full` becomes true when `Limits.stream_output` bytes are
-            queued, and false when fewer than half as many are left. paused: whether the transport's own
-            buffer is full. scheduled: whether a flush is already scheduled. wake: called when there is
-            something to write and `scheduled` is false.
+            queued, and false when fewer than half as many are left.
+        paused: whether the transport's own buffer is full.
+        scheduled: whether a flush is already scheduled.
+        wake: called when there is something to write and `scheduled` is false.
     """
 
     def __init__(self, limits: Limits, on_drained: Callable[[], None]) -> None:

@@ -127,7 +127,7 @@ class Limits:
     such frames takes about 20 ms to process."""
 
     strikes_per_second: int = 1_000
-    """Strikes forgiven per second."""
+    """Number of useless frames (see `max_strikes`) that are forgiven per second."""
 
     strikes_per_stream: int = 8
     """Number of useless frames allowed for each completed stream and each full DATA frame sent. gRPC

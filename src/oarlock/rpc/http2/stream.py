@@ -47,7 +47,7 @@ class Stream:
     """Used part of the receive window: bytes received and not yet returned to the peer."""
 
     recv_unreported: int
-    """Number of bytes of the first queued buffer that have already been sent.
+    """Bytes that the application has consumed, and that no WINDOW_UPDATE has returned to the peer yet.
 
     Invariant: at most `recv_used`.
     """
@@ -127,7 +127,7 @@ class Stream:
     def send_headers(self, block: bytes, *, end: bool = False) -> None:
         """Send an encoded header block after all queued data.
 
-        If ``end`` is true, the block contains the trailers and ends the stream.
+        If ``end`` is true, the block ends the stream. A block that follows queued data must end the stream.
         """
         if not self.closed and not self.local_closed:
             self.connection.output.headers(self, block, end)
