@@ -48,9 +48,9 @@ from oarlock.storage.snapshots import DiskSnapshots
 
 FORMAT_VERSION = 1
 GUARDED_VERSION = 2
-"""Format version of a directory whose data is quarantined, or whose forced recovery was interrupted.
+"""Format version of a directory that has the file LOST, or whose forced recovery is unfinished.
 
-Builds that support neither quarantine nor forced recovery refuse to open a directory with this version.
+Older builds, which would ignore both conditions, refuse to open a directory with this version.
 """
 EXTENDED_VERSION = 3
 """Format version of a directory whose log may contain commands that release 0.1 would skip.
@@ -263,7 +263,7 @@ class DataDir:
     def mark_store(self) -> DirtyMarkerFile:
         """Return the marker file that tracks whether the key-value store can be trusted after a kill.
 
-        The caller must report every write to the marker.
+        The caller must notify the marker of every write to the store.
 
         Without this marker file, the key-value store is rebuilt after any unclean shutdown.
         """

@@ -94,10 +94,10 @@ class DiskStorage:
         self._snapshot_index = snapshot_index
         self._entries_kept = entries_kept
         self._compact_to: Index = 0
-        """Owned by the worker.
+        """The index up to which the log may be compacted. Only the worker accesses this index.
 
-        The index up to which the log may be compacted. This index advances only after earlier appends are
-        written. Compacting ahead of a queued append could leave a gap in the log.
+        The index advances only after earlier appends are written. Compacting ahead of a queued append could
+        leave a gap in the log.
         """
         self._space = space
         usual = SEGMENT_BYTES if space is None else space.segment_bytes

@@ -2,7 +2,7 @@
 
 The writer syncs each record before it writes the next. Two rules follow:
 
-1. An invalid record that is followed by a valid record or by another segment must therefore have been fully
+1. An invalid record that is followed by a valid record or by another segment must have been fully
    written and synced. Damage to a record that was synced is **corruption**, and recovery leaves the files
    untouched.
 2. An invalid record with nothing valid after it is treated as **torn**: a crash interrupted the write, so it

@@ -103,7 +103,7 @@ class DiskSpace:
     def refill(self) -> bool:
         """Create the ballast file, if the free disk space is at least twice the file's size.
 
-        Return whether it exists.
+        Return whether the ballast file exists afterwards.
         """
         if not self.has_reserve:
             try:
