@@ -1,4 +1,4 @@
-"""Encodes and decodes log records, each of which holds a hard state (term and vote) and entries."""
+"""Encodes and decodes log records, each of which holds a hard state and entries."""
 
 from __future__ import annotations
 

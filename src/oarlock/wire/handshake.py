@@ -60,7 +60,7 @@ class RejectionCode(enum.IntEnum):
     FORGOTTEN = 4
     """The connecting member tries to bootstrap without data, although it has participated before."""
     LATER = 5
-    """The connecting member has lost its data, and the cluster has not given it a new ID yet: retry later."""
+    """Retry the join later: the accepting member is starting, or the server has no new ID yet."""
     SUPERSEDED = 6
     """A forced recovery (`--force-new-cluster`) created a new cluster that excludes the connecting member."""
     RUNNING = 7

@@ -2,7 +2,7 @@
 
 A message may come from a faulty peer, so msgspec checks the types, and `_problem` checks what types cannot
 express: no number is negative, entries are consecutive, a configuration is well-formed. The Raft core relies
-on these checks and does not repeat them.
+on these checks.
 """
 
 from __future__ import annotations
