@@ -70,7 +70,7 @@ class BootstrapQuorum:
             self._unaware[member] = None
 
     def heard(self, message: Message) -> None:
-        """Record that a message was received from a peer that is a candidate or the leader."""
+        """Record from a peer's Raft message that the peer participates, and whether its log is new."""
         if message.sender in self._bound:
             self._bound[message.sender] = True
         match message:

@@ -208,7 +208,7 @@ class ForcedFileContent(msgspec.Struct, frozen=True):
 def mark_as_restored(
     files: Files, path: Path, cluster_id: int, member_id: int, random: Random, now: float
 ) -> None:
-    """Give a restored data directory a new history ID, and make its next start ignore `--force-new-cluster`.
+    """Give a restored data directory a new history, and make its next start ignore `--force-new-cluster`.
 
     Raises OSError.
     """
@@ -327,7 +327,7 @@ def examine(files: Files, path: Path) -> RecoveredMember:
 def check_owner(path: Path, dry_run: bool) -> None:
     """Fail if the current OS user would create files that the data directory's owner cannot open.
 
-    Raises OSError without access.
+    Raises OSError if the data directory is not accessible.
     """
     identity = path / "IDENTITY"
     try:

@@ -124,8 +124,8 @@ class HaltRequired(StorageError):
 class Application:
     """A member's state machine, and the services around it.
 
-    The methods of this protocol are called each time that the member is opened. The methods register their
-    cleanup on the exit stack `parts`.
+    `open` and `serve` are called each time that the member is opened. Both methods register their cleanup on
+    the exit stack `parts`.
     """
 
     @property

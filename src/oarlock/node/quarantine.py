@@ -42,7 +42,7 @@ _NO_DATA = (RESERVE_NAME, PREPARED_NAME)
 _OWN_NAME = re.compile(
     r"(\d{20}\.log|[0-9a-f-]{16,}\.(snap|part|tmp)|(data|lock)\.mdb|HISTORY)(\.later|\.tmp)*"
 )
-"""The names of the files that a member writes into these directories."""
+"""The names of the files that a member writes into `wal/`, `snapshots/` and `kv/`."""
 _COPY_BYTES = 1 << 20
 
 

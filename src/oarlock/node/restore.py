@@ -93,7 +93,7 @@ def _clear_unfinished(target: Path) -> None:
 def begin_with(
     directory: DataDir, snapshot: Snapshot, chunks: Iterable[bytes], cluster_id: int, member_id: int
 ) -> None:
-    """Store a snapshot, an empty log that starts after the snapshot, and a new history ID.
+    """Store a snapshot, an empty log that starts after the snapshot, and a new file HISTORY.
 
     Raises `StorageError` or `OSError`.
     """
