@@ -8,5 +8,5 @@
 - `restore` and `import_etcd` create a data directory from a backup.
 - `processes` runs local clusters for the demo, the benchmarks and the tests.
 
-This module imports nothing, so that using one part does not load the others.
+This module imports nothing, so that importing one submodule does not load the others.
 """

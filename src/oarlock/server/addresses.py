@@ -1,4 +1,4 @@
-"""Resolves a member's listen addresses, and explains any unusable address in a one-line error."""
+"""Resolves a member's listen addresses, and reports an unusable address with a one-line error."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ _WILDCARDS = ("0.0.0.0", "::")
 def with_dual_stack(settings: Settings) -> Settings:
     """Return settings in which `0.0.0.0` and `[::]` each listen on both IPv4 and IPv6, as in etcd.
 
-    An address family that the machine lacks is skipped. A wildcard is not expanded if another address uses
-    the same port.
+    An address family that the machine lacks is skipped. A wildcard address is left unchanged if another
+    listen address uses the same port.
     """
     ports = Counter(address.port for addresses in settings.listening.values() for address in addresses)
 

@@ -1,4 +1,4 @@
-"""Chooses the addresses that a member advertises, replacing the unreachable 0.0.0.0 and ::."""
+"""Chooses the URLs that a member advertises, replacing wildcard addresses such as 0.0.0.0."""
 
 from __future__ import annotations
 

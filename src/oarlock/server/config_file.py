@@ -34,7 +34,7 @@ _SECTIONS = {
     },
     "socket-options": {"reuse-port": "socket-reuse-port", "reuse-address": "socket-reuse-address"},
 }
-"""Keys in each section of etcd's config file whose flag name differs from the usual pattern."""
+"""For each section of etcd's config file, the keys whose flag names are irregular."""
 _PREFIXES = {"peer-transport-security": "peer-"}
 _RENAMED = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 _DURATIONS = frozenset(
@@ -77,7 +77,10 @@ def _hint(content: str, complaint: str) -> str:
 
 
 def _parse(content: str, suffix: str) -> dict[str, str]:
-    """Parse TOML or YAML. The suffixes .toml and .yaml force the format; otherwise it is detected.
+    """Parse a config file as TOML or YAML.
+
+    The suffix .toml or .yaml selects the format. With any other suffix, the format is detected from the
+    content.
 
     Raises:
         ValueError: The content is neither TOML nor YAML, or a setting is invalid.

@@ -1,7 +1,7 @@
 """Certificates for a local test cluster, issued by a throwaway CA.
 
-The certificates are for demos, benchmarks and tests. The members may run Oarlock or etcd, which take the same
-flags.
+The certificates are for demos, benchmarks and tests. The certificates work with both Oarlock and etcd, which
+take the same TLS flags.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ class DemoCertificates:
         server: The certificate that members present to clients.
         peer: The certificate that members present to each other.
         client: The certificate that clients present to members, with the common name ``client``.
-        server_flags: Flags with which a member uses `server` and `peer`, and requires certificates from
-            clients and peers.
-        client_flags: Flags with which `oarlock` and `etcdctl` use `client`.
+        server_flags: Flags that make a member use the server and peer certificates, and require certificates
+            from clients and peers.
+        client_flags: Flags that make `oarlock` and `etcdctl` use the client certificate.
     """
 
     def __init__(self, directory: Path) -> None:

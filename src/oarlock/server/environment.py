@@ -20,7 +20,7 @@ _OTHERS = re.compile(
 )
 """Environment variables that are not server settings.
 
-They are meant for clients, unit files or images, or are injected by Kubernetes and Docker.
+These variables are meant for clients, unit files or images, or are injected by Kubernetes and Docker.
 """
 
 

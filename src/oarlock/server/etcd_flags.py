@@ -1,11 +1,11 @@
 """The flags of etcd 3.5 to 3.7 that Oarlock does not support: ignored with a warning, or rejected.
 
-A unit file or a Helm chart written for etcd must be able to start a member, so most of these flags are
-accepted with a warning. Such a flag has no effect because it tunes a component that Oarlock does not have, or
-requests what Oarlock always does.
+A unit file or a Helm chart written for etcd must be able to start a member, so most unsupported flags are
+accepted with a warning. An ignored flag either tunes a component that Oarlock does not have, or enables
+behavior that Oarlock always has.
 
-A few unsupported flags have effects that operators rely on, such as access control. Setting such a flag to
-anything but its default is an error.
+A few unsupported flags have effects that operators rely on, such as access control. Setting one of those
+flags to a non-default value is an error.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Parses command-line flags by the rules of Go's `flag` package, as etcd does.
 
 ``--flag value``, ``--flag=value``, ``-flag value`` and ``-flag=value`` are equivalent. A boolean flag takes a
-value only after ``=``; without one it is true. Parsing stops at ``--``, at ``-`` and at the first argument
-that is not a flag. If a flag is repeated, the last value wins.
+value only in the form ``--flag=value``; a bare ``--flag`` means true. Parsing stops at ``--``, at ``-`` and
+at the first argument that is not a flag. If a flag is repeated, the last value wins.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ def initial_configuration(settings: Settings) -> Configuration:
 
 
 def bootstrap_of(settings: Settings) -> Bootstrap | None:
-    """The cluster that this server bootstraps if it has no data; None if it joins one."""
+    """Return the cluster to bootstrap at the first start, or None if this server joins an existing one."""
     if settings.join:
         return None
     configuration = initial_configuration(settings)
@@ -43,10 +43,12 @@ def _sole_cluster_id(member_id: int) -> int:
 
 
 def warn_of_mismatch(settings: Settings, runtime: Runtime, token: str) -> None:
-    """Log a warning if the flags describe a different cluster than the data, which takes precedence.
+    """Log a warning if the flags and the data directory describe different clusters.
+
+    The data directory takes precedence.
 
     Args:
-        token: the token with which the data directory was created, or "".
+        token: the cluster token with which the data directory was created, or "".
     """
     bootstrap = bootstrap_of(settings)
     if bootstrap is None or settings.discovery_srv:
@@ -54,8 +56,8 @@ def warn_of_mismatch(settings: Settings, runtime: Runtime, token: str) -> None:
     whose = f"{settings.data_dir} belongs to member {runtime.node_id:x} of cluster {runtime.cluster_id:x}"
     if token and token != settings.initial_cluster_token:
         _log.warning(
-            "%s, which was bootstrapped with --initial-cluster-token %s. The token %s is ignored. This "
-            "is normal after a restore; otherwise this is another cluster's data directory",
+            "%s, which was bootstrapped with --initial-cluster-token %s. The token %s is ignored. A "
+            "different token is normal after a restore; otherwise the data directory is from another cluster",
             *(whose, token, settings.initial_cluster_token),
         )
     initial = bootstrap.configuration
@@ -66,7 +68,7 @@ def warn_of_mismatch(settings: Settings, runtime: Runtime, token: str) -> None:
     stored = {frozenset(member.peer_urls) for member in runtime.configuration.members}
     if not (is_initial or has_moved) and flagged != stored:
         _log.warning(
-            "%s, whose members differ from --initial-cluster, which is ignored. This is normal if members "
-            "were added, removed or moved; otherwise this is another member's data directory",
+            "%s, whose members differ from --initial-cluster, which is ignored. The mismatch is normal if "
+            "members were added, removed or moved; otherwise the data directory is from another member",
             whose,
         )

@@ -1,6 +1,6 @@
 """Imports a data directory created by `etcdutl snapshot restore`, so that etcd runbooks keep working.
 
-The member's own files are created next to etcd's, which stay untouched. The imported cluster has the members
+Oarlock creates its files next to etcd's files, which it does not modify. The imported cluster has the members
 that were passed to `etcdutl snapshot restore`. As in etcd, the server's `--initial-cluster` flags are ignored
 when the data directory has data.
 
@@ -38,7 +38,7 @@ _log = logging.getLogger("oarlock.server")
 IMPORTED = "IMPORTED"
 """The file that records which etcd database was imported.
 
-The record keeps a database from being imported twice or overlooked.
+The record prevents importing the same database twice, or overlooking a new one.
 """
 
 
@@ -62,7 +62,7 @@ def import_from_etcd(settings: Settings) -> None:
     """Import etcd's data if the data directory holds a freshly restored etcd member. Blocking.
 
     Raises:
-        DataDirError: etcd has run in the directory, or it holds two conflicting sets of data.
+        DataDirError: etcd has run in the directory, or the directory holds two conflicting sets of data.
         StorageError: etcd's files are corrupt, or the disk is full.
     """
     directory = settings.data_dir
@@ -135,8 +135,8 @@ def _stamp(database: Path) -> tuple[int, int]:
 def _configuration(restored: RestoredCluster, theirs: Path) -> Configuration:
     """Return the membership that was passed to `etcdutl snapshot restore`.
 
-    The members keep the IDs that etcd derived from the flags of `etcdutl snapshot restore`. The cluster can
-    then recognize a member that has lost its disk.
+    The members keep the IDs that etcd derived from the flags of `etcdutl snapshot restore`. Keeping the IDs
+    lets the cluster recognize a member that has lost its disk.
     """
     try:
         members = sorted(map(json_decoder(_Member).decode, restored.members), key=lambda member: member.id)

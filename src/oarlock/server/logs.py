@@ -27,7 +27,7 @@ class LogFormat(logging.Formatter):
 
 
 def configure_logging(level: str) -> LogStream:
-    """Log to standard error, and replace `sys.stderr` so that tracebacks cannot block either."""
+    """Log to standard error, and replace `sys.stderr` so that writing to it never blocks."""
     sys.stderr = stream = LogStream(sys.stderr)
     atexit.register(stream.drain, EXIT_SECONDS)
     handler = logging.StreamHandler(stream)

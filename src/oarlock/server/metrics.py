@@ -1,7 +1,7 @@
-"""`/metrics` for Prometheus, with etcd's metric names, so that its dashboards and alerts work.
+"""`/metrics` for Prometheus, with etcd's metric names, so that dashboards and alerts for etcd work.
 
 `oarlock.monitoring.metrics` has the metrics common to all members. This module adds the metrics of the store
-and its clients. To keep requests fast, only whole batches or a sample of the calls are timed.
+and its clients. To keep requests fast, latencies are measured per batch, or for only a sample of the calls.
 """
 
 from __future__ import annotations

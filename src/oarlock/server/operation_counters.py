@@ -1,7 +1,7 @@
 """Counts the operations of a member's store, for `/metrics`.
 
-Counting must not slow down puts and ranges, so puts are counted per batch. Ranges are only counted here if
-they are part of a transaction; the gRPC server counts the others.
+Counting must not slow down puts and ranges, so puts are counted per batch. This module counts only the Range
+operations inside transactions; the gRPC server counts standalone Range requests.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from oarlock.server.kv.requests import Put, Transaction
 APPLY_BOUNDS: Final = tuple(0.0001 * 2**power for power in range(20))
 """Bucket bounds in seconds, the same as etcd's."""
 INLINE_KEYS_MAX: Final = 5000
-"""Keys to count per step, which takes about 2 ms."""
+"""Number of keys to count per step. One step takes about 2 ms."""
 PAUSE_SECONDS: Final = 0.1
 """Delay between counting steps."""
 _NAMES: Final[dict[type, str]] = {
@@ -36,8 +36,7 @@ _NAMES: Final[dict[type, str]] = {
     Put: "Put",
     Transaction: "Txn",
 }
-"""Other commands are named after their protobuf request type. Protobuf commands are named after their request
-type."""
+"""The metric labels of command types. Other commands are labeled with their protobuf request type."""
 
 
 class OperationCounters:
@@ -47,10 +46,11 @@ class OperationCounters:
 
     Attributes:
         puts, deletes: Numbers of these operations, including those in transactions.
-        ranges: Number of ranges in transactions. The gRPC server counts standalone ranges. txns: Number of
-            transactions with more than one operation. As in etcd, smaller transactions are not counted.
-            applied: Apply latency histograms, by command type and success. Only whole batches are timed, so
-            each command is recorded with the mean latency of its batch.
+        ranges: Number of ranges in transactions. The gRPC server counts standalone ranges.
+        txns: Number of transactions with more than one operation. As in etcd, smaller transactions are not
+            counted.
+        applied: Apply latency histograms, by command type and success. Only whole batches are timed, so each
+            command is recorded with the mean latency of its batch.
     """
 
     def __init__(self) -> None:
@@ -149,8 +149,8 @@ class InstrumentedStore(Store):
     def count_keys(self) -> int | None:
         """The number of keys, or None until the first count is complete. Call it on the event loop.
 
-        A large store is counted in steps, so that the event loop stays responsive. Until a count finishes,
-        this method returns the result of the previous one.
+        A large store is counted in steps, so that the event loop stays responsive. While a count is in
+        progress, this method returns the result of the previous count.
         """
         if not self._counting and self._counted_at != self.revision:
             self._counting = True

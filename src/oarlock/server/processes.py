@@ -1,9 +1,9 @@
 """Runs clusters of real processes on this machine, for the demo, the benchmarks and the integration tests.
 
-A `ProcessCluster` starts members with etcd's flags, so it can run either `oarlock serve` or etcd. The
-cluster's directory has each member's data and output, which survive SIGKILL. A `ProcessCluster` only sends
-signals to processes that it has started. On Linux with `setpriv`, the members are killed when their parent
-exits.
+A `ProcessCluster` starts members with etcd's flags, so it can run either `oarlock serve` or etcd. Each
+member's data and log output are kept in the cluster's directory, so both survive SIGKILL. A `ProcessCluster`
+only sends signals to processes that it has started. On Linux with `setpriv`, the members are killed when
+their parent exits.
 
 The members' ports are below the kernel's ephemeral range, so a port is still free when its member restarts. A
 `PortReservation` reserves a port by listening on the same port number at another loopback address. Two
@@ -40,8 +40,8 @@ _LOG_TAIL_LINES = 15
 TIMEOUT = 60.0
 """Timeout for a start or a shutdown.
 
-Starting or stopping usually takes a second, but a dozen fsyncs on a busy disk may take twenty seconds. A
-member that exits is noticed immediately.
+Starting or stopping usually takes a second, but a dozen fsyncs on a busy disk may take twenty seconds. If a
+member exits, the wait ends immediately.
 """
 
 
@@ -84,7 +84,7 @@ class PortReservation:
 
 
 def _die_with_parent() -> Sequence[str]:
-    """A command prefix that makes the kernel kill the command when the thread that started it exits.
+    """Return a command prefix that makes the kernel kill the child process when its parent thread exits.
 
     If this process exits before the parent-death signal is set, the command is not run.
     """
@@ -264,8 +264,8 @@ class ProcessCluster:
         size: Number of members.
         program: The command that runs a member, without its flags.
         flags: Additional flags for all members.
-        tls: The certificates with which members and clients use TLS. With None, no connection uses TLS.
-            environments: Additional environment variables for each member, by its name, such as "m1".
+        tls: The TLS certificates for members and clients. If `tls` is None, no connection uses TLS.
+        environments: Additional environment variables for each member, by its name, such as "m1".
     """
 
     def __init__(

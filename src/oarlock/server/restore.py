@@ -34,7 +34,8 @@ def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool =
     Blocking: do not call it on an event loop.
 
     Args:
-        skipped: amount by which to bump the revision. A non-zero bump also compacts all earlier revisions.
+        skipped: the amount by which to bump the revision. Bumping the revision also compacts all earlier
+            revisions.
         verify: whether to check the digest of an etcd snapshot.
 
     Raises:

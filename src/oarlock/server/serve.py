@@ -83,8 +83,9 @@ async def _serve(settings: Settings, files: Files | None, supervisor: Supervisor
     else:
         # Exit code 0, so that a supervisor that restarts failed processes does not restart this one.
         _log.warning(
-            "this member, %s (%x), is no longer in the cluster: %s. It stops and cannot be started again. To "
-            "bring this server back, delete its data in %s and add it as a new member: `oarlock member add`",
+            "this member, %s (%x), is no longer in the cluster: %s. The member is shutting down and cannot "
+            "be restarted. To rejoin the cluster, delete the data in %s and add this server as a new "
+            "member: `oarlock member add`",
             *(settings.name, server.node_id, server.replica.removed.result(), settings.data_dir),
         )
     await server.close()

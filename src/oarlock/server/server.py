@@ -1,8 +1,8 @@
 """The etcd server: the key-value store and the etcd services, on top of a `Node`.
 
-On shutdown, a leader first transfers leadership, while still serving clients and forwarding their requests to
-the new leader. The member then stops accepting requests, drains those in flight, closes the Raft log and the
-store, and records the clean shutdown in the data directory.
+On shutdown, a leader first transfers leadership. During the transfer, it keeps serving clients and forwards
+their requests to the new leader. The member then stops accepting requests, drains those in flight, closes the
+Raft log and the store, and records the clean shutdown in the data directory.
 """
 
 from __future__ import annotations
@@ -257,8 +257,8 @@ class Server(Application):
         def alarms() -> tuple[AlarmStatus, ...]:
             """The active alarms.
 
-            A member that knows its data is corrupt reports CORRUPT even after an operator has disarmed the
-            alarm.
+            A member that has found its own data to be corrupt keeps reporting CORRUPT, even after an operator
+            has disarmed the alarm.
             """
             own = (rpc_pb2.CORRUPT, replica.node_id)
             unlisted = corruption_check.corrupt and own not in store.alarms
@@ -367,7 +367,7 @@ def service_limits(settings: Settings) -> api.Limits:
 
 
 def snapshot_policy(entries: int) -> SnapshotPolicy:
-    """The policy for `--snapshot-count`, which also limits the trailing entries kept in the log."""
+    """The policy for `--snapshot-count`, which also limits the entries kept after a snapshot."""
     usual = SnapshotPolicy(entries=entries)
     return replace(usual, trailing_entries=min(usual.trailing_entries, entries))
 

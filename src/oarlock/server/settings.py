@@ -1,6 +1,6 @@
 """A server's settings: read from flags, environment and file, validated once, then immutable.
 
-A setting's value comes from the first of these that has one (``--data-dir`` is an example):
+A setting is taken from the following sources, in order of precedence (shown for ``--data-dir``):
 
 1. the flag
 2. the environment variable ``OARLOCK_DATA_DIR``, then ``ETCD_DATA_DIR``
@@ -94,7 +94,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     join: tuple[str, ...]
     """Peer URLs through which to join a cluster at the first start.
 
-    If there are none, the member bootstraps a new cluster.
+    If no URLs are given, the member bootstraps a new cluster.
     """
     client_tls: Certificates
     peer_tls: Certificates
@@ -233,7 +233,7 @@ def _texts(addresses: Sequence[Address]) -> tuple[str, ...]:
 
 
 def _cluster(read: Mapping[str, Any], default_urls: tuple[str, ...]) -> tuple[Cluster, tuple[str, ...]]:
-    """Return the members, and the URLs to join through if this member joins an existing cluster.
+    """Return the initial members and, when joining an existing cluster, the peer URLs to contact.
 
     The result includes this member, with the URLs that it advertises.
     """

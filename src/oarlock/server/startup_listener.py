@@ -20,7 +20,7 @@ _log = logging.getLogger("oarlock.server")
 DELAY_SECONDS = 0.25
 """Delay before listening.
 
-Most members start up faster than this delay, so clients rarely connect to the temporary listener.
+Most members finish starting within this delay, so clients rarely connect to the temporary listener.
 """
 _UNAVAILABLE = "etcdserver: no leader"
 """etcd's clients fail over to another member on this error."""

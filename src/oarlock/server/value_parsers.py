@@ -71,7 +71,7 @@ def member_name(flag: str, given: str) -> str:
 def one_of(*allowed: str) -> Parser:
     """Return a parser that accepts only the given choices.
 
-    An empty string is only accepted if it is one of them.
+    An empty string is accepted only if it is among the choices.
     """
 
     def parse(flag: str, given: str) -> str:
@@ -83,7 +83,7 @@ def one_of(*allowed: str) -> Parser:
 
 
 def whole_number(low: int = 0, high: int = 0, unit: str = "") -> Parser:
-    """Return a parser for a whole number. Without an upper bound `high`, it accepts up to 18 digits."""
+    """Return a parser for a whole number. If `high` is not given, the parser accepts up to 18 digits."""
 
     def parse(flag: str, given: str) -> int:
         if re.fullmatch("[0-9]{1,18}", given) and low <= int(given) <= (high or math.inf):
@@ -95,7 +95,7 @@ def whole_number(low: int = 0, high: int = 0, unit: str = "") -> Parser:
 
 
 def milliseconds(low: int, high: int) -> Parser:
-    """A parser for a whole number of milliseconds, which it returns in seconds."""
+    """A parser that reads a whole number of milliseconds, and returns the duration in seconds."""
     parse = whole_number(low, high, " of milliseconds")
     return lambda flag, given: parse(flag, given) / 1000
 

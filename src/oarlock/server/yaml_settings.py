@@ -1,7 +1,8 @@
 """Reads settings from YAML verbatim, without type conversion.
 
-YAML guesses types: `0123` would become 83, and `no` false. Here, each flag determines the type of its value,
-so this module reads only the YAML syntax tree and constructs no objects.
+A YAML loader infers types: `0123` would become the number 83, and `no` would become false. In Oarlock, each
+flag determines the type of its value, so this module reads only the YAML syntax tree and constructs no
+objects.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The Auth service: authentication, users, roles, and enabling or disabling auth.
 
 Changes to users and roles go through the log, like puts. The log entry contains the client's request, with a
-hash instead of the password. Reads are linearizable. The caller's permissions are checked by
-`oarlock.server.api.access.authorizer` and, for changes, by the store.
+hash instead of the password. Reads are linearizable. `oarlock.server.api.access.authorizer` checks the
+caller's permissions. For changes to users and roles, the store checks them as well.
 """
 
 from __future__ import annotations
@@ -69,14 +69,17 @@ class AuthService(Service):
         return await self._submit(call, kind + message)
 
     def _check_quota(self, kind: bytes, message: bytes) -> None:
-        """Reject a command that would exceed the quota. etcd has no quota for users and roles."""
+        """Reject an auth command that is too large or would exceed the storage quota.
+
+        etcd does not apply its quota to users and roles.
+        """
         if len(message) > self._limits.request_bytes:
             raise RpcError(*REQUEST_TOO_LARGE)
         if kind in ADDING and not self._quota.admits_write(len(message)):
             raise RpcError(*NO_SPACE)
 
     async def user_add(self, call: Call, message: bytes) -> bytes:
-        """Add a user. A hash sent by the client is ignored, as in etcd."""
+        """Add a user. A password hash sent by the client is ignored, as in etcd."""
         request = parsed(rpc_pb2.AuthUserAddRequest, message)
         self._check_quota(commands.USER_ADD, message)
         if not request.options.no_password:

@@ -1,12 +1,12 @@
 """The Cluster service: lists and changes the membership.
 
-A client can send a change to any member, but the leader validates it. Unlike in etcd, a new voter first joins
-as a learner, and the leader promotes it automatically once it has caught up (Raft dissertation, 4.2.1). A new
-member thus does not count towards the quorum until it has the data.
+A client can send a membership change to any member, but the change is validated by the leader. Unlike in
+etcd, a new voter first joins as a learner, and the leader promotes it automatically once it has caught up
+(Raft dissertation, 4.2.1). A new member thus does not count towards the quorum until it has the data.
 
-The method `/oarlock.Cluster/Change` does not exist in etcd. The method can make several changes atomically
-(by joint consensus), demote a voter to a learner, and set leadership priorities. See `ChangeRequest` for its
-parameters.
+The method `/oarlock.Cluster/Change` does not exist in etcd. `/oarlock.Cluster/Change` can make several
+membership changes atomically (by joint consensus), demote a voter to a learner, and set leadership
+priorities. See `ChangeRequest` for its parameters.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class ClusterService(Service):
     def __init__(self, parts: ServiceContext) -> None:
         super().__init__(parts)
         self._addresses_expected_until = 0.0
-        """When `MemberList` stops waiting for members to publish their client URLs.
+        """The time at which `MemberList` stops waiting for members to publish their client URLs.
 
         The value is 0 before the first wait.
         """
@@ -84,8 +84,8 @@ class ClusterService(Service):
     def _addresses_are_missing(self) -> bool:
         """Whether to wait briefly for the initial members to publish their client URLs.
 
-        Clients that list the members right after bootstrap would otherwise miss some endpoints permanently. A
-        member that is down publishes nothing, so the wait is short and happens only once.
+        Without this wait, a client that lists the members right after bootstrap would never learn some of the
+        endpoints. A member that is down publishes nothing, so the wait is short and happens only once.
         """
         replica = self._replica
         if not replica.leader_id or all(
@@ -147,7 +147,7 @@ class ClusterService(Service):
         return self._respond(rpc_pb2.MemberListResponse, after)
 
     async def _update(self, change: Change, updates: dict[int, dict[str, object]]) -> Configuration:
-        """Apply a membership change that updates some fields of members and preserves their other fields."""
+        """Apply a membership change that sets the fields in `updates`, and preserves all other fields."""
         deadline = asyncio.get_running_loop().time() + self._limits.timeout
         while True:
             await self._replica.barrier(self._limits.timeout)

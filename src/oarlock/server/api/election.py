@@ -78,9 +78,9 @@ class ElectionService:
         return self._encode_leader(found.header.revision, found.kvs[0].SerializeToString())
 
     async def observe(self, stream: ServerStream) -> None:
-        """Stream the current leader and its value, and every later change to either.
+        """Stream the election's current leader and its value, and later changes to either.
 
-        A short-lived leader or value may be skipped; the current one never is.
+        A short-lived leader or value may be skipped, but the latest leader and value are always sent.
         """
         name = parsed(election_pb2.LeaderRequest, await stream.receive() or b"").name
         await self._queues.first(stream, name)  # linearizable, so this member catches up first

@@ -1,7 +1,7 @@
 """Maps Oarlock's errors to gRPC codes and to the error texts that etcd's clients expect.
 
 Clients use these messages to decide whether to retry: "no leader" and "too many requests" mean that the
-request had no effect. After "timed out", the outcome is unknown.
+request had no effect. The error "timed out" means that the outcome of the request is unknown.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ LOST_WITH_LEADER = (
     "etcdserver: request timed out, possibly due to previous leader failure",
 )
 RESPONSE_TOO_LARGE = (_EXHAUSTED, "etcdserver: the answer is too large: ask for less at a time")
-"""This error is specific to Oarlock: etcd sends responses of up to 2 GiB, or runs out of memory."""
+"""etcd has no error for an oversized response: it sends responses of up to 2 GiB, or runs out of memory."""
 CORRUPT = (StatusCode.DATA_LOSS, "etcdserver: corrupt cluster")
 LEASE_TTL_TOO_LARGE = (StatusCode.OUT_OF_RANGE, "etcdserver: too large lease TTL")
 MEMBER_NOT_FOUND = (StatusCode.NOT_FOUND, "etcdserver: member not found")
@@ -70,7 +70,10 @@ _CHANGE_REFUSED: dict[ChangeReason, Status] = {
     ChangeReason.NO_TARGET: BAD_TRANSFEREE,
     ChangeReason.ABORTED: TRANSFER_TIMED_OUT,
 }
-"""Reasons that are missing here arise only from Oarlock's extensions, and keep their own error messages."""
+"""Maps the reason for rejecting a membership change or leadership transfer to etcd's error.
+
+Reasons that only Oarlock's API extensions can cause are not listed, and keep their own error messages.
+"""
 
 _AUTH_REFUSED: dict[AuthReason, Status] = {
     AuthReason.NO_ROOT_USER: (_PRECONDITION, "etcdserver: root user does not exist"),
@@ -144,7 +147,7 @@ def not_encoded(error: Exception, method: str) -> Status:
 
 
 def failure(result: Any, error: BaseException | None) -> BaseException:
-    """Return why a command failed: `error` if set, or else the exception that the store returned."""
+    """Return a command's error: `error` if it is set, and otherwise the exception that the store returned."""
     if error is not None:
         return error
     return result if isinstance(result, BaseException) else TypeError(f"unexpected result {result!r}")

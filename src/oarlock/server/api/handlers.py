@@ -61,7 +61,7 @@ def awaited(answer: Callable[[Call, bytes], Coroutine[Any, Any, Message | bytes]
 
 
 class OpenStreams:
-    """A set of open streams that the member can close together when it can no longer serve them.
+    """A set of open streams, which are closed together when the member can no longer serve them.
 
     Args:
         reason: the error that the clients of these streams get.
@@ -70,7 +70,7 @@ class OpenStreams:
     def __init__(self, reason: Status) -> None:
         self._reason = reason
         self._tasks: dict[asyncio.Task[object] | None, bool] = {}
-        """For the task of each open stream: whether `end` has cancelled that task."""
+        """Maps the task of each open stream to whether the `end` method has cancelled it."""
 
     def __bool__(self) -> bool:
         return bool(self._tasks)

@@ -1,7 +1,8 @@
 """The header of every response: cluster ID, member ID, revision and Raft term.
 
-Encoding a header for every response would be slow, so an encoded header is reused for up to 128 revisions:
-only the byte with the revision's low seven bits has to change.
+Encoding a header for every response would be slow, so an encoded header is reused for up to 128 revisions.
+Between these revisions, only one byte of the header changes: the one that holds the low seven bits of the
+revision.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class HeaderEncoder:
         return self._front + self._low[revision & 0x7F] + self._back
 
     def message(self, revision: int) -> rpc_pb2.ResponseHeader:
-        """The header as a message, for responses that are built from messages."""
+        """Return the header as a protobuf object, for responses that are not assembled from bytes."""
         replica = self._replica
         return rpc_pb2.ResponseHeader(
             cluster_id=replica.cluster_id,
@@ -45,7 +46,7 @@ class HeaderEncoder:
         )
 
     def _fix(self, revision: int) -> None:
-        """Encode the header again, leaving only the low seven bits of `revision` to be filled in.
+        """Rebuild the cached header, except for the byte that holds the low seven bits of `revision`.
 
         The result can be reused for 128 consecutive revisions.
         """

@@ -1,8 +1,8 @@
 """The Health service: gRPC's standard protocol for probes, as used by Kubernetes and load balancers.
 
 As in etcd, only the server as a whole has a status, under the empty service name. The status is SERVING for
-as long as the server responds, even without a leader. A stricter status could make a liveness probe restart
-members during an election. `/readyz` reports whether the member has a leader.
+as long as the server responds, even without a leader. If the status depended on having a leader, a liveness
+probe could restart members during an election. `/readyz` reports whether the member has a leader.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Member and cluster IDs, derived from the flags exactly as in etcd.
 
-The same flags give the same IDs as in etcd, and the members of a new cluster agree on them without
+The same flags give the same IDs as in etcd, and the members of a new cluster agree on the IDs without
 communicating.
 """
 

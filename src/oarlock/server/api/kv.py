@@ -48,20 +48,22 @@ Result = TypeVar("Result", RangeResult, TxnResult)
 DECODED_BYTES = 64 << 10
 """Requests up to this size are kept in decoded form until they are applied.
 
-Larger requests are decoded again, which is cheap and avoids holding them in memory twice while they wait for
-a quorum.
+Larger requests are decoded again when they are applied. Decoding is cheap, and the request then does not
+occupy memory in two forms while it waits to be committed.
 """
 SMALL_BYTES = 64 << 10
 """A key-value pair up to this size is returned immediately, bypassing the read scheduler."""
 TINY_BYTES = 1 << 10
 """A key-value pair up to this size is returned even if the client is slow to read its responses."""
 INLINE_KEYS = 10_000
-"""Maximum number of keys that a range may scan on the event loop, in about 5 ms. Longer ranges are read in a
-worker thread."""
+"""Maximum number of keys that a Range request may scan on the event loop, which takes about 5 ms.
+
+Larger ranges are read in a worker thread.
+"""
 INLINE_BYTES = 4 << 20
-"""Maximum number of bytes that a range may read on the event loop, in about 10 ms."""
+"""Maximum number of bytes that a Range request may read on the event loop, which takes about 10 ms."""
 BUSY_INLINE_BYTES = 256 << 10
-"""A smaller limit on the bytes read on the event loop, used while a worker thread competes for the GIL."""
+"""The lower limit that replaces `INLINE_BYTES` while a worker thread competes for the GIL."""
 
 
 class KvService(Service):
@@ -187,7 +189,7 @@ class KvService(Service):
         read_in_thread: Callable[[Request, ReadBudget | None], Result],
         encode: Callable[[bytes, Result], bytes],
     ) -> None:
-        """Read on the event loop, or in a worker thread if the read would delay heartbeats and clients."""
+        """Serve a read on the event loop, or in a worker thread if it is large enough to stall the loop."""
         if self._store.auth is not None and not self._authorizer.allows(
             call, lambda access: check(access, request)
         ):

@@ -1,8 +1,8 @@
 """The Lease service: grants, renews, revokes and looks up leases, and revokes those that have expired.
 
-Every member serves every call. Changes go through the log; `oarlock.server.kv.apply.leases` explains how the
-members agree on when a lease expires. With `--unlogged-renewals`, the leader keeps most renewals in memory
-(`oarlock.server.api.unlogged_renewals`).
+Any member can serve any call of the Lease service. Changes go through the log;
+`oarlock.server.kv.apply.leases` explains how the members agree on when a lease expires. With
+`--unlogged-renewals`, the leader keeps most renewals in memory (`oarlock.server.api.unlogged_renewals`).
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ BATCH_SECONDS = 0.005
 TIMEOUT_SECONDS = 2.5
 """Timeout of a renewal.
 
-The renewal timeout is short enough for a client with the minimum TTL to retry on another member, and usually
-longer than an election.
+The timeout is short, so that even a client with the minimum lease TTL can retry on another member. A leader
+election usually finishes within the timeout.
 """
 
 _REQUEST_BYTES = 11
@@ -158,8 +158,8 @@ class LeaseService(Service):
     async def time_to_live(self, call: Call, message: bytes) -> bytes:
         """Report a lease's remaining time, and its keys if requested.
 
-        To get the current time, the member proposes a command, because cluster time is defined only by the
-        timestamps in the Raft log. Any client may see the TTL; only listing the keys requires permissions.
+        Lease deadlines refer to the timestamps in the Raft log, so the member proposes a command to get the
+        current time. Any client may see the TTL; only listing the keys requires permissions.
         """
         request = parsed(rpc_pb2.LeaseTimeToLiveRequest, message)
         now = await self._now()
@@ -186,7 +186,7 @@ class LeaseService(Service):
         return await self._worker.run(call, lambda: self._store.leases_in_thread(read))
 
     async def _now(self) -> int:
-        """Return the cluster time. Also acts as a read barrier."""
+        """Return the cluster time by committing a no-op command, which also acts as a read barrier."""
         nothing = KeepAlive((NO_LEASE,))
         command = LEASE_KEEP_ALIVE + msgspec.msgpack.encode(nothing)
         result: LeaseResult = await self._submit(command, nothing)
@@ -252,7 +252,7 @@ class RenewalBatcher:
         ttls: Sequence[int | None],
         error: BaseException | None,
     ) -> None:
-        """Reply to the renewals that were made in memory, and propose the others to the Raft log."""
+        """Acknowledge the leases that the leader renewed in memory, and renew the rest through the log."""
         if error is not None:
             return self._done(waiting, None, error)
         result = LeaseResult(self._store.revision, self._replica.cluster_time, ())
@@ -324,7 +324,7 @@ class _KeepAliveStream:
 def new_lease_id() -> int:
     """A random lease ID.
 
-    The proposing member chooses the ID, because applying a command must be deterministic.
+    The member that proposes the lease grant chooses the ID, because applying a command must be deterministic.
     """
     return random.randrange(1, 1 << 63)
 

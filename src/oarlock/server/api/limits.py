@@ -21,16 +21,21 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     corrupt_check_seconds: float
     """Seconds between corruption checks: etcd's --corrupt-check-time. 0 disables them."""
     lease_ttl_min: int
-    """The minimum lease TTL in seconds: 1.5 election timeouts, as in etcd. Shorter TTLs are raised to it."""
+    """The minimum lease TTL in seconds: 1.5 election timeouts, as in etcd.
+
+    Shorter TTLs are raised to this minimum.
+    """
     unlogged_renewals: bool
-    """Whether the leader may renew leases in memory. This requires `--unlogged-renewals` on all members."""
+    """Whether the leader may renew leases in memory. Requires `--unlogged-renewals` on all members."""
     timeout: float
-    """Seconds until a request times out: etcd's 5 s plus two of its default election timeouts."""
+    """The request timeout in seconds: 5 s plus two election timeouts, as in etcd."""
     learners_max: int
     """Maximum number of learners: etcd's --max-learners. Every learner adds replication load on the leader.
-    The default exceeds etcd's 1 because every new voter starts as a learner in Oarlock."""
+    The default is higher than etcd's default of 1, because every new voter starts as a learner in Oarlock."""
     leaderless: float
-    """Seconds without a leader before streams that require one are closed: three election timeouts, as in
-    etcd."""
+    """Seconds without a leader after which streams that require a leader are closed.
+
+    As in etcd, the limit is three election timeouts.
+    """
     progress_interval: float
     """Seconds between progress notifications to an idle watch: etcd's --watch-progress-notify-interval."""

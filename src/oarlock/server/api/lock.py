@@ -1,14 +1,14 @@
 """The Lock service, and the wait queues that locks and elections share.
 
 The key layout and locking rules match `oarlock.client`, `etcdctl lock` and etcd's Go package `concurrency`,
-so all of them can share the same locks. A client that wants the lock `name` puts the key
+so these clients can all contend for the same locks. A client that wants the lock `name` puts the key
 `name/<lease in hexadecimal>`, attached to that lease. The client with the oldest key holds the lock. Every
 other client waits for the deletion of its predecessor's key, so a release wakes only one waiter.
 
 The fencing token is the create revision of the holder's key, so each new holder has a higher token.
 
-While a client waits, this member watches its local store, which may be stale. Before the lock is granted, a
-linearizable read confirms that the client's key still exists.
+While a client waits, this member watches the preceding key in its local store, which may be stale. Before the
+lock is granted, a linearizable read confirms that the client's key still exists.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Waiter(msgspec.Struct, frozen=True):
     """The key's create revision, which orders the queue."""
     value: bytes
     revision: int
-    """The store's revision when this client's key was created, or when it was found to exist already."""
+    """The store's revision when the client requested the lock or campaigned."""
 
 
 class WaitQueues:
@@ -88,7 +88,7 @@ class WaitQueues:
         return await _call(call, self._kv.delete_range, request, rpc_pb2.DeleteRangeResponse)
 
     async def lease(self, call: ServerStream, lease_id: int) -> int:
-        """Return `lease_id`, or grant a new lease if it is 0."""
+        """Return `lease_id`. If `lease_id` is 0, grant a new lease and return its ID."""
         if lease_id:
             return lease_id
         request = rpc_pb2.LeaseGrantRequest(TTL=SESSION_SECONDS)
@@ -182,7 +182,10 @@ class LockService:
 
 
 def created(key: bytes, revision: int) -> _Compare:
-    """Build a compare that `key` was created at `revision`. Revision 0 means that the key does not exist."""
+    """Build a transaction condition that holds if `key` was created at `revision`.
+
+    Revision 0 means that the key does not exist.
+    """
     return _Compare(key=key, target=_Compare.CREATE, create_revision=revision)
 
 
@@ -198,7 +201,7 @@ def _queue_range(
 ) -> _Range:
     """Build a request for the oldest or newest key in a lock's wait queue, depending on `order`.
 
-    Unless `latest` is 0, keys created after that revision are ignored.
+    If `latest` is non-zero, keys created after revision `latest` are ignored.
     """
     return _Range(
         key=name + b"/",
@@ -245,8 +248,8 @@ async def while_served(call: ServerStream, work: Coroutine[Any, Any, Result]) ->
 class _InProcessCall:
     """A call to another service of this member on behalf of a client. Implements `oarlock.rpc.grpc.Call`.
 
-    The called service treats the call like a direct call from the client, so the same limits and permissions
-    apply.
+    The other service handles the request as if it came directly from the client, so the same limits and
+    permissions apply.
 
     Attributes:
         answer: a future that yields the encoded response, or raises `RpcError`.

@@ -90,7 +90,8 @@ class MaintenanceService(Service):
     async def move_leader(self, call: Call, message: bytes) -> Message:
         """Transfer leadership to another member.
 
-        Only the leader serves this, as in etcd. Unlike in etcd, target 0 means the best-suited member.
+        As in etcd, only the leader accepts this request. Unlike in etcd, a target ID of 0 lets the leader
+        choose its successor.
         """
         replica, target = self._replica, parsed(rpc_pb2.MoveLeaderRequest, message).targetID
         if replica.leader_id != replica.node_id:
@@ -114,7 +115,10 @@ class MaintenanceService(Service):
     # ---- Hashes
 
     async def hash(self, call: Call, message: bytes) -> Message:
-        """Return the same hash as `HashKV`. etcd hashes its whole file, which differs between members."""
+        """Return the same hash as `HashKV`.
+
+        In etcd, this method hashes the whole database file, which differs between members.
+        """
         found = await self._hash(call, 0)
         return rpc_pb2.HashResponse(header=self._headers.message(found.revision), hash=found.hash)
 

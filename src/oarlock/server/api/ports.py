@@ -23,16 +23,16 @@ class Disk(Protocol):
 
     @property
     def awaits_snapshot(self) -> bool:
-        """Whether deletions have to wait, because a snapshot is about to free space."""
+        """Whether delete requests have to wait until a pending snapshot has freed disk space."""
 
     def try_to_grow(self) -> bool:
         """Retry allocating space, and return whether there is enough.
 
-        Newly available space may only be reported by the next call.
+        Space that has just become available may go unreported until the next call.
         """
 
     def lacks(self, size: int) -> bool:
-        """Whether a snapshot of `size` bytes would not fit, which would prevent log compaction."""
+        """Whether the disk lacks space for a snapshot of `size` bytes, which log compaction requires."""
 
 
 class ReplicaInterface(Protocol):
@@ -48,10 +48,10 @@ class ReplicaInterface(Protocol):
     ) -> None:
         """Replicate `data`, then call `on_done(result, None)` with what the store's `apply` returned.
 
-        If that fails, `on_done(None, error)` is called with an `oarlock.errors.RequestError`. `on_done` is
-        called exactly once, on the event loop's thread, possibly before `propose` returns. `request` is the
-        decoded form of `data`. `timeout` is in seconds. If `only_in` is not 0, the command is only logged if
-        this member is the leader in that term.
+        If replication fails, `on_done(None, error)` is called with an `oarlock.errors.RequestError`.
+        `on_done` is called exactly once, on the event loop's thread, possibly before `propose` returns.
+        `request` is the decoded form of `data`. `timeout` is in seconds. A non-zero `only_in` is a Raft term:
+        the command is appended only if this member is the leader in that term.
         """
 
     async def submit(
@@ -64,21 +64,21 @@ class ReplicaInterface(Protocol):
     ) -> None:
         """Call `on_ready(None)` once the local state holds everything acknowledged before this call.
 
-        If that fails, `on_ready(error)` is called. `on_ready` is called exactly once, possibly before this
-        method returns.
+        If the read barrier fails, `on_ready(error)` is called. `on_ready` is called exactly once, possibly
+        before this method returns.
         """
 
     async def barrier(self, timeout: float | None = None) -> None:
         """`read_barrier` as an awaitable."""
 
     def set_unverified(self, in_doubt: bool) -> None:
-        """Mark this member's state as verified or unverified.
+        """Record whether this member's store has yet to pass a consistency check against its peers.
 
-        An unverified member avoids sending snapshots.
+        A member avoids sending snapshots until its store has passed the consistency check.
         """
 
     async def change_membership(self, change: Change, timeout: float | None = None) -> Configuration:
-        """Request a membership change. Returns once it is committed and the configuration is not joint.
+        """Request a membership change, and wait until it is committed and any joint consensus has ended.
 
         Raises:
             ChangeRefused: the change is impossible; nothing was done.
@@ -90,7 +90,8 @@ class ReplicaInterface(Protocol):
 
         Raises:
             NotLeader: this member is not the leader.
-            ChangeRefused: the target cannot take over, or did not do so in time; this member remains leader.
+            ChangeRefused: the target cannot become leader, or the transfer timed out; this member remains
+                leader.
         """
 
     @property
@@ -109,10 +110,10 @@ class ReplicaInterface(Protocol):
     def commit_index(self) -> int: ...
     @property
     def cluster_time(self) -> int:
-        """The current cluster time in milliseconds: roughly the `Command.time` of the next command."""
+        """The current cluster time in milliseconds: roughly the timestamp of the next log entry."""
 
     def all_peers_support(self, capability: str) -> bool:
-        """Whether every other member is connected, and has announced a capability."""
+        """Whether every other member is connected, and has announced the given capability."""
 
     @property
     def configuration(self) -> Configuration:

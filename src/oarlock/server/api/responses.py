@@ -11,12 +11,12 @@ from oarlock.server.kv.protobuf import field, varint
 from oarlock.server.kv.results import LazyKeyValues
 
 _EMPTY_HEAD = b"\x0a\x00"
-"""The header of a nested transaction's response: etcd only fills in the outermost one."""
+"""The empty header of a nested transaction's response: etcd fills in only the outermost header."""
 SUCCEEDED = b"\x10\x01"
 
 
 def inner_head(revision: int) -> bytes:
-    """The header of an operation in a transaction, which has only a revision."""
+    """The response header for one operation in a transaction. The header contains only a revision."""
     return field(b"\x0a", b"\x18" + varint(revision))
 
 

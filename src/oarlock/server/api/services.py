@@ -65,8 +65,8 @@ def register_services(
 
     Args:
         log: the storage of the replica's log; puts are rejected while it has no space.
-        hub: delivers changes to watchers. Created if not given.
-        corruption_check: etcd's optional corruption check. Created if not given.
+        hub: delivers changes to watchers. By default, a new hub is created.
+        corruption_check: etcd's optional corruption check. By default, a new one is created.
         store_check: the online consistency check; None disables it.
 
     Returns:

@@ -4,18 +4,18 @@ The leader handles a renewal like a linearizable read: after the renewal arrives
 leadership with a quorum. The Raft log therefore contains only the deadline from a lease's last *logged*
 renewal. Later deadlines exist only in the leader's memory. These rules keep a lease from expiring early:
 
-- **Full TTL.** A leader starts its term by appending a timestamp to the log. All renewals by earlier leaders
-  happened before this timestamp, so the new leader gives every lease its full TTL, counted from the
-  timestamp.
-- **One term.** A lease only expires through a command in the Raft log. The leader may append that command
-  only in the term in which it found the lease expired.
+- **Full TTL.** A leader starts its term by appending a timestamp to the log. Earlier leaders cannot have
+  renewed a lease after the new leader's first timestamp. The new leader therefore gives every lease its full
+  TTL, counted from that timestamp.
+- **One term.** A lease only expires through a command in the Raft log. The leader may append an expiry
+  command only in the same term in which it detected the expiry.
 - **No overtaking.** While an expiry command is in flight, renewals of the affected leases go through the log,
   which orders them after the expiry.
-- **Log time.** The leader compares deadlines with the timestamp of a log entry, because its own clock may
-  include a period without a leader.
-- **All members agree.** Any member may become the next leader. If any member is disconnected or has unlogged
-  renewals disabled, the leader writes all in-memory deadlines to the Raft log, and replicates all further
-  renewals.
+- **Log time.** The leader compares lease deadlines with the timestamp of a log entry. Its own clock is
+  unsuitable, because that clock may have kept running while the cluster had no leader.
+- **All members agree.** Any member may become the next leader. The leader therefore renews leases in memory
+  only while all members are connected and have `--unlogged-renewals` enabled. When this condition stops
+  holding, the leader writes all in-memory deadlines to the Raft log, and replicates all further renewals.
 
 `docs/internals/leases.md` explains why these rules are sufficient.
 """
@@ -50,7 +50,7 @@ After a restart of all members, the cluster clock resumes from the last timestam
 extended by up to this interval.
 """
 NO_LEASE = 0
-"""A dummy lease ID. Renewing it changes nothing, and only returns the cluster time."""
+"""A dummy lease ID. Renewing this lease only returns the cluster time."""
 _FOREVER = (1 << 64) - 1
 
 OnRenewed = Callable[[Sequence[int | None], BaseException | None], None]
@@ -84,8 +84,7 @@ class UnloggedRenewals:
         self._expiry_heap: list[tuple[int, int]] = []
         """A heap of (earliest possible expiry, lease ID).
 
-        A lease that is missing from the heap has not yet reached the deadline recorded in the store's `due`
-        table.
+        A lease only has to be in the heap once its deadline in the store's `due` table has passed.
         """
         self._filed = BEGINNING
         """The last entry that was copied from the store's `due` table of lease deadlines to the heap."""
@@ -95,7 +94,7 @@ class UnloggedRenewals:
     # ---- Renewing
 
     def renew(self, lease_ids: Sequence[int], on_done: OnRenewed, timeout: float) -> None:
-        """Renew in memory those leases whose renewal need not go through the Raft log.
+        """Renew leases in memory, except for those whose renewal has to go through the Raft log.
 
         `on_done` is called exactly once.
         """
@@ -117,7 +116,7 @@ class UnloggedRenewals:
     def _confirmed(
         self, term: int, lease_ids: Sequence[int], on_done: OnRenewed, error: BaseException | None
     ) -> None:
-        """Renew leases after a quorum has confirmed the leadership, if the term is still `term`."""
+        """Renew the leases once a quorum has confirmed that this member is still the leader in `term`."""
         if error is not None:
             on_done((), error)
         elif self._term_here() != term:
@@ -185,7 +184,7 @@ class UnloggedRenewals:
         return max(lease.deadline, self._renewed.get(lease.id, self._since) + 1000 * lease.ttl)
 
     def _may_have_expired(self, time: int) -> bool:
-        """Whether a lease may have expired at `time`, which need not be exact."""
+        """Whether any lease may have expired by `time`. An approximate time is sufficient."""
         return bool(self._expired(time, 1) or self._store.leases.filed(self._filed, time, 1))
 
     def _expired(self, time: int, at_most: int) -> list[int]:
@@ -217,7 +216,7 @@ class UnloggedRenewals:
         return result.time
 
     async def _log_deadlines(self, term: int) -> None:
-        """Replicate a renewal for every lease whose deadline in the Raft log is earlier than in memory."""
+        """Replicate a renewal for every lease whose in-memory deadline is later than its logged deadline."""
         self._all_logged = True
         place = BEGINNING
         while some := self._store.leases.filed(place, _FOREVER, BATCH_MAX):

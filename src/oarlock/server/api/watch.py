@@ -27,7 +27,7 @@ COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 """etcd's cancel reasons."""
 
 TOO_MANY = "too many watches on this member"
-"""A reason for cancelling a watch that is specific to Oarlock."""
+"""A watch cancellation reason that etcd does not have."""
 
 WATCHES_BYTES_MAX = 256 << 20
 """Memory limit for the watches of all clients: about 200,000 watches with typical keys."""
@@ -204,8 +204,8 @@ class _WatchStream:
     def _send_progress(self) -> None:
         """Respond to a progress request once all watches of the stream are synced.
 
-        As in etcd, there is no response if a watch starts at a future revision, because its client would
-        later resume that watch from too early a revision.
+        As in etcd, no response is sent while any watch has a start revision in the future. After such a
+        response, the client would resume that watch from a revision before its start revision.
         """
         if self._progress_due and not self._hub.has_unsynced(self):
             self._progress_due = False
@@ -217,7 +217,7 @@ class _WatchStream:
         self._timer = asyncio.get_running_loop().call_later(self._interval, self._notify)
 
     def _notify(self) -> None:
-        """Send progress notifications to the watches that want them and have been idle."""
+        """Send progress notifications to the idle watches that requested them."""
         self._schedule_notices()
         for watch in self._watches.values():
             if watch.progress_notify:
@@ -246,7 +246,8 @@ class _WatchStream:
 def _fragments(events: list[bytes], size: int) -> list[tuple[bytes, bool]]:
     """Split `events` into fragments of at most `size` bytes.
 
-    A larger event gets its own fragment. Return each fragment with a flag that says whether it is the last.
+    An event larger than `size` gets its own fragment. Return each fragment with a flag that says whether it
+    is the last.
     """
     parts: list[list[bytes]] = [[]]
     left = size

@@ -28,7 +28,10 @@ class TokenProvider(Protocol):
     """A token provider: issues auth tokens, and resolves a token to its user."""
 
     async def issue(self, user: str, revision: int) -> str:
-        """Create a token for `user`, who was authenticated at this auth revision. Raises `RequestError`."""
+        """Create a token for `user`, who was authenticated at the given auth revision.
+
+        Raises `RequestError`.
+        """
 
     def caller(self, token: str, auth: Auth) -> Caller:
         """The owner of `token`. Raises `AuthRefused` (INVALID_TOKEN)."""
@@ -84,7 +87,7 @@ class Authenticator:
         self.kind = kind
 
     def of(self, call: ServerCall, auth: Auth) -> Caller:
-        """The user who makes `call`, or `NOBODY`. Raises `AuthRefused` if the token is invalid."""
+        """Return the user who made `call`, or `NOBODY`. Raises `AuthRefused` if the token is invalid."""
         token = _token(call)
         if token is not None:
             return self.kind.caller(token, auth)

@@ -4,16 +4,16 @@
 
     token or certificate → user (`authenticator`) → permissions (`oarlock.server.kv.auth.permissions`)
 
-While auth is enabled, there are two checks. `Authorizer` checks what does not depend on keys: for example,
-that the caller is authenticated, and that only root changes the membership. Key permissions are checked
-later, where the keys are used:
+While auth is enabled, there are two checks. `Authorizer` enforces the rules that do not depend on keys: for
+example, that the caller is authenticated, and that only root changes the membership. Key permissions are
+checked later, where the keys are used:
 
 - A write is checked when it is applied. `Authorizer.signed` prefixes the command with the user name, so that
-  permissions can be checked when the command is applied.
+  the store knows whose permissions to check.
 - A read is checked by its service, with `Authorizer.access`, once the local state is up to date.
 
-A lagging member may not know a new token or role yet, so before rejecting a call it catches up and checks
-again.
+A lagging member may not know a new token or role yet. Before rejecting a call, the member therefore catches
+up with the leader and repeats the check.
 
 If this member's data differs from the majority's, `Authorizer.close_keys` rejects all access to keys.
 """
@@ -92,7 +92,7 @@ KEYS = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/v3electionpb.Election/", 
 The Lease service is not included, because a member with a corrupt store can still renew leases.
 """
 _CHECKED_BY_SERVICE: dict[str, Rule] = {"/etcdserverpb.Watch/Watch": _named}
-"""Methods that have no rule in `RULES`, but whose service rejects unauthenticated callers itself."""
+"""Methods that have no rule in `RULES` because their own service rejects unauthenticated callers."""
 
 
 class Authorizer:
@@ -109,7 +109,7 @@ class Authorizer:
         self._streams_of_keys = OpenStreams(CORRUPT)
 
     def close_keys(self) -> None:
-        """Reject all further access to keys, and close the streams that use them."""
+        """Reject all further access to keys, and close the open streams that access keys."""
         self._keys_closed = True
         self._streams_of_keys.end()
 
@@ -127,7 +127,7 @@ class Authorizer:
         return self._store.access(auth, self.identity.of(call, auth))
 
     def require(self, call: ServerCall, check: Callable[[AccessChecker], None]) -> None:
-        """Raise `AuthRefused` unless auth is disabled or the caller passes `check`."""
+        """Raise `AuthRefused` if auth is enabled and the caller fails `check`."""
         access = self.access(call)
         if access is not None:
             check(access)
@@ -144,7 +144,7 @@ class Authorizer:
         return True
 
     def denial(self, call: ServerCall, key: bytes, range_end: bytes) -> str:
-        """Return etcd's cancel reason if the caller may not watch these keys, or an empty string."""
+        """Return "" if the caller may watch the given keys, and otherwise etcd's cancel reason."""
         try:
             self.require(call, lambda access: access.read(key, range_end))
         except AuthRefused as refused:
@@ -166,7 +166,10 @@ class Authorizer:
     # ---- Interceptors
 
     def admit(self, call: Call, proceed: Callable[[], None]) -> None:
-        """Authorize the caller before the request is decoded. Then call `proceed`, or fail `call`."""
+        """Authorize the caller before the request is decoded.
+
+        Call `proceed` if the caller is authorized, and fail `call` otherwise.
+        """
         rule = _CHECKED_BY_SERVICE.get(call.method, RULES.get(call.method, _root))
         if self._refusal(call, rule) is None:
             proceed()
@@ -195,7 +198,7 @@ class Authorizer:
     def _check_again(
         self, call: Call, rule: Rule | None, message: bytes, proceed: Callable[[], None]
     ) -> None:
-        """Catch up with the leader and repeat the authorization check, then call `proceed` or fail."""
+        """Catch up with the leader, repeat the authorization check, and call `proceed` if it passes."""
 
         def caught_up(error: BaseException | None) -> None:
             try:
@@ -241,7 +244,7 @@ class Authorizer:
     def _refusal(self, call: ServerCall, rule: Rule | None, message: bytes = b"") -> AuthRefused | None:
         """Authorize the call against this member's local state.
 
-        Return the error, or None if it is allowed.
+        Return the error, or None if the call is allowed.
         """
         try:
             access = self.access(call)

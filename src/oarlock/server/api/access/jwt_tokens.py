@@ -3,8 +3,8 @@
 A token contains the user name and a signature, which members verify with the key given in `--auth-token`.
 Tokens are not stored, so they cannot be revoked individually.
 
-Each token contains the auth revision at which it was issued. Any change to users or roles invalidates all
-older tokens for reads and writes, and clients have to authenticate again.
+Each token contains the auth revision at which it was issued. After any change to users or roles, reads and
+writes with an older token are rejected, and clients have to authenticate again.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class JwtTokens:
         return Caller(claims.user, claims.revision)
 
     def _verified(self, token: str) -> _Claims:
-        """The claims of a token with a valid signature, even if it has expired."""
+        """Verify a token's signature and return its claims, without checking its expiry."""
         checks = {"verify_exp": False, "verify_aud": False, "verify_sub": False, "verify_jti": False}
         claims = jwt.decode(token, self._public, [self._method], options=checks)  # type: ignore[arg-type]
         user, revision = claims["username"], claims["revision"]
@@ -143,7 +143,8 @@ def _public_key(text: bytes) -> Any:
 def _read(file: str) -> bytes:
     """Read an HMAC secret verbatim.
 
-    The secret may be binary, and other programs that sign with the same file do not normalize it.
+    White space is not stripped, because the secret may be binary, and other programs that sign tokens with
+    the same file use its exact bytes.
     """
     if not file:
         raise UsageError("--auth-token jwt: priv-key is required: the file with the secret")

@@ -38,7 +38,7 @@ class PasswordHasher:
         return base64.b64encode(made).decode()
 
     async def match(self, call: ServerCall, password: str, stored: bytes) -> bool:
-        """Whether `stored` is the hash of this password. A malformed hash matches no password."""
+        """Whether `stored` is the hash of the password. A malformed hash matches no password."""
 
         def compare() -> bool:
             try:

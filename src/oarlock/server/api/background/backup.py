@@ -4,7 +4,8 @@ The backup is an etcd database (`oarlock.server.kv.file.to_etcd`) followed by it
 read it and an etcd cluster can be restored from it.
 
 A store cannot remove compacted history while it is being copied. The member therefore makes a fast local copy
-first, builds the backup from that copy, and streams it at the client's pace.
+of the store first, and builds the backup from that copy. The backup is then streamed as fast as the client
+reads it.
 """
 
 from __future__ import annotations
@@ -40,12 +41,14 @@ STALL_SECONDS = 600.0
 A stalled backup keeps using disk space, and counts against the limit on concurrent backups.
 """
 ATTEMPTS = 5
-"""Maximum attempts to copy the store. A copy is aborted if the store's file has to grow, so each attempt
-reserves more space first."""
+"""Maximum attempts to copy the store.
+
+A copy is aborted if the store's file has to grow, so each attempt reserves more space first.
+"""
 COPY_PREFIX = ".oarlock-backup-"
 """Prefix of the temporary directories.
 
-At startup, a member deletes all directories with this prefix, so nothing else may use it.
+At startup, a member deletes all directories with this prefix, so the prefix is reserved for backups.
 """
 PAUSE_SECONDS = 2.0
 """Delay between attempts.
@@ -83,7 +86,10 @@ class BackupService:
             self._sending -= 1
 
     async def _check_data(self) -> None:
-        """Reject the backup if this member is known to lack data. A backup normally needs no quorum."""
+        """Reject the backup if this member has not received the cluster's data yet.
+
+        A backup normally needs no quorum.
+        """
         replica = self._replica
         is_voter = replica.committed_configuration.is_voter(replica.node_id)
         if is_voter and BOOTSTRAP_INDEX < replica.commit_index <= replica.applied_index:

@@ -25,7 +25,7 @@ _log = logging.getLogger("oarlock.etcd")
 SAMPLES = 10
 """Revision samples per period."""
 LONGEST_PERIOD = 3600.0
-"""Maximum interval between periodic compactions, even with a longer retention; as in etcd."""
+"""Maximum interval between periodic compactions, however long the retention period is, as in etcd."""
 REVISIONS_SECONDS = 300.0
 """Interval between compactions in revision mode; as in etcd."""
 
@@ -49,7 +49,10 @@ class CompactionService(Service):
         return rpc_pb2.CompactionResponse(header=self._headers.message(self._store.revision))
 
     async def defragment(self, call: Call, message: bytes) -> Message:
-        """Reply when the store's file has shrunk, as etcd does: tools compare the sizes afterwards."""
+        """Defragment the store, and reply only after its file has shrunk, as etcd does.
+
+        Tools compare the file sizes before and after the call.
+        """
         before = self._store.size
         await self._reclaimer.shrink(lambda: call.cancelled)
         _log.info("defragmented the store from %d to %d bytes", before, self._store.size)
@@ -60,9 +63,9 @@ class CompactionService(Service):
     async def keep_period(self) -> None:
         """Compact history older than `Limits.keep_seconds`. Runs until cancelled.
 
-        The first compaction runs after one retention period. Later ones run once per period, or hourly if the
-        period is longer. Followers also record the revision at regular intervals, so that a new leader can
-        continue the schedule.
+        The first compaction runs after one retention period. Later compactions run once per retention period,
+        but at least once an hour. Followers also record the store's revision at regular intervals, so that a
+        new leader can continue the compaction schedule.
         """
         kept = self._limits.keep_seconds
         period = min(kept, LONGEST_PERIOD)

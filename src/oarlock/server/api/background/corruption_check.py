@@ -1,24 +1,24 @@
-"""etcd's optional corruption check: members compare hashes of their whole history through the log.
+"""etcd's optional corruption check: members exchange hashes of their key history via the Raft log.
 
-A separate check, `oarlock.server.api.background.store_check`, is always on and compares the same data in
-small pieces.
+A separate check, `oarlock.server.api.background.store_check`, is always enabled and compares the members'
+stores a small part at a time.
 
 The leader periodically hashes its history up to its current revision (`oarlock.server.kv.hashing`), and
 writes the hash into the log. Every member compares the leader's hash with the hash of its own history up to
 the same revision. If any member's hash differs from the leader's, all members write their hashes to the log.
 There are two cases:
 
-- A majority of the voters has the same hash. A member with a different hash is corrupt: it stops serving
-  keys, and rebuilds its store (`oarlock.server.api.background.corruption_handler`).
-- No hash is shared by a majority, as can happen in a cluster of two members. The alarm is raised with member
-  ID 0, because the corrupt member cannot be identified.
+- A majority of the voters has the same hash. A member whose hash differs from the majority's is corrupt: it
+  stops serving keys, and rebuilds its store (`oarlock.server.api.background.corruption_handler`).
+- No hash is shared by a majority, as can happen in a cluster of two members. The CORRUPT alarm is raised with
+  member ID 0, because the corrupt member cannot be identified.
 
-While the alarm is active, the cluster rejects writes, but healthy members still serve reads.
+While the CORRUPT alarm is active, the cluster rejects writes, but healthy members still serve reads.
 
 Data can only diverge through a bug, or a bit flip on disk or in memory.
 
-**Compatibility.** Members of 0.1 assume that every hash in the log comes from the leader, so the followers'
-hashes are in separate fields, which 0.1 ignores.
+**Compatibility.** Members that run Oarlock 0.1 assume that every hash in the log comes from the leader.
+Followers therefore report their hashes in separate fields, which version 0.1 ignores.
 """
 
 from __future__ import annotations
@@ -47,10 +47,10 @@ ROUNDS_MAX = 8
 FIRST_TRIES = 3
 """Maximum attempts at the startup corruption check.
 
-An attempt fails while peers are still starting, or if a compaction intervenes.
+An attempt fails while peers are still starting, or if a compaction runs during the attempt.
 """
 LACKS_REVISIONS = -1
-"""The hash that a member reports if it has applied the log entries but still lacks their revisions."""
+"""The placeholder hash that a member reports if its store lacks the revision that is being checked."""
 
 
 class _CheckRound(msgspec.Struct):
@@ -140,7 +140,7 @@ class CorruptionCheck:
                 await self._report(HashReport.of_leader(own, self._replica.node_id))
 
     async def run(self) -> None:
-        """Compare reported hashes with this member's own. Runs until cancelled."""
+        """Compare the hashes that peers report with this member's hash. Runs until cancelled."""
         while True:
             found = await self._waiting.get()
             found.queued = False
@@ -159,7 +159,10 @@ class CorruptionCheck:
                 await self._find_corrupt_member(found)
 
     async def _own_hash(self, found: _CheckRound) -> int | None:
-        """Compute this member's hash for a check round. Return None if that history has been compacted."""
+        """Compute this member's hash for one round of the corruption check.
+
+        Return None if the history to be hashed has been compacted.
+        """
         try:
             own = await asyncio.to_thread(self._store.hash_history, found.revision)
         except FutureRevision:
@@ -177,7 +180,7 @@ class CorruptionCheck:
         if right is not None:
             self.corrupt = True
             where = f"up to revision {found.revision}: hash {found.hashes[own]}, not {right}"
-            _log.error("%s %s. It no longer serves keys", DIFFERS, where)
+            _log.error("%s %s. This member has stopped serving key-value requests", DIFFERS, where)
             for listener in self.on_corrupt:
                 listener()
             if self.repair is None:
@@ -203,7 +206,7 @@ class CorruptionCheck:
         """Run the initial check, before this member starts serving. `run` must be running.
 
         Raises:
-            StoreDamaged: this member's data differs from that of the majority of the voters.
+            StoreDamaged: this member's data differs from the data on a majority of the voters.
         """
         self._serves = False  # no alarm for a member that will not serve anyway
         for _ in range(FIRST_TRIES):

@@ -2,11 +2,12 @@
 
 1. The first repair attempt assumes that the Raft log and the snapshot are intact. The member stops serving,
    rebuilds its store from the snapshot and the log, and resumes serving.
-2. If the rebuilt store still differs from the majority's, the log or the snapshot is corrupt. The member is
-   then replaced: it quarantines its data and receives a copy from its peers.
+2. If the rebuilt store still differs from the stores of a majority of the voters, the log or the snapshot is
+   corrupt. In that case the member is replaced: it moves its data to a quarantine directory, and receives a
+   fresh copy from its peers.
 
-Once the whole rebuilt store has been verified, the member disarms the CORRUPT alarm. The alarm may have been
-raised before a majority could identify the corrupt member.
+Once the whole rebuilt store has been verified, the member disarms the CORRUPT alarm. The CORRUPT alarm may be
+active because an earlier check found a mismatch, but no majority with the same hash.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ class CorruptionHandler:
             self._leave(error)
 
     async def succeeded(self) -> None:
-        """Handle a consistency check in which the whole store matched the majority's."""
+        """Called when a consistency check has found that the whole store matches the majority's data."""
         if self.after is None:
             return
         self.after = None

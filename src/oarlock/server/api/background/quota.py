@@ -1,14 +1,14 @@
 """Enforces the quota, monitors disk space, and raises the cluster-wide NOSPACE alarm.
 
-- **The quota** limits the size of the store. A member that has reached it rejects requests that add data, and
-  raises NOSPACE. While NOSPACE is raised, all members reject requests that add data.
-- **A full disk** affects only its own member, as long as a majority of the voters has space. The member
-  reports the full disk to its peers, and transfers leadership if it is the leader. The member keeps running
-  on the disk space that it has preallocated (`oarlock.storage.space`). Once the preallocated space is used
-  up, the member pauses until disk space is freed.
-- **Full disks on half or more of the voters** affect the whole cluster: these members raise NOSPACE. The
-  alarm is raised before the preallocated disk space is used up, because deletions and compactions also need
-  space.
+- **The quota** limits the size of the store. A member whose store has reached the quota rejects requests that
+  add data, and raises NOSPACE. While NOSPACE is raised, all members reject requests that add data.
+- **A full disk** affects only the member that uses the disk, as long as a majority of the voters has free
+  disk space. The member reports the full disk to its peers, and transfers leadership if it is the leader. The
+  member keeps running on the disk space that it has preallocated (`oarlock.storage.space`). Once the
+  preallocated space is used up, the member pauses until disk space is freed.
+- **Full disks on half or more of the voters** affect the whole cluster: the members whose disks are full
+  raise NOSPACE. The alarm is raised before the preallocated disk space is used up, because deletions and
+  compactions also need space.
 
 A member clears its alarm once space is freed, for example by a compaction.
 """
@@ -31,12 +31,15 @@ from oarlock.server.kv.commands import alarm_command
 _log = logging.getLogger("oarlock.etcd")
 
 POLL_SECONDS = 1.0
-"""Poll interval for disk and store usage, which bounds the delay in clearing an alarm."""
+"""Poll interval for disk and store usage, which determines how soon the NOSPACE alarm is cleared."""
 CLEAR_FRACTION = 0.98
-"""Fraction of the quota below which the alarm is cleared. Below this threshold, a write that would exceed
-the quota is rejected without raising the alarm."""
+"""The NOSPACE alarm is cleared once the store's size falls below this fraction of the quota.
+
+A write that would exceed the quota is always rejected, but raises no alarm while the store's size is below
+this fraction.
+"""
 PUT_BYTES = 256
-"""Overhead charged per put, as in etcd.
+"""Overhead in bytes that each put counts against the quota, as in etcd.
 
 When the store is near its quota, a put's size counts twice, since database pages may be only half full.
 """
@@ -49,12 +52,13 @@ PAUSE_SECONDS = 0.05
 
 
 class Quota:
-    """Admits writes against one member's quota and disk space, and manages its NOSPACE alarm.
+    """Checks writes against one member's quota and free disk space, and manages its NOSPACE alarm.
 
     Args:
         quota_bytes: size that the store may reach.
         timeout: seconds allowed for an alarm change or a leadership transfer.
-        log: the storage of the replica's log. The quota monitors the disks of both the log and the store.
+        log: the storage of the replica's log. Free space is monitored on the disks of both the log and the
+            store.
     """
 
     def __init__(
@@ -108,7 +112,7 @@ class Quota:
     def admits_delete(self) -> bool:
         """Whether a delete may be proposed.
 
-        Deletes are only rejected while a snapshot is about to free disk space.
+        Deletes are rejected only while the Raft log is waiting for a snapshot to free disk space.
         """
         return not self._log.awaits_snapshot
 
@@ -137,7 +141,10 @@ class Quota:
         return self._full_disks.get(member, -math.inf) < asyncio.get_running_loop().time()
 
     def _majority_has_space(self, own: bool) -> bool:
-        """Whether a majority of the voters has free disk space. `own` is true if this member has space."""
+        """Whether a majority of the voters has free disk space.
+
+        `own` says whether this member's disk has free space.
+        """
         voters = self._replica.configuration.voters
         node_id = self._replica.node_id
         able = [voter for voter in voters if (own if voter == node_id else self._has_space(voter))]
@@ -178,7 +185,7 @@ class Quota:
                 _log.info("leadership transfer to %x failed: %s", voter, error)
 
     async def watch(self) -> None:
-        """Raise and clear the alarm. Runs until cancelled."""
+        """Raise and clear the NOSPACE alarm as needed. Runs until cancelled."""
         while True:
             self._check_now.clear()
             await self._check_disk()
@@ -199,7 +206,7 @@ class Quota:
                     await self._check_now.wait()
 
     async def _clear_alarms_of_removed_members(self) -> None:
-        """Clear the alarms of removed members, which can no longer clear their own."""
+        """Clear the NOSPACE alarms that were raised by members that have since been removed."""
         members = {member.id for member in self._replica.configuration.members}
         for kind, member in self._store.alarms:
             if kind == rpc_pb2.NOSPACE and member not in members:

@@ -25,7 +25,7 @@ SHARE = 4
 PAUSE_SECONDS = 0.002
 """Minimum delay between steps."""
 POLL_SECONDS = 1.0
-"""Poll interval for the quota."""
+"""Interval between checks of whether the store exceeds its quota."""
 
 
 class SpaceReclaimer:

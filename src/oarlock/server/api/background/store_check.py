@@ -1,13 +1,14 @@
 """The online consistency check: continuously compares this member's store with its peers'.
 
-The store is divided into small slices (`oarlock.server.kv.slices`), which are compared one at a time: see
-`oarlock.runtime.consistency_checks`. Each member checks its whole store soon after startup, because its file
-may have been corrupted while it was down. After that, the leader keeps cycling through the store on behalf of
-all members.
+The store is divided into small parts called slices (`oarlock.server.kv.slices`), which the members compare
+one at a time: see `oarlock.runtime.consistency_checks`. Each member checks its whole store soon after
+startup, because the store's file may have been corrupted while the member was down. After this first pass,
+the leader initiates further passes over the store continuously, on behalf of all members.
 
-A mismatch must be confirmed by a second check. A member that differs from the majority then goes out of
-service (`oarlock.server.api.background.corruption_handler`). If no majority agrees, the CORRUPT alarm is
-raised and all members keep running, but the cluster rejects writes, as in etcd.
+A mismatch must be confirmed by a second check. After a confirmed mismatch, a member whose data differs from
+the majority's goes out of service (`oarlock.server.api.background.corruption_handler`). If no majority of the
+voters has the same hash, the CORRUPT alarm is raised. All members then keep running, but the cluster rejects
+writes, as in etcd.
 
 A member that started with existing data sends no snapshots until it has checked its whole store once, so that
 corruption does not spread.
@@ -40,12 +41,16 @@ FIRST_SHARE = 25
 PAUSE_SECONDS = 0.1
 """Minimum delay between slices."""
 LONGEST_PAUSE_SECONDS = 10.0
-"""Maximum pause before the next slice is checked, which matters if a long read has delayed hashing."""
+"""Maximum pause before the next part of the store is checked.
+
+The pause is proportional to the time that hashing took. The limit applies when a long-running read has
+delayed hashing.
+"""
 ROUND_SECONDS = 60.0
 """Minimum interval between the starts of two passes over the store."""
 RETRY_SECONDS = 1.0
 ATTEMPTS_MAX = 10
-"""Number of attempts to find a majority with the same hash for a slice, before raising the CORRUPT alarm.
+"""How many times a disputed part of the store is checked before the CORRUPT alarm is raised.
 
 A check is only retried while some voters are not responding, since those voters may be about to start.
 """
@@ -53,7 +58,7 @@ A check is only retried while some voters are not responding, since those voters
 
 _BEGINNING = Slice()
 _DAMAGED = b""
-"""The hash that a member reports for a slice of its store that it cannot read."""
+"""The hash that a member reports for an unreadable part of its store."""
 
 
 class HashRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -64,7 +69,7 @@ class HashRequest(msgspec.Struct, frozen=True, array_like=True):
     time: int
     """Microseconds on the requester's clock.
 
-    The timestamp distinguishes repeated requests for the same unchanged slice.
+    The timestamp distinguishes repeated requests to hash the same part of an unchanged store.
     """
     attempt: int
 
@@ -77,7 +82,7 @@ class StoreCheck:
     """Runs the online consistency check on one member.
 
     Args:
-        member: the member's `Runtime`, which exchanges out-of-band messages with its peers.
+        member: the member's `Runtime`, which exchanges hashes with the peers outside the Raft log.
     """
 
     def __init__(
@@ -92,16 +97,16 @@ class StoreCheck:
         self._place: Slice | None = _BEGINNING
         """The position in the store at which the leader's continuous check resumes."""
         self._undecided = self._unconfirmed = 0
-        """How many of this member's hash requests are pending, and how many no majority has confirmed."""
+        """How many of this member's hash requests are pending, and how many ended without a confirmation."""
         self._decided = asyncio.Event()
         self._alarmed = False
         """Whether this member has raised the CORRUPT alarm.
 
-        It raises the alarm only once, so that operators can disarm it.
+        A member raises the alarm only once, so that the alarm stays off after an operator has disarmed it.
         """
 
     async def run(self) -> None:
-        """Check the store one slice at a time, and respond to the peers' hash requests.
+        """Check the store a small part at a time, and respond to the peers' hash requests.
 
         Runs until cancelled.
         """
@@ -133,7 +138,7 @@ class StoreCheck:
         return self._replica.leader_id == self._replica.node_id
 
     async def _is_confirmed(self) -> bool:
-        """Check the whole store. Return whether every slice matches the majority's."""
+        """Check the whole store. Return whether all of it matches the majority's data."""
         while True:
             try:
                 await self._replica.barrier(self._timeout)
@@ -148,9 +153,9 @@ class StoreCheck:
         return not self._unconfirmed
 
     async def _check_slice(self, place: Slice, share: int, attempt: int = 1) -> Slice | None:
-        """Check the slice that starts at `place`.
+        """Compare the part of the store that starts at `place` with the peers' copies.
 
-        Return the start of the next slice, or None at the end of the store.
+        Return the position at which the next part starts, or None at the end of the store.
         """
         clock = asyncio.get_running_loop().time
         while True:
@@ -170,9 +175,10 @@ class StoreCheck:
         return following
 
     async def _hash(self, part: Slice) -> tuple[Slice, bytes, Slice | None] | None:
-        """Hash a slice in a worker thread.
+        """Hash one part of the store in a worker thread.
 
-        If the store was just rebuilt and the slice is unreadable, the result is the placeholder `_DAMAGED`.
+        If the data is unreadable even though the store was just rebuilt, the placeholder `_DAMAGED` is
+        returned as its hash.
         """
         try:
             return await asyncio.to_thread(self._store.hash_slice, part)
@@ -188,7 +194,7 @@ class StoreCheck:
         )
 
     async def _read(self, encoded: bytes) -> bytes | None:
-        """Return this member's hash of the slice that a peer has requested."""
+        """Hash the part of this member's store that a peer has requested."""
         try:
             request = _decode(encoded)
         except DECODE_ERRORS:
@@ -223,16 +229,17 @@ class StoreCheck:
                 self._decide(confirmed=agreed and values[own] != _DAMAGED)
 
     def _decide(self, *, confirmed: bool) -> None:
-        """Record whether a majority confirmed one of this member's hash requests."""
+        """Record the outcome of a hash request: whether a majority confirmed this member's hash."""
         self._undecided -= 1
         self._unconfirmed += not confirmed
         if not self._undecided:
             self._decided.set()
 
     async def _settle(self, request: HashRequest, values: Mapping[int, bytes]) -> None:
-        """Retry the check while some voters do not respond, since they may be about to start.
+        """Handle a consistency check in which no majority of the voters had the same hash.
 
-        Otherwise raise the alarm.
+        If some voters did not respond, retry the check, since they may be about to start. If all voters
+        responded, or after `ATTEMPTS_MAX` attempts, raise the CORRUPT alarm.
         """
         configuration = self._replica.configuration
         if request.attempt < ATTEMPTS_MAX and not values.keys() >= {*configuration.voters}:

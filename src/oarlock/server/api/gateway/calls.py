@@ -1,7 +1,7 @@
 """Call objects that let gRPC handlers serve JSON requests.
 
 The call objects implement `oarlock.rpc.grpc.Call` and `oarlock.rpc.grpc.ServerStream`. A handler reads and
-writes protobuf bytes, as in a gRPC call, and the object converts them from and to JSON.
+writes protobuf bytes, as in a gRPC call, and the call object converts the messages from and to JSON.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ from oarlock.server.api.gateway.websocket import WebSocketExchange
 from oarlock.server.api.scheduling.worker import Worker
 
 INLINE_BYTES: Final = 64 << 10
-"""Messages up to this size are converted on the event loop, in about 2 ms; larger ones in a worker thread."""
+"""Messages up to this size are converted on the event loop, which takes about 2 ms.
+
+Larger messages are converted in a worker thread.
+"""
 _JSON: Final = [("Content-Type", "application/json")]
 METADATA: Final = "grpc-metadata-"
 """Prefix of the HTTP headers that carry metadata. Authorization is metadata, too."""
@@ -60,7 +63,7 @@ def refuse(exchange: Exchange, code: StatusCode, message: str) -> None:
 
 
 def refuse_stream(exchange: Exchange, code: StatusCode, message: str) -> None:
-    """Respond with an error in the format of a streaming method, or end an open stream with it."""
+    """Send an error in the format of a streaming method. If the stream is already open, the error ends it."""
     status = _HTTP_STATUS.get(code, 500)
     error: dict[str, Any] = {"grpc_code": int(code), "http_code": status, "message": message}
     body = encode_plain({"error": {**error, "http_status": HTTPStatus(status).phrase}})
@@ -222,9 +225,10 @@ class GatewayCall(_GatewayCall):
 
     @property
     def takes_parts(self) -> bool:
-        """Whether the response can be sent in parts.
+        """Whether the response can be sent in chunks.
 
-        Only Range responses can, and not on a WebSocket, which needs the total length.
+        Only Range responses can be sent in chunks. A WebSocket does not allow chunks, because it needs the
+        total length in advance.
         """
         return self.method.endswith("/Range") and not isinstance(self.exchange, WebSocketExchange)
 
@@ -268,7 +272,7 @@ class GatewayCall(_GatewayCall):
             refuse(self.exchange, code, message)
 
     def _answers(self, code: StatusCode) -> bool:
-        """Whether to send this response: only the first is sent, and only to a connected client."""
+        """Return True if no response has been sent yet and the client is still connected."""
         first, self._answered = not self._answered, True
         self.ended(code)
         return first and not self.exchange.over

@@ -36,7 +36,7 @@ _PREFIXES: Final = ("/v3/", "/v3beta/")
 _SMALL_BYTES: Final = 4096
 """Bodies up to this size are decoded before authorization.
 
-Decoding such a body costs less than an additional, early authorization check.
+For a small body, decoding costs less than an additional authorization check before decoding.
 """
 _TEXT: Final = [("Content-Type", "text/plain; charset=utf-8")]
 

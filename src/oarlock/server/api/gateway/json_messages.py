@@ -32,15 +32,18 @@ _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _VALUES_MAX: Final = 100_000
 """Maximum number of JSON values in a request body.
 
-Parsing this many takes 30 ms. The largest valid transaction has half as many JSON values as this limit.
-Without a limit, 4 MiB of "[]," would block the event loop for a second, and take 100 MB.
+Parsing 100,000 JSON values takes 30 ms. The largest valid transaction has about 50,000 JSON values. Without a
+limit, 4 MiB of "[]," would block the event loop for a second, and take 100 MB.
 """
 _MESSAGE_VALUES: Final = 10
-"""Each top-level JSON value counts as this many values, because it becomes a separate message."""
+"""How much each top-level JSON value counts against the limit `_VALUES_MAX`.
+
+A top-level value costs more than a nested one, because it becomes a separate message.
+"""
 _URL_SAFE: Final = str.maketrans("-_", "+/", " \t\r\n\v\f")
 """Maps the URL-safe base64 alphabet to the standard one, and removes white space from wrapped lines."""
 _DIGITS_MAX: Final = 20
-"""The longest 64-bit integer, with its sign."""
+"""Maximum length of a 64-bit integer in decimal, including its sign."""
 _INTEGERS: Final = {
     FieldDescriptor.TYPE_INT32: ("int32", -(1 << 31), (1 << 31) - 1),
     FieldDescriptor.TYPE_UINT32: ("uint32", 0, (1 << 32) - 1),
@@ -211,7 +214,10 @@ def fill(message: Message, value: Any) -> None:
 
 @cache
 def _readers(kind: Descriptor) -> dict[str, tuple[Callable[[Message, Any], None], str]]:
-    """Map each field name, in snake_case and camelCase, to its setter and its preferred spelling."""
+    """Map each field name to the field's setter and its camelCase name.
+
+    Every field is listed under both its snake_case and its camelCase name.
+    """
     return {
         name: (partial(_read_field, field.name, field.is_repeated, _converter(field)), field.json_name)
         for field in kind.fields

@@ -19,7 +19,10 @@ _KEY: Final = re.compile("[A-Za-z0-9+/]{22}==")
 _MESSAGE_OVERHEAD: Final = 100
 """Memory overhead of a queued message, in bytes."""
 LATER_BYTES: Final = 64 << 10
-"""Size limit for every WebSocket message after the first, because those are decoded on the event loop."""
+"""Size limit for each WebSocket message after the first.
+
+The limit is low because later messages are decoded on the event loop.
+"""
 
 
 def wants_websocket(exchange: Exchange) -> bool:
@@ -161,7 +164,7 @@ class WebSocketExchange(Exchange):
 
 
 def _with_token(http: Exchange) -> Headers:
-    """Return the request headers, with a token from the subprotocol list copied to Authorization."""
+    """Return the request headers, adding an Authorization header if the subprotocol list has a token."""
     _, bearer, token = http.header("sec-websocket-protocol").partition("Bearer,")
     if not bearer:
         return http.headers

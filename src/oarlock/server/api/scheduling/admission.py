@@ -1,10 +1,11 @@
 """Admission control: limits how many expensive writes may be proposed but not yet applied.
 
 Every member applies every write, and cannot serve clients in the meantime. An expensive write
-(`oarlock.server.kv.apply.write_cost`) is therefore only proposed once enough earlier ones have been applied.
-Waiting clients are served round-robin. Small writes bypass the queue.
+(`oarlock.server.kv.apply.write_cost`) is therefore held in a queue until enough earlier writes have been
+applied. Waiting clients are served round-robin. Small writes bypass the queue.
 
-Estimating a large write can take nearly as long as applying it, so estimates have a dedicated thread.
+Estimating the cost of a large write can take nearly as long as applying the write, so estimates run in a
+dedicated thread.
 """
 
 from __future__ import annotations
@@ -34,10 +35,10 @@ never exceeds 1.25."""
 SMALL = 1 / 4096
 """Writes below this cost (under 60 keys or 32 KiB) are not counted.
 
-Receiving such a write takes longer than applying it.
+Receiving a small write takes longer than applying it.
 """
 ON_LOOP = 1 / 256
-"""The cost of a write is estimated on the event loop up to this value, which takes at most about 2 ms."""
+"""The highest write cost that is estimated on the event loop, which takes at most about 2 ms."""
 WAITING_BYTES_MAX = 64 << 20
 """Limit on the bytes of queued commands: half the limit on pending proposals."""
 WAITING_BYTES_MIN = 8 << 10
@@ -51,7 +52,7 @@ class _QueuedWrite(msgspec.Struct):
     command: bytes
     on_done: OnDone
     decoded: Write | None
-    """The decoded command, for `ReplicaInterface.propose`. Writes that have to queue are kept encoded, since
+    """The decoded command, for `ReplicaInterface.propose`. Queued writes are kept in encoded form, since
     decoding may make them twenty times as large."""
     work: float | None
     """The estimated cost; None until it has been estimated."""
@@ -84,8 +85,8 @@ class AdmissionControl:
     ) -> None:
         """Replicate `command` (the encoded form of `write`), possibly after a wait in the queue.
 
-        `call` fails if the write is too expensive. It also fails if the queue is full and this client's
-        writes take up most of the queue.
+        `call` fails if the write is too expensive. `call` also fails if the queue is full and most of it is
+        taken up by this client's writes.
         """
         if is_trivial(write) or self._work_up_to(SMALL, write) is not None:
             # The replica limits the number of pending proposals.

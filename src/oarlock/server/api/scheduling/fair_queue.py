@@ -1,8 +1,8 @@
 """A queue that serves clients round-robin, however many requests each of them has.
 
-Scheduling is round-robin over client addresses, and then over the connections of each address, so opening
-many connections gains a client nothing. When the queue is full, the client with the largest share of it loses
-its newest request.
+Scheduling is round-robin over client addresses, and then over the connections of each address, so a client
+cannot increase its share by opening more connections. When the queue is full, the newest request of the
+client that occupies the most space is evicted.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Schedules reads on the event loop fairly, in time slices of a few milliseconds.
 
 A single read is short, but one client may pipeline thousands. Reads that do not fit into one iteration of the
-event loop wait for the next. A client that is slow to receive its responses also waits, because buffering
-more of them would use too much memory.
+event loop wait for the next. Reads are also delayed while their client is slow to receive responses, because
+buffering more responses would use too much memory.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class ReadScheduler:
         self._later: asyncio.TimerHandle | None = None
 
     def has_time(self, call: Call) -> bool:
-        """Return whether `take` would serve this call immediately."""
+        """Return whether the scheduler would serve this call immediately, without queuing it."""
         return self._spent < TURN_SECONDS and call.writable and call.peer not in self._waiting.sizes
 
     def take(self, call: Call, read: Read) -> None:

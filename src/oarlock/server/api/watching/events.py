@@ -14,7 +14,7 @@ _EVENTS = b"\x5a"
 
 
 class Change:
-    """One change of one key, which encodes its own watch event."""
+    """A change to one key, with methods that encode the change as a watch event."""
 
     __slots__ = ("_event", "deleted", "key", "record", "revision")
 
@@ -75,9 +75,9 @@ class Batch:
         return self._encoded
 
     def since(self, revision: int) -> Batch | None:
-        """Return the part of this batch from `revision` on, or None if that part is empty.
+        """Return a batch of the changes at `revision` or later, or None if there are none.
 
-        The result is cached, so that watchers share one encoding of it.
+        The result is cached, so that it is encoded only once for all watchers.
         """
         start = bisect_left(self.changes, revision, key=_revision)
         if start == len(self.changes):

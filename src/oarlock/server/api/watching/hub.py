@@ -1,4 +1,4 @@
-"""Delivers every change of a store to its watchers, soon after it is applied.
+"""Delivers changes to the watchers of a store, soon after the changes are applied.
 
 As in etcd, most watchers are *synced*: they receive new changes together, once per iteration of the event
 loop (`oarlock.server.api.watching.watcher_group`). A watcher is *unsynced* if it started at a past revision,
@@ -58,7 +58,7 @@ class WatchHub:
             self._unsynced.remove(watcher)
 
     def has_unsynced(self, sink: WatchSink) -> bool:
-        """Whether any watcher that delivers to `sink` has not yet received all applied changes."""
+        """Whether any watcher of `sink` (a stream or an internal subscriber) is still catching up."""
         self._notify()
         return sink in self._unsynced
 

@@ -1,9 +1,9 @@
 """Fails calls that require a leader while this member has none.
 
-A partitioned member still serves watches, but they receive no events. A client that wants to detect this
-sends the metadata `hasleader: true` (in Go: `WithRequireLeader`). While the member has no leader, it rejects
-new calls with this metadata. After a timeout it also closes open streams with this metadata, so that the
-client can fail over to another member.
+A partitioned member keeps its watches open, but has no new events to send. A client that wants to detect such
+a partition sends the metadata `hasleader: true` (in Go: `WithRequireLeader`). While the member has no leader,
+it rejects new calls that carry `hasleader: true`. After a timeout, the member also closes open streams that
+carry `hasleader: true`, so that the client can fail over to another member.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Streams thus survive a short election.
 class RequireLeaderInterceptor:
     """Rejects or closes calls that require a leader, while this member has none.
 
-    The interceptor only checks for a leader periodically while such streams are open.
+    The periodic check for a leader runs only while at least one open stream requires a leader.
 
     Args:
         timeout: seconds without a leader before streams are closed.

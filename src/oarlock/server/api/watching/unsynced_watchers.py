@@ -26,9 +26,9 @@ PIECE_BYTES = 1 << 20
 class UnsyncedWatchers:
     """The watchers that have fallen behind, and are served from the store's history.
 
-    One task reads the history in chunks, and delivers each chunk to all watchers that need it, so a thousand
-    watchers at nearly the same revision cost little more than one. The watchers of a slow client get their
-    next chunk later.
+    One task reads the history in chunks, and delivers each chunk to all watchers that need it. A thousand
+    watchers at nearly the same revision therefore cost little more than a single watcher. The watchers of a
+    slow client get their next chunk later.
 
     Args:
         synced_revision: returns the revision that the synced watchers have reached.
@@ -136,7 +136,7 @@ class UnsyncedWatchers:
         self._working = False
 
     def _send_next_chunk(self, first: Watcher) -> None:
-        """Read the next chunk of history for `first`, and deliver it to all matching watchers."""
+        """Read the next chunk of history for the watcher `first`, and deliver it to all matching watchers."""
         start, stop = first.next_revision, self._synced_revision()
         if start < self._store.compact_revision:
             first.compacted(self._store.compact_revision)

@@ -4,8 +4,9 @@ Watchers with the same filter (keys, event types and `prev_kv`) form a group, fo
 only once.
 
 **Finding the watchers of a key.** Each watched range is stored under its *stem*, the common prefix of its
-start and end. Every key in the range begins with the stem. To find the watchers of a changed key, each prefix
-of the key is looked up as a stem, and the ranges found are checked one by one.
+start and end. Every key in a range begins with that common prefix. To find the watchers of a changed key,
+each prefix of the key is looked up in the index of ranges. Each range found is then checked for whether it
+contains the key.
 """
 
 from __future__ import annotations
@@ -46,12 +47,12 @@ class WatchSink(Protocol):
         """Wait until the sink is writable. Raises `RpcError` if it is closed."""
 
     def caught_up(self) -> None:
-        """Called when the sink's last unsynced watcher has caught up."""
+        """Called when all watchers that deliver to this receiver have caught up."""
 
     def broken(self, error: Exception) -> None:
         """Called when history could not be read.
 
-        After this call, the sink's unsynced watchers get no more events.
+        After this call, this receiver's unsynced watchers get no more events.
         """
 
 
@@ -159,7 +160,7 @@ class WatcherGroup:
         return groups
 
     def notify(self, records: ChangeRecords, start: int = 0) -> list[Watcher]:
-        """Deliver `records` to the matching watchers, skipping those that have not reached revision `start`.
+        """Deliver `records` to the matching watchers, except those that have not reached revision `start`.
 
         Returns the watchers that are blocked by backpressure. Each blocked watcher resumes at its
         `next_revision`.
