@@ -79,7 +79,7 @@ def _hint(content: str, complaint: str) -> str:
 def _parse(content: str, suffix: str) -> dict[str, str]:
     """Parse a config file as TOML or YAML.
 
-    The suffix .toml or .yaml selects the format. With any other suffix, the format is detected from the
+    The suffix .toml, .yaml or .yml selects the format. With any other suffix, the format is detected from the
     content.
 
     Raises:

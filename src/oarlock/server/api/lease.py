@@ -59,7 +59,7 @@ BATCH_SECONDS = 0.005
 TIMEOUT_SECONDS = 2.5
 """Timeout of a renewal.
 
-The timeout is short, so that even a client with the minimum lease TTL can retry on another member. A leader
+The timeout is short, so that a client can usually retry on another member before its lease expires. A leader
 election usually finishes within the timeout.
 """
 

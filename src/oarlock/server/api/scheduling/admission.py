@@ -85,8 +85,8 @@ class AdmissionControl:
     ) -> None:
         """Replicate `command` (the encoded form of `write`), possibly after a wait in the queue.
 
-        `call` fails if the write is too expensive. `call` also fails if the queue is full and most of it is
-        taken up by this client's writes.
+        `call` fails if the write is too expensive. `call` also fails if the queue is full and this client's
+        writes take up the largest share of it.
         """
         if is_trivial(write) or self._work_up_to(SMALL, write) is not None:
             # The replica limits the number of pending proposals.
