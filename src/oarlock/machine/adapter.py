@@ -54,7 +54,7 @@ class MachineAdapter:
         commands: The commands of `machine` and of its nested state machines.
         extensions: The built-in locks and the TTLs of keys.
         on_change: A callback that receives the name and arguments of each executed command. When a snapshot
-            is installed, the callback receives "" as the name.
+            is installed or the version is switched, the callback receives "" as the name.
         running: The command that is being applied.
         parts: The state machines that are attributes of `machine`.
         inside: Whether a method of the state machine is running. Only the state machine's own methods may

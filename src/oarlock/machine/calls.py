@@ -94,7 +94,7 @@ class MethodSignature:
         """The highest argument count with which a call is still compatible with Oarlock 0.1.
 
         The value is -1 if every call needs features that 0.1 lacks (`oarlock.machine.extensions`).
-"""
+        """
         schema = Schema(result)
         self._optional = schema.optional
         self.result_shape, self.converts_result = shape_bits(schema.shape), schema.converts

@@ -37,7 +37,7 @@ class BoundCommand(NamedTuple):
     """The command's current name, such as `stock.set`.
 
     To save memory, all recorded executions of the command (`Fingerprints`) share this string object.
-"""
+    """
     method: Callable[..., Any]
     spec: MethodSignature
 

@@ -53,7 +53,7 @@ def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | No
 def has_annotated_dates(annotation: Any) -> bool:
     """Whether the type can contain datetimes, but only in places that are annotated as datetimes.
 
-    `with_zones` can encode a value only if this function returns True for its type.
+    `with_zones` can preserve the time zones in values of such a type.
     """
     found: dict[Any, Comparison] = {}
     _comparison(types.type_info(annotation), found)

@@ -6,10 +6,10 @@ that the client may still need. A retry returns the cached outcome instead of ex
 expires, its cached outcomes are discarded. A retry then fails with `SessionExpired`, whether or not the
 command was executed.
 
-`oarlock.library.session` uses the functions of this module. Each function encodes a command for
+`oarlock.library.session` uses the four functions below. Each of them encodes a command for
 `Runtime.submit(command, request=True)`.
 
-1. ``encode_open(timeout_ms)`` opens a session, and the result is the session ID. Retrying `encode_open` may
+1. ``encode_open(timeout_ms)`` opens a session, and the result is the session ID. Retrying this command may
    open a second session, in which case the unused session expires.
 2. ``encode_in_session(encode_call(Machine.method, args, kwargs), id, serial=n, lowest=m)`` calls a method and
    returns the method's result. Serial numbers start at 1, and several commands may be in flight. `lowest` is
@@ -126,7 +126,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     """A second encoding of the result that preserves time zones; set only if `data` loses them.
 
     Oarlock 0.1 lacks this field, so the field is excluded from `size` and from snapshots.
-"""
+    """
 
     @classmethod
     def of_error(cls, kind: int, error: Exception) -> Outcome:
@@ -216,7 +216,7 @@ class Sessions:
 
         The time in a heap entry is never later than the session's actual expiry time. The heap may include
         closed sessions.
-"""
+        """
 
     def __len__(self) -> int:
         return len(self._sessions)
