@@ -44,7 +44,7 @@ def endpoint_command() -> None:
 @cluster_option
 @client_options(default=None)
 def status_command(cluster: bool, **options: Any) -> int:
-    """Show each member's version, database size, role, Raft term, and last and applied log index.
+    """Show each member's version, database size, role, Raft term, commit index and applied index.
 
     The exit code is 1 if an endpoint did not respond.
     """

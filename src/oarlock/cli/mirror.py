@@ -167,7 +167,7 @@ class Mirror:
     async def run(self, revision: int) -> None:
         """Copy all keys, and then keep copying the source's changes.
 
-        If a start revision was given, the initial copy is skipped.
+        If `revision` is greater than 1, the initial copy is skipped, and copying starts at that revision.
 
         Raises:
             Failure: the source has compacted or lost changes, or a cluster rejects a call.
