@@ -126,9 +126,10 @@ class Election:
         outage lasts. Write the job so that it can be cancelled at any `await`, and restarted later on any
         client.
 
-        If the job raises `RequestTimeout`, `OutcomeUnknown` or `LeaseLost`, the client also campaigns again,
-        because these exceptions indicate an outage. Any other exception ends the leadership and propagates.
-        The job's result is returned only if this client was the leader for the job's entire run.
+        If the job raises `RequestTimeout`, `OutcomeUnknown`, `LeaseLost` or a transient `RpcError` (no
+        leader, for example, or no space), the client also campaigns again, because these exceptions indicate
+        an outage. Any other exception ends the leadership and propagates. The job's result is returned only
+        if this client was the leader for the job's entire run.
 
         Args:
             job: A coroutine function. The function receives the `Leadership` object, which has the fencing

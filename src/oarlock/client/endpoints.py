@@ -92,8 +92,8 @@ class Endpoint:
     async def channel(self, timeout: float) -> Channel:
         """Return a connected channel.
 
-        Raises: RpcError (UNAVAILABLE, not processed) if no connection is established within `timeout`
-        seconds.
+        Raises:
+            RpcError: No connection was established within `timeout` seconds (UNAVAILABLE, not processed).
         """
         if not self._channel.connected and not self._closed:
             if self._attempt is None or self._attempt.done():

@@ -38,7 +38,8 @@ class Login:
     async def renew(self, channel: Channel, timeout: float) -> None:
         """Log in; concurrent calls share one login, because password checks are expensive.
 
-        Raises: RpcError if the server rejects the login.
+        Raises:
+            RpcError: The server rejects the login.
         """
         async with self._lock:
             if not self.needed:

@@ -22,10 +22,7 @@ BYTES_MAX = 16 << 20
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Rejects HTTP redirects.
-
-    Disables HTTP redirects, because an Oarlock member never sends a redirect.
-    """
+    """Rejects HTTP redirects, because an Oarlock member never sends one."""
 
     def redirect_request(self, *_: Any) -> None:
         return None

@@ -13,8 +13,8 @@ iterates, so a slow caller applies backpressure to the server.
 
 A cluster restored from a backup reuses revisions for different changes. Before resuming, a watch therefore
 checks that the cluster ID is unchanged, and that the cluster has reached the last revision that the watch
-saw. To resume, the watch also requires that the cluster's MVCC history still contains the last event that the
-watch received.
+saw. The watch also checks that the cluster's MVCC history contains the last event received, unless that
+event's revision has been compacted.
 """
 
 from __future__ import annotations
