@@ -1,7 +1,4 @@
-"""Creates TLS certificates, for `--auto-tls`, demos and tests.
-
-This is the only module that uses the package `cryptography`.
-"""
+"""Creates TLS certificates, for `--auto-tls`, demos and tests."""
 
 from __future__ import annotations
 
@@ -113,7 +110,7 @@ class _Subject(NamedTuple):
 def _certificate(
     subject: _Subject, issuer: x509.Name, issuer_key: ec.EllipticCurvePrivateKey
 ) -> x509.Certificate:
-    """Create a certificate that is valid for both TLS servers and TLS clients.
+    """Create a certificate for an authority, or one that is valid for both TLS servers and TLS clients.
 
     Python 3.13 rejects certificates that lack any extension required by RFC 5280.
     """

@@ -32,9 +32,7 @@ VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 class Certificates(msgspec.Struct, frozen=True, kw_only=True):
     """The certificates that one end of a TLS connection presents and trusts.
 
-    The certificate files may be rotated.
-
-    A member uses the same certificates for inbound and outbound connections.
+    The certificate files may be rotated. One object can serve both inbound and outbound connections.
     """
 
     cert_file: str = ""

@@ -17,7 +17,7 @@ _KNOWN = {
 
 
 def reason(error: BaseException) -> str:
-    """Return the reason for a TLS error, or "" if the error gives no reason."""
+    """Return the reason for a TLS error in plain words. For any other error, return its own message."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not accepted: {error.verify_message}"
     if isinstance(error, ssl.SSLError) and "PEM lib" in str(error):
