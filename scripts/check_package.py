@@ -50,7 +50,10 @@ def build(directory: Path) -> Path:
     run(sys.executable, "-m", "build", "--outdir", directory / "dist", directory / "source", cwd=directory)
     run(sys.executable, "-m", "twine", "check", "--strict", *(directory / "dist").iterdir(), cwd=directory)
     [wheel] = (directory / "dist").glob("*.whl")
-    missing = set(files) - set(zipfile.ZipFile(wheel).namelist())
+    names = zipfile.ZipFile(wheel).namelist()
+    if pyodide := [name for name in names if re.search(r"pyodide|\.(wasm|zip|whl)$", name)]:
+        sys.exit(f"the wheel must not contain Pyodide: {pyodide}")
+    missing = set(files) - set(names)
     if missing:
         sys.exit(f"not in the wheel: {sorted(missing)}: see [tool.setuptools] in pyproject.toml")
     return wheel

@@ -39,6 +39,8 @@ SAMPLES = (
     "source/src/oarlock/raft/votes-py/",
 )
 """Pages that are checked on every screen in both color schemes. The others get one combination each."""
+WITHOUT_GPU = ("--disable-gpu", "--disable-software-rasterizer")
+"""An emulated GPU costs more CPU time than it saves."""
 SEARCHES = {
     "fencing token": "guide/leases-and-locks/",
     "Replica.submit": "api/oarlock/",
@@ -200,7 +202,7 @@ def main() -> None:
     addresses = [each for each in documents if f"/{each}$".startswith(tuple(options.prefixes) or "")]
     with served() as base, sync_playwright() as playwright:
         offline = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
-        browser = playwright.chromium.launch(executable_path=chromium, args=[offline])
+        browser = playwright.chromium.launch(executable_path=chromium, args=[offline, *WITHOUT_GPU])
         visitor = Visitor(browser, base, options.screenshots)
         for number, address in enumerate(addresses):
             # Source listings share one template, so one sample stands for all of them.

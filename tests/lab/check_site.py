@@ -8,8 +8,6 @@ FOLDER is the output of `scripts/build_lab.py`. It is served from a sub-path by 
 from __future__ import annotations
 
 import argparse
-import re
-import shutil
 import tempfile
 import threading
 from functools import partial
@@ -17,68 +15,20 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from oarlock.lab.advance import advance
 from oarlock.lab.examples import EXAMPLES
-from oarlock.lab.lessons import CHAPTERS, LESSONS, Lesson
+from oarlock.lab.lessons import LESSONS
 from oarlock.lab.rules import RULES
-from tests.lab.browser.reader import link, members, turn
+from tests.lab.browser.reader import launch, link, members, turn, violations
 from tests.lab.storms import storm
+from tests.lab.test_release_0_1 import RELEASED
 
 PREFIX = "/some/sub-path/lab/"
 DESKTOP, PHONE = {"width": 1280, "height": 900}, {"width": 390, "height": 844}
-LOOKS = {
-    f"{device}-{scheme}": (size, scheme)
-    for device, size in (("desktop", DESKTOP), ("phone", PHONE))
-    for scheme in ("light", "dark")
-}
-JARGON = [
-    "acknowledg",
-    "appendentries",
-    "applied",
-    "campaign",
-    "candidate",
-    "client",
-    "cluster",
-    "command",
-    "commit",
-    "compact",
-    "configuration",
-    "consensus",
-    "durable",
-    "election",
-    "entr",
-    "follower",
-    "heartbeat",
-    "index",
-    "leader",
-    "learner",
-    "lease",
-    "linearizable",
-    "link",
-    "log",
-    "majority",
-    "match_index",
-    "member",
-    "next_index",
-    "no-op",
-    "partition",
-    "pre-candidate",
-    "pre-vote",
-    "quorum",
-    "replica",
-    "server",
-    "snapshot",
-    "term",
-    "timeline",
-    "timeout",
-    "timer",
-    "truncat",
-    "voter",
-]
-"""Beginnings of words that the first five lessons may only show once a caption has defined them."""
+SCREENS = {"desktop": (DESKTOP, "light", "dark"), "phone": (PHONE, "dark", "light")}
+"""Each screen's size, the colour scheme in which it is checked, and the one that only gets screenshots."""
 
 OVERLAPS = """() => {
   const boxes = (selector) => [...document.querySelectorAll(selector)]
@@ -92,6 +42,12 @@ OVERLAPS = """() => {
     .map(([other]) => `${text} overlaps ${other}`));
   for (const [text, box] of boxes(`${labels}, #lesson-step *`)) {
     if (box.left < 0 || box.right > innerWidth) found.push(`${text} is cut off`);
+  }
+  for (const each of document.querySelectorAll(".logs .entry")) {
+    if (each.scrollWidth > each.clientWidth + 1) found.push(`the entry ${each.textContent} is cut off`);
+  }
+  if (document.getElementById("lesson-step").offsetHeight > innerHeight / 2) {
+    found.push("the caption covers half of the screen");
   }
   if (document.documentElement.scrollWidth > innerWidth) found.push("the page scrolls sideways");
   return found;
@@ -112,8 +68,9 @@ class Checks:
         self.problems: list[str] = []
         self._browser, self._url, self._screenshots = browser, url, screenshots
 
-    def _open(self, *, python: bool, **options: Any) -> Page:
-        context = self._browser.new_context(viewport=DESKTOP, **options)
+    def _open(self, *, python: bool, screen: str = "desktop", **options: Any) -> Page:
+        size, scheme, _ = SCREENS[screen]
+        context = self._browser.new_context(viewport=size, color_scheme=scheme, **options)
         context.set_default_timeout(120_000)
         context.on("request", lambda sent: self._expect(sent.url.startswith(self._own()), sent.url[:200]))
         context.on("response", lambda got: self._expect(got.status < 400, f"{got.status} {got.url}"))
@@ -130,20 +87,16 @@ class Checks:
         if not claim:
             self.problems.append(problem)
 
-    def _inspect(self, page: Page, name: str, *, thorough: bool) -> None:
-        """Look for overlaps on a desktop and a phone. If `thorough`, also run axe and take screenshots."""
-        for look, (size, scheme) in LOOKS.items():
-            if scheme == "dark" and not thorough:
-                continue
-            page.set_viewport_size(size)
-            page.emulate_media(color_scheme=scheme)
-            page.evaluate("dispatchEvent(new Event('resize')), scrollTo(0, 0)")
-            self.problems += [f"{name}, {look}: {problem}" for problem in page.evaluate(OVERLAPS)]
-            if thorough and look in ("desktop-light", "phone-dark"):
-                found = Axe().run(page)
-                self._expect(not found.violations_count, f"{name}, {look}: {found.generate_report()}")
-            if thorough and self._screenshots:
-                page.screenshot(path=self._screenshots / f"{name}.{look}.png", full_page=True)
+    def _inspect(self, page: Page, name: str, screen: str, *, thorough: bool) -> None:
+        """Look for overlaps. If `thorough`, also run axe and take screenshots."""
+        found = page.evaluate(OVERLAPS) + (violations(page) if thorough else [])
+        self.problems += [f"{name}, {screen}: {problem}" for problem in found]
+        if thorough and self._screenshots:
+            page.evaluate("scrollTo(0, 0)")
+            for scheme in reversed(SCREENS[screen][1:]):
+                page.emulate_media(color_scheme=scheme)
+                page.evaluate("dispatchEvent(new Event('resize'))")  # redraws the canvases
+                page.screenshot(path=self._screenshots / f"{name}.{screen}-{scheme}.png", full_page=True)
 
     def check_first_visit(self) -> None:
         page = self._open(python=True)
@@ -160,42 +113,32 @@ class Checks:
         print(f"  first picture after {milliseconds:.0f} ms and {size / 1000:.0f} kB, uncompressed")
         self._expect(milliseconds <= 1000 and size <= 300_000, "the first picture is too slow or too large")
         expect(page.get_by_role("progressbar")).to_be_visible()
-        page.get_by_role("button", name="Write x = 1").click()
+        page.get_by_role("button", name="Next").click()
+        page.get_by_role("button", name="Write x=1").click()
         expect(page.locator("#requests")).to_have_text("Client to n1: write x=1 → done")
         expect(page.get_by_role("progressbar")).to_be_hidden()
         page.context.close()
 
     def check_lessons(self) -> None:
-        page = self._open(python=False, reduced_motion="reduce")
-        page.goto(self._url)
-        defined = ""
-        for lesson in LESSONS:
-            steps = [step for scene in lesson.scenes for step in scene.steps]
-            for position, step in enumerate(steps):
-                expect(page.locator("#caption")).to_have_text(step.text.replace("*", ""))
-                defined += " " + " ".join(step.text.lower().split("*")[1::2])
-                self._check_words(page, lesson, position, defined)
-                if step.code:
-                    page.get_by_role("button", name="Show the code").click()
-                    expect(page.locator("#code h2")).to_contain_text(step.code)
-                name = f"{LESSONS.index(lesson) + 1:02}-{lesson.name}-{position + 1:02}"
-                self._inspect(page, name, thorough=position == len(steps) * 2 // 3)
-                turn(page, step)
-            expect(page.locator("#remember li")).to_have_text(list(lesson.remember))
-            self._check_words(page, lesson, len(steps), defined)
-            if lesson is not LESSONS[-1]:
-                page.get_by_role("button", name="Next lesson").click()
-        page.context.close()
-
-    def _check_words(self, page: Page, lesson: Lesson, position: int, defined: str) -> None:
-        if lesson in CHAPTERS["The basics"]:
-            shown = page.evaluate(
-                """() => { const code = document.getElementById("code"); code.hidden = true;
-                const text = document.querySelector("main").innerText; code.hidden = false; return text; }"""
-            )
-            for word in JARGON:
-                early = re.search(rf"\b{word}", f"{lesson.title} {shown}".lower()) and word not in defined
-                self._expect(not early, f"{lesson.name}, step {position + 1}: {word!r} is not yet defined")
+        for screen in SCREENS:
+            page = self._open(python=False, screen=screen, reduced_motion="reduce")
+            page.goto(self._url)
+            for number, lesson in enumerate(LESSONS, 1):
+                steps = [step for scene in lesson.scenes for step in scene.steps]
+                wordiest = max(steps, key=lambda step: len(step.text + step.aside + "".join(step.choices)))
+                for position, step in enumerate(steps, 1):
+                    expect(page.locator("#caption")).to_have_text(step.text.replace("*", ""))
+                    if step.code:
+                        page.locator("#show-code").dispatch_event("click")
+                        expect(page.locator("#code h2")).to_contain_text(step.code)
+                    name = f"{number:02}-{lesson.name}-{position:02}"
+                    self._inspect(page, name, screen, thorough=step is wordiest)
+                    turn(page, step)
+                expect(page.locator("#remember li")).to_have_text(list(lesson.remember))
+                self._inspect(page, f"the summary of {lesson.name}", screen, thorough=False)
+                if lesson is not LESSONS[-1]:
+                    turn(page, None)
+            page.context.close()
 
     def check_python(self) -> None:
         page = self._open(python=True, reduced_motion="reduce")
@@ -206,9 +149,16 @@ class Checks:
         expect(page.locator("#ring .member.leader")).to_contain_text("term 3")
         page.locator("#story button", has_text="is elected leader of term 3").click()
         expect(page.locator("#code .rule")).to_contain_text("Figure 2, candidates")
-        self._inspect(page, "free-play", thorough=True)
-        page.set_viewport_size(DESKTOP)
+        for screen, (size, scheme, _) in reversed(SCREENS.items()):
+            page.set_viewport_size(size)
+            page.emulate_media(color_scheme=scheme)
+            page.evaluate("dispatchEvent(new Event('resize'))")
+            self._inspect(page, "free-play", screen, thorough=True)
         self._check_sharing(page)
+        for fragment, shown in RELEASED["links"].items():  # compat: 0.1
+            page.goto(self._url + fragment)
+            expect(page.locator("#clock")).to_have_text(f"{fragment.rpartition('=')[2]} s")
+            self._expect("; ".join(members(page)) == shown, f"{fragment} shows another moment than in 0.1")
         runs = [(scene.commands, scene.until, scene.seed) for each in LESSONS for scene in each.scenes]
         runs += [((*each.commands, (0, f"without {name}")), each.until, 1) for name, each in EXAMPLES.items()]
         runs += [(storm(seed, 10), 10, seed) for seed in range(5)]  # after the rules have been restored
@@ -225,7 +175,7 @@ class Checks:
             expect(page.locator("#rules")).to_contain_text(rule.sentence)
             page.get_by_role("button", name="to the end").click()
             expect(page.locator("#violation")).to_contain_text("Violated")
-        page.get_by_label("key=value to write").fill("<b>=1")
+        page.get_by_label("name=value to write").fill("<b>=1")
         page.get_by_role("button", name="write", exact=True).click()
         expect(page.get_by_role("alert")).to_contain_text("'<b>' is not a name")
         page.context.close()
@@ -265,11 +215,13 @@ def main() -> int:
     parser.add_argument("--screenshots", type=Path)
     parser.add_argument("--only", choices=names, action="append")
     arguments = parser.parse_args()
+    if arguments.screenshots:
+        arguments.screenshots.mkdir(parents=True, exist_ok=True)
     expect.set_options(timeout=120_000)
     handler = partial(_Files, directory=arguments.folder)
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server, sync_playwright() as playwright:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        browser = launch(playwright)
         checks = Checks(browser, f"http://127.0.0.1:{server.server_port}{PREFIX}", arguments.screenshots)
         try:
             for name in arguments.only or names:

@@ -86,7 +86,9 @@ def test_names_are_unique_and_every_transcript_has_a_lesson() -> None:
 def test_the_lessons_reveal_each_part_of_the_page_once() -> None:
     listed = page_files()["lesson.js"].partition("PARTS = ")[2].partition(";")[0]
     steps = [step for lesson in LESSONS for scene in lesson.scenes for step in scene.steps]
-    assert sorted(" ".join(step.reveals for step in steps).split()) == sorted(re.findall(r'"(\w+)"', listed))
+    assert sorted(" ".join(step.reveals for step in steps).split()) == sorted(
+        re.findall(r'"([\w-]+)"', listed)
+    )
 
 
 @each_lesson

@@ -52,6 +52,17 @@ async def test_the_page_and_its_runs_are_served(site: Site) -> None:
     assert json.loads(run)["commands"] == [[0, "cluster 3"]]
 
 
+async def test_the_routes_of_0_1_are_served(site: Site) -> None:
+    contents = json.loads((await ask(site, "GET", "/contents"))[1])
+    assert (len(contents["lessons"]), contents["lessons"][2]) == (16, "A split vote")
+    assert contents["rules"][0]["example"]["commands"]
+    run = json.loads((await ask(site, "POST", "/advance", '{"lesson": 3}'))[1])
+    assert (run["commands"][0], run["lesson"]["number"]) == ([0, "cluster 4"], 3)
+    assert run["captions"]
+    assert "cluster 4" in (await ask(site, "POST", "/save", '{"lesson": 3}'))[1]
+    assert (await ask(site, "POST", "/advance", '{"lesson": 17}'))[0] == 400
+
+
 @pytest.mark.parametrize(
     "headers",
     [

@@ -36,7 +36,7 @@ class _Request(msgspec.Struct):
     seed: int = 1
     since: float | None = None
     code_since: float | None = None
-    lesson: str = ""
+    lesson: str | int = ""
 
 
 def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
@@ -47,6 +47,9 @@ def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
     """
     if path == "/contents.json":
         return "application/json", encode(_contents())
+    if path == "/contents":  # compat: 0.1
+        titles = [lesson.title for lesson in NUMBERED]
+        return "application/json", encode({"lessons": titles, "rules": _contents()["rules"]})
     with _LOCK:
         if path.startswith("/lessons/"):
             return "application/json", encode(_lesson(path.removeprefix("/lessons/").removesuffix(".json")))
@@ -54,6 +57,10 @@ def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
             request = msgspec.json.decode(body, type=_Request)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise UsageError(f"invalid request for a run: {error}") from None
+        if request.lesson and isinstance(request.lesson, int):  # compat: 0.1
+            run = _numbered_lesson(request.lesson, request)
+            saves = path == "/save"
+            return ("text/html", render_page(run).encode()) if saves else ("application/json", encode(run))
         arguments = request.commands, request.until, request.seed
         if path != "/save":
             return "application/json", encode(advance(*arguments, request.since, request.code_since))
@@ -93,6 +100,17 @@ def _lesson(name: str) -> dict[str, Any]:
             return {**about, "known": known, "scenes": scenes}
         known += reveals
     raise UsageError(f"there is no lesson {name[:40]!r}; there are: {', '.join(e.name for e in LESSONS)}")
+
+
+def _numbered_lesson(number: int, request: _Request) -> Run:
+    """Return the first scene of a lesson with its captions, for a request in the format of 0.1."""
+    if not 0 < number <= len(NUMBERED):
+        raise UsageError(f"there is no lesson {number}: they are numbered from 1 to {len(NUMBERED)}")
+    lesson = NUMBERED[number - 1]
+    scene = lesson.scenes[0]
+    run = advance(scene.commands, max(request.until, scene.until), scene.seed, request.since)
+    captions = [(step.time, step.text.replace("*", ""), step.marks.split()) for step in scene.steps]
+    return {**run, "captions": captions, "lesson": {"number": number, **_fields(lesson, "title", "differs")}}
 
 
 def _scene(scene: Scene, *, with_code: bool) -> dict[str, Any]:

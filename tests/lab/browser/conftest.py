@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import re
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from tests.lab.browser.reader import running_lab
 
 CHROMIUM = shutil.which("chromium")
 expect.set_options(timeout=60_000)  # a busy machine is no fault of the page
@@ -30,15 +29,8 @@ def browser() -> Iterator[Browser]:
 @pytest.fixture(scope="package")
 def lab() -> Iterator[str]:
     """The address of `oarlock lab`, as a user starts it."""
-    program = [sys.executable, "-u", "-m", "oarlock.cli", "lab", "--no-browser", "--port", "0"]
-    with subprocess.Popen(program, stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
-        address = re.search(r"http://\S+", process.stdout.readline())
-        assert address is not None
-        yield address[0]
-        process.terminate()
-        process.communicate()
-        assert process.returncode == 0
+    with running_lab() as address:
+        yield address
 
 
 class Pages:

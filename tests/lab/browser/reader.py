@@ -2,12 +2,62 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from urllib.parse import urlencode
 
-from playwright.sync_api import Page
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import Browser, Page, Playwright
 
 from oarlock.lab.lessons import Step
+
+TEXT = """() => {
+  const hints = [...document.querySelectorAll("main :is([title], [aria-label])")]
+    .filter((each) => each.checkVisibility())
+    .flatMap((each) => [each.getAttribute("title"), each.getAttribute("aria-label")]);
+  const lines = [...document.querySelectorAll("header nav, main")]
+    .flatMap((each) => each.innerText.split("\\n"));
+  const list = (texts) => texts.map((text) => text?.trim()).filter(Boolean).join(" | ");
+  return `${list(lines)}\\nTooltips and accessible names: ${list([...new Set(hints)])}`;
+}"""
+"""A script that returns the visible text of the page, except the menu of lessons."""
+
+
+def launch(playwright: Playwright) -> Browser:
+    """Start Chromium without its emulated GPU, which costs more CPU time than it saves."""
+    flags = ["--disable-gpu", "--disable-software-rasterizer"]
+    return playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
+
+
+def violations(page: Page, selector: str = "html") -> list[str]:
+    """Return what axe reports about a part of the page. Unlike `Axe.run`, this loads axe once per page."""
+    if not page.evaluate("'axe' in window"):
+        page.evaluate(Axe().axe_script)
+    return page.evaluate(
+        """async (selector) => (await axe.run(selector, { resultTypes: ["violations"] })).violations
+          .map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`)""",
+        selector,
+    )
+
+
+@contextmanager
+def running_lab() -> Iterator[str]:
+    """Run `oarlock lab` as a user starts it, and yield its address."""
+    program = [sys.executable, "-u", "-m", "oarlock.cli", "lab", "--no-browser", "--port", "0"]
+    with subprocess.Popen(program, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout is not None
+            address = re.search(r"http://\S+", process.stdout.readline())
+            assert address is not None
+            yield address[0]
+        finally:
+            process.terminate()
+            process.communicate()
+        assert process.returncode == 0
 
 
 def link(lab: str, commands: Sequence[tuple[float, str]], moment: float, seed: int = 1) -> str:
@@ -37,5 +87,10 @@ def label_of(step: Step) -> str:
     return step.choices[step.correct] if step.choices else f"{step.action or 'Next'} ›"
 
 
-def turn(page: Page, step: Step) -> None:
-    page.get_by_role("button", name=label_of(step), exact=True).click()
+def turn(page: Page, step: Step | None) -> None:
+    """Leave a step, or with None the summary. This is much cheaper than a click with the mouse."""
+    page.evaluate(
+        """(label) => [...document.querySelectorAll(".steps button")]
+          .find((button) => button.checkVisibility() && button.textContent === label).click()""",
+        label_of(step) if step else "Next lesson ›",
+    )

@@ -26,10 +26,12 @@ def read(page: Page, lesson: Lesson, leave: Callable[[Step], None]) -> None:
 def test_a_first_visit_on_a_phone_starts_with_one_server_and_few_controls(lab: str, open_page: Pages) -> None:
     phone = {"viewport": {"width": 390, "height": 844}, "is_mobile": True, "has_touch": True}
     page = open_page(lab, reduced_motion="reduce", **phone)
-    expect(page.get_by_role("button")).to_have_text(["all controls", "‹ Back", "Write x = 1 ›", "n1"])
+    expect(page.get_by_role("button")).to_have_text(["‹ Back", "Next ›", "n1"])
     read(page, basics.WHY, lambda step: turn(page, step))
+    page.select_option("#lesson", safety.WHO_MAY_WIN.name)
+    expect(page.locator("#rules")).to_be_hidden()
     page.get_by_role("button", name="all controls").tap()
-    expect(page.get_by_role("cell", name="x = 2")).to_have_count(3)
+    expect(page.locator("#rules")).to_be_visible()
     assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "the page is too wide"
 
 
@@ -57,7 +59,7 @@ def test_a_prediction_is_judged_and_the_code_is_shown(lab: str, open_page: Pages
     expect(page.locator("#code mark", has_text="up_to_date").first).to_be_visible()
     page.get_by_role("button", name="restart").click()
     page.get_by_role("button", name="Back to the lesson").click()
-    expect(page.locator("#step")).to_contain_text("4/")
+    expect(page.locator("#step")).to_contain_text("step 4 of")
 
 
 def test_links_and_runs_of_0_1_open(lab: str, open_page: Pages, tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """The first five lessons, for readers who have never heard of Raft.
 
-These lessons explain each technical term and on-screen symbol when it first appears.
+These lessons explain each technical term and on-screen symbol before using it, which
+`tests/lab/browser/test_novice.py` checks.
 """
 
 from __future__ import annotations
@@ -13,20 +14,30 @@ _ONE_SERVER = Scene(
     steps=(
         Step(
             0.8,
-            "The circle is a *server* named n1. The box is a *client*: a program that can *write* a value "
-            "to the server under a name, such as x, and *read* it back later.",
-            action="Write x = 1",
+            "*Raft* lets several computers keep the same data, even if some of them fail. Start with just "
+            "one: the circle is a *server* named n1. The box is a *client*, a program that uses the "
+            "server.",
+            aside="Five short lessons explain the basics: why one server is not enough, how servers put "
+            "one in charge, how they copy data, how they break a tie, and how they survive a broken "
+            "network.",
+        ),
+        Step(
+            0.8,
+            "The client can *write* a value under a name, and *read* it back: x=1 gives the name x the "
+            "value 1. Each request and its reply travel along a blue line, and are listed below the "
+            "client.",
+            action="Write x=1",
         ),
         Step(
             1.2,
-            "The request went along the blue line, and n1 has stored x = 1 and replied “done”. A single "
-            "server is simple, as long as it keeps running.",
-            action="Stop the server",
+            "n1 has stored x=1 on its *disk* and replied “done”. The circle shows the stored data. But "
+            "every machine stops sooner or later. A stopped server is drawn as an empty circle.",
+            action="Stop the server, and read x",
         ),
         Step(
             2.2,
-            "n1 has stopped (dashed outline), as every machine does sooner or later. The client can no "
-            "longer read x. If the disk has failed too, x is gone for good.",
+            "n1 has stopped, so the client gets no reply. x=1 is still on the disk, but out of reach. If "
+            "the disk fails too, x is gone for good.",
         ),
     ),
 )
@@ -44,28 +55,34 @@ _TWO_COPIES = Scene(
     steps=(
         Step(
             0.8,
-            "So keep a copy on a second server. The line is a network *link*. n1 replies to each write "
-            "immediately, and sends it on to n2 in a *message* (a moving square).",
-            action="Write x = 1",
+            "So keep a copy on a second server, n2. The grey line is a network *link*. n1 replies to each "
+            "write immediately, and passes it on to n2 in a *message*: a small box that moves along the "
+            "link.",
+            reveals="commands",
+            action="Write x=1",
         ),
-        Step(1.3, "Both servers now have x = 1. But networks fail too.", action="Cut the link"),
+        Step(
+            1.3,
+            "Both servers now have x=1. But networks fail too. A red line with a ✕ will mark a *cut* link. "
+            "Every message on it gets lost, and is marked with a ✕ as well.",
+            action="Cut the link",
+        ),
         Step(
             1.6,
-            "A dotted line with a cross is a cut link, on which messages get lost. The client will write x "
-            "= 2 to n1, and then read x from n2. What will it get?",
-            choices=("2", "1", "An error"),
+            "The client will write x=2 to n1, and then read x from n2. What will it get?",
+            choices=("x=2", "x=1", "An error"),
             correct=1,
         ),
         Step(
             2.4,
-            "The client was told that x = 2 is done, yet it reads 1. The two copies (highlighted) disagree. "
-            "Getting servers to agree despite failures is called *distributed consensus*.",
+            "The client was told that x=2 is done, yet it reads x=1: the two copies disagree. (A violet "
+            "highlight marks what the text is about.)",
             "n1 n2",
         ),
         Step(
             2.4,
-            "n1 could wait for n2 before it replies. But then a failure of either server would block every "
-            "write, which is worse than having only one.",
+            "n1 could wait for n2 before it replies, but then a failure of either server would block every "
+            "write. Getting servers to agree despite failures is called *distributed consensus*.",
         ),
     ),
 )
@@ -83,14 +100,14 @@ _A_MAJORITY = Scene(
     steps=(
         Step(
             0.8,
-            "*Raft* is an algorithm for consensus in a *cluster*: a group of servers, called *members* or "
-            "nodes. A write is done once a *majority*, more than half of the members, has stored it.",
-            action="Write x = 1",
+            "Raft achieves consensus in a *cluster*: a group of servers, called *members* or *nodes*. A "
+            "write is done once a *majority*, more than half of the members, has stored it.",
+            action="Write x=1",
         ),
         Step(
             1.6,
-            "All three have x = 1, and now n3 is cut off. The client will write x = 2 to n1. Can that "
-            "succeed?",
+            "All three have x=1, and now both links of n3 are cut. The client will write x=2 to n1. Can "
+            "that succeed?",
             "n3",
             choices=("Yes", "No, it needs n3"),
             correct=0,
@@ -100,7 +117,7 @@ _A_MAJORITY = Scene(
             "n1 and n2 are two of three, so the write is done. n3 still has the old value. What happens if "
             "the client reads x from n3?",
             "n1 n2",
-            choices=("It gets 1", "It gets 2", "n3 refuses"),
+            choices=("It gets x=1", "It gets x=2", "n3 refuses"),
             correct=2,
         ),
         Step(
@@ -112,9 +129,15 @@ _A_MAJORITY = Scene(
         ),
         Step(
             4.5,
-            "n3 catches up by itself. To the client, the cluster behaves like a single server that survives "
-            "failures.",
+            "n3 catches up by itself. To the client, the cluster behaves like a single server that "
+            "survives failures.",
             "n3",
+        ),
+        Step(
+            4.5,
+            "Raft does this in two parts, which the next two lessons show. In an *election*, the members "
+            "vote to put one of them in charge: the *leader*. In *replication*, the leader puts the writes "
+            "in order and copies them to the others.",
         ),
     ),
 )
@@ -136,52 +159,68 @@ _ELECTION = Scene(
     steps=(
         Step(
             0,
-            "To agree on the order of writes, the members put one of them in charge: the *leader*. The "
-            "others are *followers*. All members start as followers, and choose the leader in an "
-            "*election*.",
+            "Each member has a role. It starts as a *follower*, which only responds to others. If there is "
+            "no leader, it can become a *candidate* and ask for votes. The winner is the leader (★, thick "
+            "outline).",
             reveals="roles",
         ),
         Step(
-            0.05,
-            "The shrinking arc around each member is its *election timer*. Each member waits a random time, "
-            "its *election timeout*, to hear from a leader. If it hears nothing, it tries to become the "
-            "leader itself.",
-            reveals="timers",
-        ),
-        Step(
-            0.215,
-            "n1's timer expires first. As a *pre-candidate*, it asks the others whether they would vote for "
-            "it (the messages marked ?). This trial round is the *pre-vote*.",
-            "n1",
-            reveals="messages",
-        ),
-        Step(0.24, "They have no leader either, so they say yes (✓).", "n1"),
-        Step(
-            0.245,
-            "Each election starts a numbered period, a *term*, with its own colour. The members start in "
-            "term 1 (blue). The replies are about the coming term 2 (orange).",
+            0,
+            "Raft counts elections in *terms*: each election starts a new term, with the next number. "
+            "Members and messages have the colour of their term. All members start in term 1 (blue).",
             reveals="terms",
         ),
         Step(
-            0.283,
-            "n1 now *campaigns*: it becomes a *candidate* in term 2, votes for itself and requests the "
-            "others' votes. How many votes does it need, counting its own?",
+            0.05,
+            "The shrinking arc around each member is its *election timer*. If the timer expires before a "
+            "message from a leader arrives, the member tries to become the leader itself.",
+            reveals="timers",
+        ),
+        Step(
+            0.05,
+            "Each time a timer starts, it is set to a random length, the *election timeout*: here 1 to 2 "
+            "seconds, and less when a member has just started. The randomness usually lets one member go "
+            "first.",
+            aside="Raft's authors suggest 0.15 to 0.3 seconds. The lessons play in slow motion.",
+        ),
+        Step(
+            0.222,
+            "n1's timer expires first. As a *pre-candidate*, it asks whether the others would vote for it "
+            "in term 2 (orange). This trial round is the *pre-vote*. Its messages are outlined: “pre?”, "
+            "answered by “yes” or “no”.",
             "n1",
+            reveals="pre-votes",
+        ),
+        Step(
+            0.244,
+            "The others have no leader either, so they say yes. A pre-vote binds nobody, and all members "
+            "are still in term 1.",
+            "n1",
+        ),
+        Step(
+            0.283,
+            "n1 now *campaigns*: it becomes a candidate in term 2, votes for itself and sends "
+            "*RequestVote* messages (“vote?”). These and their replies are filled. How many votes does n1 "
+            "need, counting its own?",
+            "n1",
+            reveals="votes",
             choices=("Two", "Three", "All five"),
             correct=1,
         ),
         Step(
             0.338,
-            "A member that votes moves to term 2 and restarts its timer. Three of five are a majority, so "
-            "n1 is the leader (★) without waiting for the rest. With one vote per member and term, only one "
+            "Each member that votes moves to term 2 and restarts its timer. Three of five are a majority, "
+            "so n1 is the leader without waiting for the rest. With one vote per member and term, only one "
             "candidate can win.",
             "n1",
         ),
         Step(
             0.755,
-            "To show that it is alive, the leader sends *heartbeats* (small dots) five times a second. Each "
-            "one restarts a follower's timer, and the follower replies (small rings).",
+            "A leader needs no election timer. It sends *heartbeats* (small dots) every 0.2 seconds to "
+            "show that it is alive. Each one restarts a follower's timer, and the follower replies with an "
+            "*acknowledgement* (a small ring).",
             "n1",
+            reveals="heartbeats",
         ),
         Step(
             1.9,
@@ -193,13 +232,13 @@ _ELECTION = Scene(
         Step(
             2.5,
             "The heartbeats have stopped, and the timers are running down. Who will lead next?",
-            choices=("n2, the next in line", "Whoever times out first", "Nobody, until n1 returns"),
+            choices=("n2, the next in line", "Whoever's timer expires first", "Nobody, until n1 returns"),
             correct=1,
         ),
         Step(
             3.43,
-            "n3's timer expired first, and n3 has won term 3. The cluster replaced its leader in under two "
-            "seconds, with no outside help.",
+            "n3's timer expired first, and n3 has won term 3 (green). The cluster replaced its leader in "
+            "under two seconds, with no outside help.",
             "n3",
         ),
     ),
@@ -227,7 +266,7 @@ ELECTION = Lesson(
         ),
     ),
     remember=(
-        "A follower that hears no heartbeat for an election timeout tries to become the leader.",
+        "A follower that gets no heartbeat for an election timeout tries to become the leader.",
         "A candidate needs the votes of a majority, and each member votes once per term.",
         "A term therefore has at most one leader.",
     ),
@@ -245,83 +284,101 @@ _REPLICATION = Scene(
     steps=(
         Step(
             1.3,
-            "Every write goes through the leader. Each member records the writes in its *log*, a list of "
-            "*entries*. An entry's position is its *index*. *Replication* keeps all logs identical.",
+            "Each member keeps a *log* (one row of the table): a list of *entries* (boxes), each with the "
+            "term that created it. An entry's position is its *index*. A solid outline means that the "
+            "entry is on the member's disk.",
+            reveals="logs",
         ),
         Step(
             1.3,
-            "Each row is a member's log, and each entry shows the term that created it. Entry 1 lists the "
-            "*voters*, the members that may vote. Entry 2 is a *no-op*, an empty entry that every new "
-            "leader adds.",
+            "Entry 1 lists the *voters*, the members that may vote. Entry 2 is a *no-op*, an empty entry "
+            "that every new leader adds. Each write will become a further entry, called a *command*.",
             "1 2",
-            reveals="logs",
-            action="Write x = 1",
+            reveals="contents",
+            action="Write x=1",
         ),
         Step(
             1.505,
-            "The leader appends the write, a *command*, as entry 3 (dashed until it is on disk). It sends "
-            "the entry in *AppendEntries* messages (squares; ×2 would be two entries). A heartbeat is an "
-            "empty AppendEntries.",
+            "The leader *appends* the command to the end of its log, as entry 3. A dashed outline means "
+            "that the entry is not yet on disk.",
             "n1 3",
+            reveals="volatile",
+        ),
+        Step(
+            1.52,
+            "The leader replicates the entry in *AppendEntries* messages: boxes that show the entry, or "
+            "the number of entries if there are several. A heartbeat is an AppendEntries without entries.",
+            "n1 3",
+            reveals="entries",
         ),
         Step(
             1.56,
-            "The followers have written the entry to disk, where it survives a restart. Their replies, or "
-            "*acknowledgements* (small rings), are on their way. When may n1 reply “done”?",
+            "The followers have written the entry to disk, where it survives a restart. Their "
+            "acknowledgements are on their way. When may n1 reply “done”?",
             "3",
             choices=("Right now", "After one acknowledgement", "After both"),
             correct=1,
         ),
         Step(
             1.585,
-            "n1 now knows that two of three have the entry, counting itself. It is now *committed* "
-            "(filled): it will never be lost. The bar marks the *commit index*, the last entry known to be "
+            "n1 now knows that two of three have the entry, counting itself. The entry is *committed*: it "
+            "will never be lost. A member's box is filled once that member knows that the entry is "
             "committed.",
             "n1 3",
             reveals="commit",
         ),
         Step(
             1.585,
-            "Only committed commands are *applied* to the *state machine*, the data that clients see. n1 "
-            "has applied entry 3, so x = 1, and it replies. n2 and n3 have the entry, but have not applied "
-            "it.",
+            "The bar in each log marks the member's *commit index*: the last entry that it knows to be "
+            "committed. For n1 that is entry 3, but for the followers it is still entry 2.",
+            "3",
+            reveals="commit-index",
+        ),
+        Step(
+            1.585,
+            "Committed commands are *applied* to (carried out on) the member's *state machine*: the data "
+            "that clients see, in the last column. n1 has applied entry 3 (“applied 3”), so it has x=1 and "
+            "replies. The others are still empty.",
             "n1",
             reveals="state",
         ),
         Step(
             1.66,
             "The leader's next message carries its commit index, so the followers apply the entry too. The "
-            "same commands in the same order give the same state.",
+            "same commands in the same order give the same data.",
             "n2 n3",
         ),
         Step(
             1.66,
-            "The leader tracks two numbers per follower: *match_index*, the last entry that the follower "
-            "has acknowledged (solid underline), and *next_index*, the next entry to send to it (dotted "
-            "underline).",
+            "The leader tracks two positions in each follower's log, which are underlined: *match_index*, "
+            "the last entry that the follower has acknowledged, and *next_index*, the next entry to send "
+            "to it.",
             "n1",
             reveals="progress",
         ),
         Step(
             1.66,
-            "The list below shows each event and its time. Select one to see the real code that decided it, "
-            "and the rule from *Figure 2*, the summary in the paper that introduced Raft. (§ is a section "
-            "of the Raft dissertation.)",
+            "The list below shows each *event* and its time in seconds, with the latest highlighted. "
+            "Select one, or press “Show the code”, to see the real program code that decided it, and the "
+            "rule behind it.",
             "n1",
             reveals="story",
             code="n1 advances",
+            aside="*Figure 2* is the summary of rules in the paper that introduced Raft. § is a section "
+            "of the longer Raft dissertation.",
         ),
         Step(
             3.05,
-            "Now the leader's disk becomes slow, and the client will write x = 2. Can the entry be "
-            "committed before it is on the leader's own disk?",
+            "Now the leader's disk becomes slow, and the client will write x=2. Can the entry be committed "
+            "before it is on the leader's own disk?",
             "n1",
             choices=("Yes", "No"),
             correct=0,
         ),
         Step(
             3.35,
-            "n2 and n3 are a majority without n1, so entry 4 is committed while n1's copy is still dashed.",
+            "n2 and n3 are a majority without n1, so entry 4 is committed (filled), although n1's own copy "
+            "is not yet on disk (dashed).",
             "4",
             code="n1 advances",
         ),
@@ -331,7 +388,33 @@ _REPLICATION = Scene(
 REPLICATION = Lesson(
     name="replication",
     title="Replicating a write",
-    scenes=(_REPLICATION,),
+    scenes=(
+        _REPLICATION,
+        _REPLICATION.what_if(
+            Step(
+                4.3,
+                "The leader's disk is fast again. This time, the client will send its write, x=3, to a "
+                "follower. What will n2 do with it?",
+                "n2",
+                choices=("Append it to its own log", "Pass it to the leader"),
+                correct=1,
+            ),
+            Step(
+                4.515,
+                "Only the leader decides the order of entries, so n2 *forwards* the command to n1 (the "
+                "outlined box).",
+                "n1 n2",
+                reveals="forwards",
+            ),
+            Step(
+                4.8,
+                "n1 has replicated and committed the command like any other. n2 has applied it, and replies "
+                "to the client.",
+                "n2 5",
+            ),
+            add=((4.2, "fast_disk 1"), (4.5, "put x 3 2")),
+        ),
+    ),
     remember=(
         "Replicated: the entry is in a member's log.",
         "Committed: the leader knows that a majority has the entry on disk.",
@@ -352,27 +435,30 @@ _SPLIT_VOTE = Scene(
         Step(
             0.015,
             "In a *split vote*, the votes are divided so that no candidate wins. Here are four members, so "
-            "a majority is three. Messages take longer on the two dashed links.",
+            "a majority is three. Messages take longer on the two wide links marked “slow”.",
+            reveals="slow-links",
             action="Expire two timers together",
         ),
         Step(
             0.11,
-            "n1 and n2 both campaign in term 2, and each votes for itself. n3 will hear from n1 first, and "
-            "then from n2. Does it answer n2 with yes (✓) or no (✕)?",
+            "n1 and n2 have passed their pre-votes. Both campaign in term 2, and each votes for itself. n3 "
+            "will get n1's request first, and vote for n1. Will it also say yes to n2?",
             "n1 n2",
             choices=("Yes, it changes its vote", "Yes, it votes for both", "No"),
             correct=2,
         ),
         Step(
             0.19,
-            "n3 denies (✕) the second request: it has one vote per term. Likewise, n4 has voted for n2.",
+            "n3 denies n2 its vote (“no”), because it has only one vote per term. Likewise, n4 has already "
+            "voted for n2.",
             "n3 n4",
             code="n3 denies",
         ),
         Step(
             0.33,
-            "Two votes each, so term 2 has no leader. What breaks the tie?",
-            choices=("The lower name wins", "Random timeouts", "The client chooses"),
+            "With two votes each, both candidates have lost and are followers again. Term 2 has no leader. "
+            "What breaks the tie?",
+            choices=("The lower number wins", "Random timeouts", "The client chooses"),
             correct=1,
         ),
         Step(
@@ -384,10 +470,17 @@ _SPLIT_VOTE = Scene(
         ),
         Step(
             1.74,
-            "The *timeline* below has a lane per member, coloured by term and thick while it leads. Red "
-            "lines mark outside events, such as failures and writes. Drag it back and press play to watch "
-            "the tie again.",
+            "The *timeline* below has a lane per member, coloured by term and thick while the member "
+            "leads. Thin red lines mark outside actions, such as failures and writes. The line with the "
+            "knob is the present: drag it to go back.",
             reveals="time",
+        ),
+        Step(
+            1.74,
+            "The “play” button runs on from the knob, at the speed chosen in its menu. The ‹ and › buttons "
+            "next to it move one moment back or forward, and the clock shows the seconds since the start. "
+            "Try watching the tie again.",
+            reveals="playback",
         ),
     ),
 )
@@ -415,14 +508,14 @@ _PARTITION = Scene(
     steps=(
         Step(
             1.3,
-            "In a network *partition*, all members keep running, but some cannot reach the others. n1 is "
-            "the leader of five.",
+            "In a network *partition*, all members keep running, but cut links divide them into groups "
+            "that cannot reach each other. n1 is the leader of five.",
             "n1",
             action="Cut off n1 and n2",
         ),
         Step(
             1.6,
-            "n1 has not noticed yet, and the client will send it x = 1. What happens to that write?",
+            "n1 has not noticed yet, and the client will send it x=1. What happens to that write?",
             "n1 n2",
             choices=("It is committed", "It is appended, but not committed", "It is refused"),
             correct=1,
@@ -430,30 +523,36 @@ _PARTITION = Scene(
         Step(
             2.35,
             "Entry 3 reaches only two of five. It stays uncommitted, no state machine changes, and the "
-            "client keeps waiting.",
+            "write gets no reply yet.",
             "n1 3",
         ),
         Step(
             2.62,
             "After an election timeout without replies from a majority, n1 *steps down*: it becomes a "
-            "follower again.",
+            "follower again. Meanwhile, n3's timer has expired.",
             "n1",
             code="no majority responded",
         ),
-        Step(2.9, "The other side is a majority, and elects n3 in term 3.", "n3", action="Write x = 2 to n3"),
+        Step(2.9, "The other side is a majority, and elects n3 in term 3.", "n3", action="Write x=2 to n3"),
         Step(
             3.45,
-            "n3 commits x = 2. The two sides now differ at index 3: n1 has x=1, and n3 has the no-op that "
-            "it added as the new leader. Which one survives when the network is repaired?",
+            "n3 commits x=2. The two sides now differ at index 3: n1 has x=1, and n3 has the no-op that it "
+            "added as the new leader. Which one survives when the links are restored?",
             "n3 3 4",
             choices=("x=1, which came first", "n3's entry", "Both"),
             correct=1,
         ),
         Step(
+            5.19,
+            "Every message carries a term, and the higher term wins, so n1 and n2 now follow n3. Where "
+            "their logs differ from n3's, they have to *truncate* them: remove that entry and all later "
+            "ones.",
+            "n1 n2 3",
+        ),
+        Step(
             5.4,
-            "Every message carries a term, and the higher term wins, so n1 and n2 follow n3. They "
-            "*truncate* (cut back) their logs, removing x=1, and take n3's entries. x=1 was never reported "
-            "as done, so nobody was misled.",
+            "n1 and n2 have removed x=1 and taken n3's entries. x=1 was never reported as done, so nobody "
+            "was misled. The client now learns that this write was refused.",
             "n1 n2 3",
             code="n1 truncates",
         ),
@@ -467,30 +566,47 @@ PARTITION = Lesson(
         _PARTITION.what_if(
             Step(
                 2.4,
-                "Rewind, and suppose that n1 never steps down by itself. Could the two sides then commit "
-                "different values?",
+                "Go back to the same partition, and suppose that n1 never steps down by itself. Could the "
+                "two sides then commit different values?",
                 "n1",
                 choices=("Yes", "No"),
                 correct=1,
             ),
             Step(
                 3.6,
-                "There are now two leaders, in different terms. But only one side can have a majority, so "
-                "n1 still commits nothing.",
+                "There are now two leaders, in different terms. But only one side can have a majority, so n1 "
+                "still commits nothing. (The underlines in the logs belong to the newer leader.)",
                 "n1 n3",
+                action="Restore the links",
+            ),
+            Step(
+                5.07,
+                "The other side *rejects* n1's heartbeats (boxes marked “no”), because n1's term is out of "
+                "date.",
+                "n1",
+                reveals="rejections",
             ),
             Step(
                 5.4,
-                "n1's messages are rejected (✕), because its term is out of date. The first such reply "
-                "makes n1 step down, and the logs end up identical as before.",
+                "The first rejection makes n1 step down, and the logs end up identical as before.",
                 "n1",
                 code="it has seen a later term",
             ),
             Step(
                 5.4,
-                "Your turn: select a member (blue outline), then stop it, cut its links (↔) or write to it. "
-                "The run continues from there, and you can return to the lesson at any time.",
+                "Your turn: select a member (blue outline). The panel below the logs describes it. The "
+                "buttons there stop it, cut it off, expire its timer, or send it a write or a read. Each "
+                "link button cuts, slows or restores one link.",
                 reveals="actions",
+                aside="The cluster carries on from your change, and you can return to the lesson at any "
+                "time.",
+            ),
+            Step(
+                5.4,
+                "Later lessons add more controls, one at a time. To get them all now, press “all controls” "
+                "at the top. The menu at the top has all lessons, and *free play*: a cluster without a "
+                "lesson.",
+                reveals="everything",
             ),
             without="no_check_quorum",
         ),

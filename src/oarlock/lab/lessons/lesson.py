@@ -16,7 +16,12 @@ class Step(msgspec.Struct, frozen=True):
     marks: str = ""
     """What to highlight, separated by spaces: ``n1`` is a member, and ``3`` is a log index."""
     reveals: str = ""
-    """Parts of the page that appear at this step and stay visible in later lessons: see `page/lesson.js`."""
+    """The symbols and controls that the caption introduces, named as in `page/lesson.js`.
+
+    Lessons draw these symbols and controls only from this step on.
+    """
+    aside: str = ""
+    """A remark in smaller print, below the caption."""
     action: str = ""
     """A label that replaces "Next" when the button triggers an action, such as "Stop the leader"."""
     choices: tuple[str, ...] = ()

@@ -88,7 +88,7 @@ _TRANSFER = Scene(
             "n1 n2",
             code="starts to transfer",
         ),
-        Step(2.1, "n2 has caught up, so n1 sends it *TimeoutNow* (!).", "n1 n2"),
+        Step(2.1, "n2 has caught up, so n1 sends it *TimeoutNow* (“now!”).", "n1 n2"),
         Step(
             2.22,
             "n2 campaigns immediately, without waiting for its timer or holding a pre-vote.",
@@ -190,7 +190,7 @@ READS = Lesson(
                 "n1",
                 action="Read x from n1",
             ),
-            Step(3.63, "The client reads 1 after x=2 was done. The read is not linearizable.", "n1"),
+            Step(3.63, "The client reads x=1 after x=2 was done. The read is not linearizable.", "n1"),
             without="read_not_confirmed",
         ),
     ),
@@ -240,7 +240,7 @@ _SNAPSHOTS = Scene(
         ),
         Step(
             5.5,
-            "n3 has installed the snapshot (S), and its log continues after index 11.",
+            "n3 has installed the snapshot, and its log continues after index 11.",
             "n3 11",
             code="installs a snapshot",
         ),

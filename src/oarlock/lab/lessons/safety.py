@@ -23,7 +23,7 @@ _WHO_MAY_WIN = Scene(
             "at the top explains every sign from here on.)",
             "n1",
             reveals="tools",
-            action="Cut off n3, and write x = 1",
+            action="Cut off n3, and write x=1",
         ),
         Step(
             1.8,
@@ -358,7 +358,7 @@ _NO_MAJORITY = Scene(
             "n1 3",
             action="Join two groups",
         ),
-        Step(6.5, "Six members are a quorum, and elect a leader.", "n4 n5 n6 n7 n8 n9", action="Write x = 2"),
+        Step(6.5, "Six members are a quorum, and elect a leader.", "n4 n5 n6 n7 n8 n9", action="Write x=2"),
         Step(9.2, "x=2 is committed.", "4", action="Restore all links"),
         Step(10.5, "All nine logs are identical again."),
     ),
@@ -408,7 +408,7 @@ CHALLENGE = Lesson(
                 1.3,
                 "Disable one rule, so that two of five copies suffice to commit, and a single partition is "
                 "enough.",
-                action="Cut off n1 and n2, and write x = 2",
+                action="Cut off n1 and n2, and write x=2",
             ),
             Step(
                 2.9,

@@ -53,9 +53,6 @@ export function drawTimeLine(canvas, run, horizon) {
     context.fillText(name(id), 4, y(id));
   }
   context.fillStyle = alarm;
-  for (const [when, id, changes] of turns) {
-    if (changes.role === "stopped") context.fillText("✕", x(when) - 4, y(id));
-  }
   context.globalAlpha = 0.4;
   for (const [when] of run.data.commands) {
     if (when && when <= horizon) context.fillRect(x(when) - 0.5, 2, 1, height - 24);

@@ -4,11 +4,11 @@ import { each, html, say, set } from "./dom.js";
 import { leaderOf, linkOf } from "./run.js";
 import { entrySentences, memberSentences, messageFields, messageName, name, seconds } from "./words.js";
 
-// For each state of a link: its sign, what its button does, and the commands for that.
+// For each state of a link: its label, what its button does, and the commands for that.
 const LINKS = {
-  fine: ["↔", "cut it", "cut"],
-  cut: ["✕", "make it slow", "heal", "slow"],
-  slow: ["…", "restore it", "heal"],
+  fine: ["ok", "cut it", "cut"],
+  cut: ["cut", "make it slow", "heal", "slow"],
+  slow: ["slow", "restore it", "heal"],
 };
 
 export class Chosen {
@@ -16,7 +16,7 @@ export class Chosen {
     this.text = html("p");
     this.acts = html("div", { class: "acts" });
     this.links = html("div", { class: "acts links", role: "group", "aria-label": "Links" });
-    this.put = html("input", { value: "x=1", size: 8, maxlength: 40, "aria-label": "key=value to write", spellcheck: "false" });
+    this.put = html("input", { value: "x=1", size: 8, maxlength: 40, "aria-label": "name=value to write", spellcheck: "false" });
     this.form = html(
       "form", { class: "acts", onsubmit: (event) => this.submit(event) },
       this.put,
@@ -70,10 +70,10 @@ export class Chosen {
     each(this.links, others, () => html("button", { type: "button" }), (button, other) => {
       const link = `${view.member} ${other}`;
       const condition = linkOf(state, view.member, other);
-      const [sign, next, ...commands] = LINKS[condition];
-      say(button, `${sign} ${name(other)}`);
+      const [label, next, ...commands] = LINKS[condition];
+      say(button, `link to ${name(other)}: ${label}`);
       set(button, "class", condition === "fine" ? null : "broken");
-      set(button, "aria-label", `link to ${name(other)} is ${condition}: ${next}`);
+      set(button, "aria-label", `link to ${name(other)}: ${label}, ${next}`);
       button.onclick = () => this.command(...commands.map((command) => `${command} ${link}`));
     });
   }

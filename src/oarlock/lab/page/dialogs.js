@@ -16,7 +16,7 @@ const KEYS = [
 ];
 
 function legend() {
-  const picture = (kind, ...content) => svg("svg", { viewBox: "-30 -22 60 44", class: kind }, ...content);
+  const picture = (kind, ...content) => svg("svg", { viewBox: "-38 -22 76 44", class: kind }, ...content);
   const member = (...looks) => picture("", svg("g", { transform: "scale(0.42)" }, memberPicture(...looks)));
   const message = (type, fields) => picture("message", ...messagePicture({ type, fields: { term: 2, ...fields } }, PARTS));
   const entry = (kind) => {
@@ -28,12 +28,14 @@ function legend() {
     [member("leader", 2), "the leader; the colour and the number are its term"],
     [member("follower", 2, 0.7), "a follower; when the arc of its election timer runs out, it starts a pre-vote"],
     [member("stopped", 2), "a stopped member: only its disk remains"],
-    [message("AppendEntries", { entries: [[3, 2, "x=1"]] }), "AppendEntries with one command, or with a number of entries"],
+    [message("AppendEntries", { entries: [[3, 2, "x=1"]] }), "AppendEntries, with its command or the number of its entries"],
+    [message("Propose", { commands: ["x=1"] }), "a command that a follower forwards to the leader"],
     [message("AppendEntries", {}), "a heartbeat"],
     [message("AppendEntriesReply", { success: true }), "an acknowledgement or another reply"],
-    [message("RequestVote", {}), "a request for a vote or a pre-vote"],
-    [message("RequestVoteReply", { granted: true }), "a granted vote"],
-    [message("RequestVoteReply", { granted: false }), "a denied vote, or rejected entries"],
+    [message("AppendEntriesReply", { success: false }), "a rejection of AppendEntries"],
+    [message("PreVote", {}), "a request for a pre-vote; the replies are outlined too"],
+    [message("RequestVote", {}), "RequestVote; the replies are filled too"],
+    [picture("lost", svg("text", { class: "cross", x: -8, y: 7 }, "✕")), "a cut link, or a lost message"],
     [message("InstallSnapshot", {}), "a snapshot, or the offer of one"],
     [message("TimeoutNow", {}), "TimeoutNow, which transfers leadership"],
     [entry("volatile"), "an entry that is not yet on this member's disk"],

@@ -3,11 +3,12 @@
 import { each, html, say, set } from "./dom.js";
 import { Run } from "./run.js";
 
-/** The parts of the page that a step can reveal. Outside lessons, all of them are shown. */
+/** The symbols and controls that a lesson draws only once a step has revealed them. Free play draws them all. */
 export const PARTS = new Set([
-  ...["roles", "timers", "messages", "terms"], // in the ring
-  ...["logs", "commit", "state", "progress"], // in the logs
-  ...["story", "time", "tools", "rules", "actions"], // panels and buttons
+  ...["roles", "timers", "terms", "slow-links"], // in the ring
+  ...["commands", "pre-votes", "votes", "heartbeats", "entries", "forwards", "rejections"], // messages
+  ...["logs", "contents", "volatile", "commit", "commit-index", "state", "progress"], // in the logs
+  ...["story", "time", "playback", "actions", "everything", "tools", "rules"], // panels and buttons
   ...["disks", "transfer", "reads", "snapshots", "membership"], // further actions
 ]);
 
@@ -22,7 +23,7 @@ export class Lesson {
       return scene.steps.map((step) => ({ ...step, run, parts: (parts = new Set([...parts, ...step.reveals])) }));
     });
     const { run, time } = this.steps.at(-1);
-    this.steps.push({ run, time, parts, text: "*Remember*", marks: [], choices: [], code: null, summary: true });
+    this.steps.push({ run, time, parts, text: "*Remember*", aside: this.differs, marks: [], choices: [], code: null, summary: true });
     this.predictions = new Map(); // the chosen answers, by the position of the question
   }
 
@@ -31,6 +32,11 @@ export class Lesson {
     const reached = this.steps.findLastIndex((step) => step.run === run && step.time <= time && !step.summary);
     return reached >= 0 ? reached : this.steps.findIndex((step) => step.run === run);
   }
+}
+
+/** Return the nodes of a text in which *asterisks* mark the terms that it defines. */
+function withTerms(text) {
+  return text.split("*").map((piece, place) => (place % 2 ? html("dfn", {}, piece) : piece));
 }
 
 export class LessonCard {
@@ -45,8 +51,8 @@ export class LessonCard {
     this.caption(step.text, true);
     this.verdict(lesson.steps[position - 1], lesson.predictions.get(position - 1));
     each($("remember"), step.summary ? lesson.remember : [], () => html("li"), say);
-    say($("aside"), lesson.differs);
-    say($("step"), `${position + 1}/${lesson.steps.length}`);
+    $("aside").replaceChildren(...withTerms(step.aside));
+    say($("step"), `step ${position + 1} of ${lesson.steps.length}`);
     say($("next"), moving ? "Skip ›" : step.summary ? onward : `${step.action || "Next"} ›`);
     set($("back"), "disabled", position === 0);
     each($("choices"), step.choices, () => html("button", { type: "button" }), (button, choice, number) => {
@@ -55,7 +61,7 @@ export class LessonCard {
     });
     this.show({
       remember: step.summary,
-      aside: step.summary && lesson.differs,
+      aside: step.aside,
       back: true,
       step: true,
       "show-code": step.code !== null,
@@ -79,8 +85,7 @@ export class LessonCard {
   caption(text, hasTerms) {
     if (text === this.text) return;
     this.text = text;
-    const pieces = hasTerms ? text.split("*") : [text];
-    $("caption").replaceChildren(...pieces.map((piece, place) => (place % 2 ? html("dfn", {}, piece) : piece)));
+    $("caption").replaceChildren(...(hasTerms ? withTerms(text) : [text]));
   }
 
   verdict(question, choice) {

@@ -21,10 +21,14 @@ export class Logs {
     this.older = html("button", { type: "button", onclick: () => this.turn(-1) }, "‹ older entries");
     this.newer = html("button", { type: "button", onclick: () => this.turn(1) }, "newer entries ›");
     this.place = html("div", { class: "scroll" }, this.table);
-    const key = (kind, text) => html("li", { class: kind }, html("i"), text);
+    const key = (kind, part, text) => html("li", { class: kind, "data-part": part }, html("i"), text);
     parent.append(
       this.place,
-      html("ul", { class: "key", "data-part": "commit" }, key("dashed", "not on disk"), key("", "on disk"), key("filled", "committed"), key("bar", "commit index")),
+      html(
+        "ul", { class: "key" },
+        key("", "logs", "on disk"), key("dashed", "volatile", "not yet on disk"),
+        key("filled", "commit", "committed"), key("bar", "commit-index", "commit index"),
+      ),
       html("p", { class: "pages" }, this.older, this.newer),
     );
     moveByArrows(this.rows);
@@ -95,8 +99,7 @@ function newCell(place) {
 
 function drawMachine(cell, button, member) {
   set(cell, "class", "machine");
-  const several = Object.keys(member.data).length > 1;
-  say(button, (several ? dataText(member).replaceAll(" = ", "=").replaceAll(",", "") : dataText(member)) || "–");
+  say(button, dataText(member).replaceAll(",", "") || "empty");
   set(button, "title", dataText(member) || null);
   set(button, "data-applied", member.applied);
 }
@@ -104,16 +107,16 @@ function drawMachine(cell, button, member) {
 function drawEntry(cell, button, id, member, index, peers, view) {
   const entry = entryAt(member, index);
   const covered = index <= member.base;
-  const showsCommit = view.parts.has("commit");
-  const committed = index <= member.commit;
-  const durable = index <= member.stored;
+  const { parts } = view;
+  const committed = index <= member.commit && parts.has("commit");
+  const durable = index <= member.stored || !parts.has("volatile");
   const [, match, next] = peers.find(([other]) => other === id) ?? []; // the leader's view of this member
   const chosen = view.entry?.index === index && view.entry.id === id;
   set(button, "disabled", !entry);
   set(button, "aria-pressed", entry ? String(chosen) : null);
   set(cell, "class", [
-    showsCommit && committed && "committed",
-    showsCommit && index === member.commit && "commit",
+    committed && "committed",
+    parts.has("commit-index") && index === member.commit && "commit",
     entry && !durable && "volatile",
     match === index && "match",
     next === index && "next",
@@ -121,9 +124,10 @@ function drawEntry(cell, button, id, member, index, peers, view) {
   say(cell.lastElementChild, match === index ? "match_index" : next === index ? "next_index" : "");
   if (entry) {
     const [term, kind, text] = entry;
-    say(button, kind === "configuration" ? "voters" : text);
-    set(button, "aria-label", `${entryName(index, entry)} on ${name(id)}, ${committed ? "committed" : "not committed"}${durable ? "" : ", not durable"}`);
-    set(button, "title", entryName(index, entry));
+    const label = parts.has("contents") ? entryName(index, entry) : `entry ${index}`;
+    say(button, !parts.has("contents") ? "" : kind === "configuration" ? "voters" : text);
+    set(button, "aria-label", `${label} on ${name(id)}${committed ? ", committed" : ""}${durable ? "" : ", not yet on disk"}`);
+    set(button, "title", label);
     paint(button, term);
   } else {
     say(button, covered ? "▤" : "");

@@ -99,7 +99,7 @@ class Lab {
     $("lesson").addEventListener("change", ({ target: { value } }) => {
       this.open(value.startsWith("cluster") ? freePlay(value) : { lesson: value });
     });
-    for (const speed of SPEEDS) $("speed").append(html("option", { value: speed }, `${speed} ×`));
+    for (const speed of SPEEDS) $("speed").append(html("option", { value: speed }, `${speed * 100}% speed`));
     $("speed").value = this.speed;
     $("speed").addEventListener("change", (event) => (this.speed = Number(event.target.value)));
     for (const tab of $("tabs").children) tab.addEventListener("click", () => this.showTab(tab.id.slice(4)));
@@ -113,7 +113,7 @@ class Lab {
   key(event) {
     const typing = event.target.closest("input, select, [role=tab], dialog, #code");
     if (!this.run || typing || event.ctrlKey || event.metaKey || event.altKey) return;
-    const turns = event.shiftKey || !this.view.parts.has("time");
+    const turns = event.shiftKey || !this.view.parts.has("playback");
     const acts = {
       ArrowLeft: turns ? "back" : "event-back",
       ArrowRight: turns ? "next" : "event-next",
@@ -130,6 +130,7 @@ class Lab {
   }
 
   choose({ member = this.view.member, message = null, entry = null }) {
+    if (!this.view.parts.has("actions")) return;
     Object.assign(this.view, { member, message, entry });
     this.draw();
     $("chosen").scrollIntoView({ block: "nearest" });
@@ -416,7 +417,6 @@ class Lab {
     const state = run.at(time);
     view.parts = (!this.everything && this.lesson?.steps[this.position].parts) || PARTS;
     view.marks = step?.time === time ? step.marks : NO_MARKS;
-    view.still = this.still.matches;
     view.horizon = step ? Math.max(time, step.time) : Infinity; // a lesson does not give away what comes next
     if (!state.members[view.member]) view.member = leaderOf(state) ?? Number(Object.keys(state.members)[0]);
     const changed = !onlyTime || state.count !== this.drawn;

@@ -14,7 +14,7 @@ const CLIENT = [WIDTH / 2, 466];
 const CROWD = 6; // members above which they are drawn smaller, and cut links fainter
 const LOSS_SHOWN = 0.25; // minimum fraction of its path that a lost message travels
 const GAP = 24; // between a member and a message that leaves or arrives
-const LANE = 8; // sideways offset of messages, which separates the two directions
+const LANE = 11; // sideways offset of messages, which separates the two directions
 
 export class Ring {
   constructor(parent, requests, { choose, tapMessage }) {
@@ -24,7 +24,7 @@ export class Ring {
     this.members = svg("g");
     this.picture = svg(
       "svg",
-      { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "group", "aria-label": "Members and messages in flight" },
+      { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "group", "aria-label": "The client and the servers" },
       this.links, this.client.paths, this.client.box, this.messages, this.client.labels, this.members,
     );
     parent.prepend(this.picture);
@@ -45,7 +45,7 @@ export class Ring {
     const leader = state.members[leaderOf(state)];
     const group = leader && [...leader.voters, ...leader.outgoing, ...leader.learners];
     for (const id of ids) this.drawMember(id, state.members[id], !group || group.includes(id), time, view);
-    for (const line of this.lines.values()) this.drawLink(line, state);
+    for (const line of this.lines.values()) this.drawLink(line, state, view.parts);
     for (const [id, dot] of this.dots) {
       if (stale || !state.flying.has(id)) {
         dot.remove();
@@ -53,7 +53,7 @@ export class Ring {
       }
     }
     for (const message of state.flying.values()) {
-      if (view.parts.has("messages") || commandIn(message)) this.drawMessage(message, time, view);
+      if (view.parts.has(looks(message, view.parts).part)) this.drawMessage(message, time, view);
     }
   }
 
@@ -79,8 +79,9 @@ export class Ring {
       this.nodes.set(id, this.newMember(id));
       for (const other of ids.filter((each) => each > id)) {
         const [[x1, y1], [x2, y2]] = [this.places.get(id), this.places.get(other)];
-        const line = svg("line", { x1, y1, x2, y2 });
-        const mark = svg("text", { x: (x1 + x2) / 2, y: (y1 + y2) / 2 + 6, class: "cross" });
+        const line = svg("line", { x1, y1, x2, y2, pathLength: 100 });
+        const aside = ids.length > 2 && Math.abs(y1 - y2) < 1 ? 0.18 * (x1 - x2) : 0; // clear of the client's line
+        const mark = svg("text", { x: (x1 + x2) / 2 + aside, y: (y1 + y2) / 2 + 6, class: "cross" });
         const whole = svg("g", { class: "link" }, line, mark);
         this.links.append(whole);
         this.lines.set(`${id}-${other}`, { whole, mark, one: id, other });
@@ -111,21 +112,23 @@ export class Ring {
     if (node.shown?.every((each, place) => each === shown[place])) return;
     node.shown = shown;
     const plain = !parts.has("roles"); // the opening lesson shows only servers and their data
-    const role = plain && member.role !== "stopped" ? "" : roleOf(id, member);
+    let role = plain && member.role !== "stopped" ? "" : roleOf(id, member);
+    if (role === "pre-candidate" && !parts.has("pre-votes")) role = "follower";
     colour(node, role, parts.has("terms") ? member.term : 1);
     say(node.term, plain ? dataText(member) : parts.has("terms") ? `term ${member.term}` : "");
     set(node.title, "y", node.term.textContent ? -3 : 7);
     set(node.track, "display", parts.has("timers") ? null : "none");
     set(node.whole, "class", `member ${role}${view.marks.includes(name(id)) ? " marked" : ""}`);
-    const label = plain ? [name(id), role || dataText(member)].filter(Boolean).join(", ") : memberName(id, member);
+    const label = parts.has("commit") ? memberName(id, member) : [name(id), role, node.term.textContent].filter(Boolean).join(", ");
     set(node.whole, "aria-label", `${label}${belongs ? "" : ", not in the cluster"}`);
     set(node.whole, "aria-pressed", String(view.member === id && parts.has("actions")));
     const where = belongs ? role : "not in the cluster";
     say(node.role, `${role === "leader" ? "★ " : ""}${where}${member.slow_disk ? ", slow disk" : ""}`);
   }
 
-  drawLink({ whole, mark, one, other }, state) {
-    const condition = linkOf(state, one, other);
+  drawLink({ whole, mark, one, other }, state, parts) {
+    let condition = linkOf(state, one, other);
+    if (condition === "slow" && !parts.has("slow-links")) condition = "fine";
     set(whole, "class", `link ${condition}`);
     say(mark, { cut: "✕", slow: "slow", fine: "" }[condition]);
   }
@@ -140,8 +143,7 @@ export class Ring {
       this.messages.append(dot);
     }
     const way = (when) => (when - message.sent) / (message.arrival - message.sent || 1);
-    const flown = view.still ? 0.5 : way(time);
-    const part = message.lost ? Math.max(LOSS_SHOWN, way(message.lost.time)) : flown;
+    const part = message.lost ? Math.max(LOSS_SHOWN, way(message.lost.time)) : way(time);
     const [dx, dy] = [to[0] - from[0], to[1] - from[1]];
     const length = Math.hypot(dx, dy);
     const at = (this.radius + GAP + part * (length - 2 * (this.radius + GAP))) / length;
@@ -152,11 +154,12 @@ export class Ring {
     set(dot, "tabindex", view.playing ? -1 : 0);
     set(dot, "class", [
       "message",
+      looks(message, view.parts).part,
       message.lost && "lost",
       view.message === message.id && "chosen",
     ].filter(Boolean).join(" "));
-    set(dot, "aria-label", messageName(message) + (message.lost ? `, lost: ${message.lost.why}` : ""));
-    if (message.lost && dot.lastChild.textContent !== "✕") dot.append(svg("text", { class: "cross", y: 6 }, "✕"));
+    set(dot, "aria-label", messageName(asDrawn(message, view.parts)) + (message.lost ? `, lost: ${message.lost.why}` : ""));
+    if (message.lost && dot.lastChild.textContent !== "✕") dot.append(svg("text", { class: "cross", y: 7 }, "✕"));
   }
 
   newMessage(message, parts) {
@@ -200,52 +203,56 @@ export function memberPicture(role, term, left = 0) {
 
 /** Return the elements that show a message, around the origin. */
 export function messagePicture(message, parts) {
-  const [shape, sign] = looks(message, parts);
+  const { label = "", hollow, square } = looks(message, parts);
   const term = parts.has("terms") ? (message.fields.term ?? 0) : 1;
-  const size = sign ? 11 : 5;
-  const width = Math.max(2 * size, 8 * sign.length + 10);
-  const colours = { fill: shape === "ring" ? "none" : colourOf(term), stroke: colourOf(term) };
+  const width = 7.4 * label.length + 12;
+  const colours = { fill: hollow ? null : colourOf(term), stroke: colourOf(term) };
   return [
     svg("circle", { r: 14, class: "reach" }),
-    shape === "square"
-      ? svg("rect", { x: -width / 2, y: -size, width, height: 2 * size, rx: 3, ...colours })
-      : svg("circle", { r: size, ...colours }),
-    svg("text", { y: 5, fill: inkOn(term) }, sign),
+    label ? svg("rect", { x: -width / 2, y: -10, width, height: 20, rx: square ? 2 : 10, ...colours }) : svg("circle", { r: 5, ...colours }),
+    svg("text", { y: 4.5, fill: hollow ? null : inkOn(term) }, label),
   ];
 }
 
-/** Return the text of a message's only entry, if that is a short command. */
-function commandIn({ fields }) {
-  const text = fields.entries?.length === 1 ? fields.entries[0][2] : "";
-  return text.includes("=") && text.length <= 6 ? text : "";
+/** Return a message as a lesson presents it: a no-op passes for a heartbeat until entries have been introduced. */
+function asDrawn(message, parts) {
+  return looks(message, parts).part === "heartbeats" ? { ...message, fields: { ...message.fields, entries: [] } } : message;
 }
 
-function entriesSign(entries) {
-  return entries.length === 1 && entries[0][2] === "no-op" ? "no-op" : `×${entries.length}`;
+function entriesLabel(texts) {
+  const short = texts.length === 1 && (texts[0] === "no-op" || (texts[0].includes("=") && texts[0].length <= 6));
+  return short ? texts[0] : `${texts.length} ${texts.length === 1 ? "entry" : "entries"}`;
 }
 
-/** Return a message's shape and sign. Entries look like heartbeats until a lesson has introduced the log. */
-function looks(message, parts) {
-  const { type, fields } = message;
+/** Return a message's label and shape, and the part of the page that it belongs to. */
+function looks({ type, fields }, parts) {
+  const answer = fields.granted ? "yes" : "no";
   switch (type) {
-    case "AppendEntries":
-      if (commandIn(message)) return ["square", commandIn(message)];
-      return fields.entries?.length && parts.has("logs") ? ["square", entriesSign(fields.entries)] : ["dot", ""];
+    case "AppendEntries": {
+      const texts = (fields.entries ?? []).map(([, , text]) => text);
+      const label = entriesLabel(texts);
+      if (label.includes("=")) return { part: "commands", label, square: true };
+      return texts.length && parts.has("contents") ? { part: "entries", label, square: true } : { part: "heartbeats" };
+    }
     case "AppendEntriesReply":
-      return fields.success === false ? ["dot", "✕"] : ["ring", ""];
-    case "RequestVote":
+      return fields.success === false ? { part: "rejections", label: "no", square: true } : { part: "heartbeats", hollow: true };
     case "PreVote":
-      return ["dot", "?"];
-    case "RequestVoteReply":
+      return { part: "pre-votes", label: "pre?", hollow: true };
     case "PreVoteReply":
-      return ["dot", fields.granted ? "✓" : "✕"];
+      return { part: "pre-votes", label: answer, hollow: true };
+    case "RequestVote":
+      return { part: "votes", label: "vote?" };
+    case "RequestVoteReply":
+      return { part: "votes", label: answer };
+    case "Propose":
+      return { part: "forwards", label: entriesLabel(fields.commands ?? []), hollow: true, square: true };
     case "InstallSnapshot":
     case "Snapshot":
-      return ["square", "S"];
+      return { part: "tools", label: "snapshot", square: true };
     case "TimeoutNow":
-      return ["dot", "!"];
+      return { part: "tools", label: "now!" };
     default:
-      return ["ring", ""];
+      return { part: "tools", hollow: true };
   }
 }
 

@@ -64,7 +64,7 @@ function position(me, id, { role, term, leader, vote, votes, learners }) {
 }
 
 const SHORT = {
-  AppendEntriesReply: (fields) => (fields.success ? `acknowledges up to index ${fields.match_index}` : "rejects the entries"),
+  AppendEntriesReply: (fields) => (fields.success ? "acknowledges" : "rejects the entries"),
   RequestVote: () => "requests a vote",
   PreVote: () => "requests a pre-vote",
   InstallSnapshot: () => "offers a snapshot",
@@ -114,12 +114,12 @@ export function requestLabel({ text }) {
 }
 
 export function responseLabel({ outcome }) {
-  return outcome.endsWith(" is stopped") ? "no reply" : outcome.split(":")[0];
+  return outcome.endsWith(" is stopped") ? "no reply" : outcome.split(":")[0].replace(/ is (?!not set)/, "=");
 }
 
-/** Return the contents of a member's state machine: "x = 1, y = 2". */
+/** Return the contents of a member's state machine: "x=1, y=2". */
 export function dataText({ data }) {
-  return Object.entries(data).map(([key, value]) => `${key} = ${value}`).join(", ");
+  return Object.entries(data).map(([key, value]) => `${key}=${value}`).join(", ");
 }
 
 export function entryName(index, [term, kind, text]) {
@@ -139,7 +139,7 @@ export function entrySentences(index, id, state) {
   const label = entryName(index, entry);
   return (
     `${label[0].toUpperCase()}${label.slice(1)}. ${list(holders.map(name))} ${holders.length === 1 ? "has" : "have"} it` +
-    `${durable.length < holders.length ? `, durable on ${list(durable.map(name)) || "none"}` : ""}. ` +
+    `${durable.length < holders.length ? `, and it is on the disk of ${list(durable.map(name)) || "none"}` : ""}. ` +
     (committed.length
       ? `${list(committed.map(name))} ${committed.length === 1 ? "knows" : "know"} that it is committed.`
       : "No member considers it committed.")
