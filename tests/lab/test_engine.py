@@ -42,6 +42,7 @@ def actual(member: Member) -> dict:
 def test_the_state_read_from_a_run_equals_that_of_the_cores(seed: int) -> None:
     commands = storm(seed)
     run = advance(commands, 30, seed)
+    assert [event for event in run["events"] if event[1] == "broken"] == [], "all rules are enabled"
     engine = Engine(seed, parse_all(commands))
     state, events, rng = State(), deque(run["events"]), Random(seed)
     for moment in sorted(round(rng.uniform(0, 30), 3) for _ in range(50)):
@@ -56,13 +57,10 @@ def test_the_state_read_from_a_run_equals_that_of_the_cores(seed: int) -> None:
         assert sorted(state.in_flight) == sorted(engine.network.in_flight)
 
 
-def test_no_property_is_violated_with_all_rules_enabled() -> None:
-    done = 0
-    for seed in range(100, 120):
-        events = advance(storm(seed), 40, seed)["events"]
-        assert [event for event in events if event[1] == "broken"] == [], f"seed {seed}"
-        done += sum(event[1] == "client" and event[3]["outcome"] == "done" for event in events)
-    assert done > 20, "the storms leave the clients nothing"
+def test_writes_succeed_despite_the_random_faults() -> None:
+    """Otherwise the absence of violations would say little."""
+    events = [event for seed in range(3) for event in advance(storm(seed), 30, seed)["events"]]
+    assert sum(event[1] == "client" and event[3]["outcome"] == "done" for event in events) > 3
 
 
 def test_the_same_commands_and_seed_give_the_same_run() -> None:

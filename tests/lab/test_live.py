@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -14,6 +15,7 @@ from oarlock.client import Client
 from oarlock.errors import UsageError
 from oarlock.lab.live import Live
 from oarlock.lab.site import Site
+from oarlock.monitoring import doctor
 from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.lab.test_site import ask
@@ -25,6 +27,12 @@ UNSYNCED = ("--unsafe-no-fsync",)
 SECRET = "swordfish"
 OF_NOW = {"role", "term", "last", "commit", "missing", "heard"}
 """Fields that only a member that answers has."""
+
+
+@pytest.fixture(autouse=True)
+def no_disk_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, one delayed write would leave a warning in the headline for the rest of the test."""
+    monkeypatch.setattr(doctor, "_SLOW_WRITE_SHARE", math.inf)
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,11 @@ from tests.raft.mutation import broken
 from tests.sim.mutations import PLANTED
 from tests.sim.planting import stored
 
+SEED = 394
+"""A simulation that is short, and in which members stop, links are cut and messages are lost."""
 
+
+@cache
 def record(seed: int) -> tuple[Run, str, int]:
     """A recording, with the digest of the simulation and the number of its committed entries."""
     plan = draw(seed)
@@ -30,10 +35,10 @@ def record(seed: int) -> tuple[Run, str, int]:
 
 @pytest.fixture(scope="module")
 def recorded() -> Run:
-    return record(9)[0]
+    return record(SEED)[0]
 
 
-@pytest.mark.parametrize("seed", [9, 17])
+@pytest.mark.parametrize("seed", [SEED, 239])
 def test_a_recording_ends_as_the_simulation_and_does_not_change_it(seed: int) -> None:
     run, digest, committed = record(seed)
     plain = run_plan(draw(seed)).report
@@ -76,11 +81,9 @@ def test_a_failure_is_the_last_event_and_shows_the_members_as_they_were() -> Non
     assert "leader" in [fields["role"] for fields in state.members.values()]
 
 
-def test_links_that_are_cut_are_restored_at_the_end() -> None:
-    run = record(11)[0]
-    links = [event[2:] for event in run["events"] if event[1] == "link"]
-    assert [3, 4, "cut"] in links
-    assert state_at(run, run["until"]).links == {}
+def test_links_that_are_cut_are_restored_at_the_end(recorded: Run) -> None:
+    assert "cut" in [event[4] for event in recorded["events"] if event[1] == "link"]
+    assert state_at(recorded, recorded["until"]).links == {}
 
 
 def test_a_run_without_its_beginning_leads_to_the_same_state(recorded: Run) -> None:
@@ -102,15 +105,15 @@ def test_the_command_line_writes_a_page_of_the_wanted_seconds(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     page = tmp_path / "run.html"
-    assert oarlock(["sim", "replay", "17", "--html", str(page), "--from", "1", "--until", "2"]) == 0
+    assert oarlock(["sim", "replay", str(SEED), "--html", str(page), "--from", "1", "--until", "2"]) == 0
     assert f"page: {page}" in capfd.readouterr().out
     found = re.search(r'id="run">(.*?)</script>', page.read_text())
     assert found is not None
     run = json.loads(found[1])
-    assert run["title"] == "Simulation 17"
+    assert run["title"] == f"Simulation {SEED}"
     assert run["until"] == 2
     assert 0.9 < run["events"][0][0] <= run["events"][-1][0] <= 2
-    assert oarlock(["sim", "replay", "17", "--html", str(tmp_path / "no" / "run.html")]) == 2
+    assert oarlock(["sim", "replay", str(SEED), "--html", str(tmp_path / "no" / "run.html")]) == 2
     assert "No such file or directory" in capfd.readouterr().err
 
 

@@ -4,24 +4,23 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
-from typing import Any
+from typing import Literal
 
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from tests.lab.browser.reader import running_lab
+from tests.lab.browser.reader import launch, running_lab
 
-CHROMIUM = shutil.which("chromium")
 expect.set_options(timeout=60_000)  # a busy machine is no fault of the page
 
 
 # A browser is not kept for longer than this package needs it: Playwright holds the thread's event loop.
 @pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
-    if CHROMIUM is None:
+    if shutil.which("chromium") is None:
         pytest.skip("Chromium is not installed: apt-get install chromium")
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM)
+        browser = launch(playwright)
         yield browser
         browser.close()
 
@@ -34,34 +33,50 @@ def lab() -> Iterator[str]:
 
 
 class Pages:
-    """Opens pages, and fails the test if one of them reports an error."""
+    """Opens pages, and collects their errors. All pages use one tab, because a new tab costs a CPU second."""
 
     def __init__(self, browser: Browser) -> None:
-        self._browser = browser
-        self._contexts: list[Any] = []
         self.errors: list[str] = []
-
-    def __call__(
-        self, address: str, *, offline: bool = False, ready: str = "#ring .member", **options: Any
-    ) -> Page:
-        context = self._browser.new_context(**{"viewport": {"width": 1280, "height": 900}, **options})
-        self._contexts.append(context)
-        context.set_offline(offline)
-        page = context.new_page()
+        self._page = page = browser.new_page(has_touch=True)
+        self._visits = 0
         page.on("pageerror", lambda error: self.errors.append(str(error)))
         page.on("console", lambda said: self.errors.append(said.text) if said.type == "error" else None)
-        page.goto(address)
-        page.wait_for_selector(ready)
+
+    def __call__(
+        self,
+        address: str,
+        *,
+        ready: str = "#ring .member",
+        width: int = 1280,
+        scheme: Literal["light", "dark"] = "light",
+        animated: bool = False,
+    ) -> Page:
+        """Load a page afresh. A file is opened with the network off."""
+        page = self._page
+        page.context.set_offline(address.startswith("file:"))
+        page.set_viewport_size({"width": width, "height": 900})
+        page.emulate_media(color_scheme=scheme, reduced_motion="no-preference" if animated else "reduce")
+        self._visits += 1  # without a new query, the browser would only change the fragment
+        path, _, fragment = address.partition("#")
+        page.goto(f"{path}?{self._visits}#{fragment}")
+        page.locator(ready).first.wait_for()
         return page
 
-    def close(self) -> None:
-        for context in self._contexts:
-            context.close()
+    def leave(self) -> list[str]:
+        """Leave the current page, and return the errors since the previous call."""
+        self._page.unroute_all()
+        self._page.goto("about:blank")
+        errors, self.errors = self.errors, []
+        return errors
+
+
+@pytest.fixture(scope="package")
+def pages(browser: Browser) -> Pages:
+    return Pages(browser)
 
 
 @pytest.fixture
-def open_page(browser: Browser) -> Iterator[Pages]:
-    pages = Pages(browser)
+def open_page(pages: Pages) -> Iterator[Pages]:
+    """Opens pages, and fails the test if one of them reports an error."""
     yield pages
-    pages.close()
-    assert not pages.errors
+    assert not pages.leave()

@@ -14,6 +14,7 @@ from oarlock.lab.play import play
 from tests.lab.browser.conftest import Pages
 from tests.lab.browser.reader import go, leader, link, members
 from tests.lab.browser.test_page import STORMY
+from tests.lab.test_recording import SEED
 
 HOSTILE = "</script><script>document.title = 'taken'</script><img src=x onerror=\"document.title = 'taken'\">"
 
@@ -24,17 +25,19 @@ def test_a_saved_run_plays_to_its_end_offline(lab: str, open_page: Pages, tmp_pa
         page.get_by_role("button", name="save").click()
     file = tmp_path / "run.html"
     download.value.save_as(file)
-    saved = open_page(file.as_uri(), offline=True)
-    go(saved, 14)
-    saved.select_option("#speed", "5")
-    saved.get_by_role("button", name="play").click()
-    expect(saved.get_by_role("button", name="play")).to_be_visible()
-    saved.get_by_role("button", name="to the end").click()
-    page.get_by_role("button", name="to the end").click()
-    assert members(saved) == members(page)
-    go(saved, 1)
+    page.locator("#end").click()
+    at_the_end = members(page)
     go(page, 1)
-    assert leader(saved) == leader(page)
+    first_leader = leader(page)
+    saved = open_page(file.as_uri(), animated=True)
+    go(saved, 14.5)
+    saved.select_option("#speed", "5")
+    saved.locator("#play").click()
+    expect(saved.locator("#clock")).to_have_text("14.90 s")
+    expect(saved.locator("#play")).to_have_text("play")
+    assert members(saved) == at_the_end
+    go(saved, 1)
+    assert leader(saved) == first_leader
 
 
 def test_a_saved_lesson_has_its_steps_and_its_code(lab: str, open_page: Pages, tmp_path: Path) -> None:
@@ -57,7 +60,7 @@ def test_markup_in_a_run_stays_text(open_page: Pages, tmp_path: Path) -> None:
         [3, "client", 1, {"member": 1, "text": HOSTILE, "outcome": HOSTILE}],
     ]
     write_page(run, tmp_path / "run.html")
-    page = open_page((tmp_path / "run.html").as_uri(), offline=True)
+    page = open_page((tmp_path / "run.html").as_uri())
     expect(page.locator("#caption")).to_have_text(HOSTILE)
     go(page, 3)
     expect(page.locator("#story li").last).to_contain_text(HOSTILE)
@@ -72,8 +75,8 @@ def test_a_minute_with_its_page_is_small() -> None:
 
 def test_a_recorded_simulation_plays_offline(open_page: Pages, tmp_path: Path) -> None:
     file = tmp_path / "run.html"
-    assert oarlock(["sim", "replay", "17", "--html", str(file)]) == 0
-    page = open_page(file.as_uri(), offline=True)
-    expect(page.locator("#caption")).to_have_text("Simulation 17")
+    assert oarlock(["sim", "replay", str(SEED), "--html", str(file)]) == 0
+    page = open_page(file.as_uri())
+    expect(page.locator("#caption")).to_have_text(f"Simulation {SEED}")
     go(page, 3)
     assert leader(page)

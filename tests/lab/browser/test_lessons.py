@@ -24,8 +24,7 @@ def read(page: Page, lesson: Lesson, leave: Callable[[Step], None]) -> None:
 
 
 def test_a_first_visit_on_a_phone_starts_with_one_server_and_few_controls(lab: str, open_page: Pages) -> None:
-    phone = {"viewport": {"width": 390, "height": 844}, "is_mobile": True, "has_touch": True}
-    page = open_page(lab, reduced_motion="reduce", **phone)
+    page = open_page(lab, width=390)
     expect(page.get_by_role("button")).to_have_text(["‹ Back", "Next ›", "n1"])
     read(page, basics.WHY, lambda step: turn(page, step))
     page.select_option("#lesson", safety.WHO_MAY_WIN.name)
@@ -36,7 +35,7 @@ def test_a_first_visit_on_a_phone_starts_with_one_server_and_few_controls(lab: s
 
 
 def test_by_keyboard_alone(lab: str, open_page: Pages) -> None:
-    page = open_page(f"{lab}#lesson={safety.DURABILITY.name}", reduced_motion="reduce")
+    page = open_page(f"{lab}#lesson={safety.DURABILITY.name}")
 
     def press(step: Step) -> None:
         for _ in range(50):
@@ -51,7 +50,7 @@ def test_by_keyboard_alone(lab: str, open_page: Pages) -> None:
 
 
 def test_a_prediction_is_judged_and_the_code_is_shown(lab: str, open_page: Pages) -> None:
-    page = open_page(f"{lab}#lesson=who-may-win&step=3")
+    page = open_page(f"{lab}#lesson=who-may-win&step=3", animated=True)
     expect(page.locator("#story")).not_to_contain_text("would not vote")
     page.get_by_role("button", name="Yes, n3 asks first").click()
     expect(page.locator("#verdict")).to_have_text("Not quite. The answer is: No.")

@@ -11,7 +11,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import msgspec
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from oarlock.runtime.cluster_events import ClusterEvent, EventHistory
@@ -24,6 +23,7 @@ from oarlock.runtime.status import (
     VoteStatus,
 )
 from tests.lab.browser.conftest import Pages
+from tests.lab.browser.reader import violations
 
 pytestmark = pytest.mark.processes
 
@@ -65,7 +65,7 @@ def test_the_demo_is_killed_paused_and_started_from_the_page(demo: str, open_pag
     gone = re.compile(f"m[123] leads in term .*{old} does not answer")
     expect(headline).to_have_text(gone, timeout=PATIENCE)
     expect(rows.filter(has_text=old)).to_contain_text("it was leader in term")
-    assert Axe().run(page).violations_count == 0, Axe().run(page).generate_report()
+    assert violations(page) == []
     new = leader(other_than=old)
     page.get_by_role("button", name=f"pause {new}").click()
     expect(headline).to_contain_text("Quorum lost", timeout=PATIENCE)
@@ -137,7 +137,7 @@ def test_markup_from_a_member_stays_text(hostile_member: str, open_page: Pages) 
         expect(page.locator("ol").last).to_contain_text(HOSTILE)
         assert page.locator("img").count() == 0
         assert page.title() == "Oarlock: cluster"
-        page.close()
+        page.goto("about:blank")
 
 
 def test_the_page_says_that_it_is_old_when_the_lab_is_gone(hostile_member: str, open_page: Pages) -> None:

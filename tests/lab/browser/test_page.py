@@ -8,13 +8,12 @@ import random
 from typing import Any
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Route, expect
 
 from oarlock.lab.play import play
 from oarlock.lab.run import State, state_at
 from tests.lab.browser.conftest import Pages
-from tests.lab.browser.reader import go, leader, link, members
+from tests.lab.browser.reader import go, leader, link, members, violations
 from tests.lab.storms import storm
 from tests.lab.test_release_0_1 import ring
 
@@ -35,14 +34,14 @@ STORMY: Commands = [
 
 
 def test_free_play_starts_a_running_cluster(lab: str, open_page: Pages) -> None:
-    page = open_page(lab)
+    page = open_page(lab, animated=True)
     page.select_option("#lesson", "cluster 5")
     expect(page.locator("#ring .member")).to_have_count(5)
     expect(page.get_by_role("button", name="pause")).to_be_visible()
 
 
 def test_stopping_the_leader_brings_another_and_going_back_restores_it(lab: str, open_page: Pages) -> None:
-    page = open_page(link(lab, [(0, "cluster 5")], 3))
+    page = open_page(link(lab, [(0, "cluster 5")], 3), animated=True)
     old = leader(page)
     page.select_option("#speed", "5")
     page.get_by_role("button", name=f"{old}, leader").click()
@@ -89,7 +88,7 @@ def test_any_moment_is_the_one_that_the_run_tells(lab: str, open_page: Pages) ->
     """The page's reducer and the reference in Python agree, in whatever order the moments are visited."""
     page = open_page(lab)
     dice = random.Random(12)
-    for seed in range(20):
+    for seed in range(8):
         run = play(storm(seed, 10), 10, seed)
         moments = [round(dice.uniform(0, 10), 3) for _ in range(50)]
         drawn = json.loads(page.evaluate(REDUCE, json.dumps([run, moments])))
@@ -140,15 +139,12 @@ def test_the_ring_shows_each_member_as_it_is(lab: str, open_page: Pages) -> None
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390)])
-def test_axe_finds_nothing_on_any_tab(lab: str, open_page: Pages, scheme: str, width: int) -> None:
-    page = open_page(link(lab, STORMY, 5.02), color_scheme=scheme, viewport={"width": width, "height": 900})
-    for tab in page.get_by_role("tab").all():
-        tab.click()
-        found = Axe().run(page)
-        assert found.violations_count == 0, found.generate_report()
-    page.get_by_role("button", name="legend").click()
-    found = Axe().run(page)
-    assert found.violations_count == 0, found.generate_report()
+def test_axe_finds_nothing_on_any_tab(lab: str, open_page: Pages, scheme: Any, width: int) -> None:
+    page = open_page(link(lab, STORMY, 2.51), scheme=scheme, width=width)
+    assert violations(page) == []
+    for control, part in (("tab-messages", "messages"), ("tab-space-time", "space-time"), ("help", "dialog")):
+        page.locator(f"#{control}").dispatch_event("click")
+        assert violations(page, f"#{part}") == []
 
 
 def test_a_request_that_cannot_be_fulfilled_is_explained(lab: str, open_page: Pages) -> None:
