@@ -14,7 +14,6 @@ from __future__ import annotations
 import argparse
 import json
 import math
-import shutil
 import statistics
 import sys
 import tempfile
@@ -29,7 +28,7 @@ from harness.debian import run
 from harness.generator import Requests
 from harness.loads import LOADS, WARM_UP, Load
 from harness.report import machine, print_table, ratio, rounded, warn_if_unoptimized
-from harness.systems import System, Target, checkout, etcd_program, in_checkout, running
+from harness.systems import System, Target, checkout, etcd_program, executable, in_checkout, in_turn, running
 
 from oarlock.errors import OarlockError
 from oarlock.server.processes import OARLOCK
@@ -57,8 +56,7 @@ class Comparison:
                 systems = [system for system in self.systems if secure or not system.http_port]
                 for number in range(rounds):
                     print(f"round {number + 1} of {rounds}", file=sys.stderr)
-                    first = number % len(systems)  # each system goes first in turn
-                    for system in systems[first:] + systems[:first]:
+                    for system in in_turn(systems, number):
                         await self._run_cluster(system, shared)
         for load in loads:
             for system in self.systems:
@@ -122,12 +120,6 @@ def show(comparison: Comparison, loads: Sequence[Load]) -> None:
     print_table(["load", *columns], [row(load, *each) for load in loads for each in load.rows])
     if tuned := [load.name for load in loads if comparison.tuned_etcd_wins(load)]:
         print(f"\nFor {' and '.join(tuned)}, the tables show {TUNED_ETCD}, which was faster.")
-
-
-def executable(text: str) -> Path:
-    if not (found := shutil.which(text)):
-        raise argparse.ArgumentTypeError(f"{text} is not an executable file")
-    return Path(found)
 
 
 def parse_arguments() -> argparse.Namespace:

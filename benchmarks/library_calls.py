@@ -1,193 +1,173 @@
-"""Compare commands of a replicated object with those of PySyncObj: the same class in three processes each.
+"""Compare the library with hashicorp/raft: a replicated counter in three processes that communicate over TCP.
 
-The leader's process calls a method in a loop, with many calls in flight. Oarlock fsyncs each command on a
-majority before it responds. PySyncObj keeps it in memory, as it does by default. PySyncObj has to be
-installed::
+Concurrent callers in the leader's process increment the counter in a loop. Both libraries fsync each command
+on a majority before they respond. hashicorp/raft runs with its default settings and with its largest batches,
+and the faster of the two counts. The first run builds library_member.go from Debian's packages.
 
-    .venv/bin/pip install pysyncobj
-    .venv/bin/python benchmarks/library_calls.py [--seconds 5] [--rounds 3] [--under-way 100 1000]
+    .venv/bin/python benchmarks/library_calls.py
+    .venv/bin/python benchmarks/library_calls.py --callers 100 --rounds 1 --checkout ../before
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import importlib.util
+import math
 import statistics
-import subprocess
 import sys
 import tempfile
-import threading
-import time
-from contextlib import ExitStack
+from asyncio.subprocess import PIPE, Process
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
-from typing import Any
+from typing import NamedTuple
 
-import uvloop
+from harness import peers
 from harness.meters import cpu_seconds
+from harness.report import machine, print_table, ratio, rounded, warn_if_unoptimized
+from harness.systems import checkout, executable, in_checkout, in_turn
 
-import oarlock
-from oarlock.server.processes import HOST, PortReservation
+from oarlock.errors import OarlockError
+from oarlock.server.processes import HOST, TIMEOUT, PortReservation
 
-LIBRARIES = ("oarlock", "oarlock on uvloop", "pysyncobj")
-NAMES = "abc"
-PATIENCE = 60.0
-
-
-class Counter(oarlock.StateMachine):
-    """The object that Oarlock replicates."""
-
-    def __init__(self) -> None:
-        self.value = 0
-
-    @oarlock.command
-    def add(self, number: int) -> int:
-        self.value += number
-        return self.value
-
-    def snapshot(self) -> int:  # PySyncObj compacts its log, too
-        return self.value
-
-    def restore(self, value: int) -> None:
-        self.value = value
+MEMBER = (sys.executable, str(Path(__file__).with_name("library_member.py")))
+WARM_UP_SECONDS = 0.3
+HASHICORP, BATCHING = "hashicorp/raft", "hashicorp/raft, large batches"
 
 
-async def run_oarlock(name: str, ports: list[int], directory: str, seconds: float, under_way: int) -> None:
-    """Run one member of Oarlock. On request, the leader runs the load and prints the number of results."""
-    peers = {each: f"http://{HOST}:{port}" for each, port in zip(NAMES, ports, strict=True)}
-    counter = Counter()
-    async with oarlock.Replica(counter, name=name, data_dir=directory, initial_cluster=peers) as replica:
-        await replica.wait_for_leader(PATIENCE)
-        print("ready", flush=True)
-        while await asyncio.to_thread(sys.stdin.readline):
-            answers = 0
-
-            async def call(end: float) -> None:
-                nonlocal answers
-                while time.monotonic() < end:
-                    await replica.submit(Counter.add, 1)
-                    answers += 1
-
-            if replica.is_leader:
-                end = time.monotonic() + seconds
-                await asyncio.gather(*(call(end) for _ in range(under_way)))
-            print(answers, flush=True)
+class Result(NamedTuple):
+    rate: float
+    cpu: float
+    """CPU time of all three processes per call, in microseconds."""
 
 
-def run_pysyncobj(name: str, ports: list[int], seconds: float, under_way: int) -> None:
-    """Do the same as `run_oarlock` with PySyncObj."""
-    from pysyncobj import SyncObj, replicated
-
-    class Replicated(SyncObj):  # type: ignore[misc]
-        def __init__(self, own: str, others: list[str]) -> None:
-            super().__init__(own, others)
-            self.value = 0
-
-        @replicated  # type: ignore[untyped-decorator]
-        def add(self, number: int) -> int:
-            self.value += number
-            return self.value
-
-    addresses = dict(zip(NAMES, [f"{HOST}:{port}" for port in ports], strict=True))
-    own = addresses.pop(name)
-    counter = Replicated(own, list(addresses.values()))
-    while not counter.isReady():
-        time.sleep(0.05)
-    print("ready", flush=True)
-    for _ in sys.stdin:
-        print(call_pysyncobj(counter, seconds, under_way) if counter._isLeader() else 0, flush=True)
-
-
-def call_pysyncobj(counter: Any, seconds: float, under_way: int) -> int:
-    """Return the number of completed calls. Each completion triggers the next call."""
-    answers = 0
-    end = time.monotonic() + seconds
-    idle = threading.Semaphore(0)
-
-    def answered(_: object, error: object) -> None:
-        nonlocal answers
-        answers += not error
-        if time.monotonic() < end:
-            counter.add(1, callback=answered)
-        else:
-            idle.release()
-
-    for _ in range(under_way):
-        counter.add(1, callback=answered)
-    for _ in range(under_way):
-        idle.acquire()
-    return answers
-
-
-def measure(library: str, seconds: float, under_way: int) -> tuple[float, float]:
-    """Return the calls per second, and the CPU time of all processes per call in microseconds."""
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-")))
-        reservation = PortReservation()
-        ports = [str(reservation.take()) for _ in NAMES]
-        reservation.close()  # PySyncObj binds all addresses, including the one that reserves the port
+async def measure(program: Sequence[str], loads: Sequence[int], seconds: float) -> dict[int, Result]:
+    """Start a new cluster, and return its result for each number of callers in `loads`."""
+    async with AsyncExitStack() as stack:
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-"))
+        # PySyncObj binds all addresses, so the ports cannot stay reserved.
+        with closing(PortReservation()) as ports:
+            addresses = [f"{HOST}:{ports.take()}" for _ in range(3)]
         members = []
-        for name in NAMES:
-            arguments = [library, name, ",".join(ports), str(directory / name), str(seconds), str(under_way)]
-            member = subprocess.Popen(
-                [sys.executable, __file__, "--member", *arguments],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                text=True,
-            )
-            stack.callback(member.wait)
-            stack.callback(member.kill)
-            members.append(member)
-        results = []
-        for command in ("", "warm up\n", "measure\n"):
-            before = sum(cpu_seconds(member.pid) for member in members)
-            for member in members:
-                assert member.stdin is not None
-                member.stdin.write(command)
-                member.stdin.flush()
-            results = [member.stdout.readline().strip() for member in members if member.stdout]
-        answers = sum(map(int, results))
-        used = sum(cpu_seconds(member.pid) for member in members) - before
-        return answers / seconds, used / max(answers, 1) * 1e6
+        for number, address in enumerate(addresses):
+            command = (*program, f"{directory}/{number}", address, ",".join(addresses))
+            members.append(await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE))
+        stack.push_async_callback(_kill, members)
+        leaders = [member for member in members if await _read(member, TIMEOUT) == "leader: true"]
+        if len(leaders) != 1:
+            raise OarlockError("the leader changed while the cluster was starting")
+        results = {}
+        for callers in loads:
+            await _load(members, leaders[0], callers, WARM_UP_SECONDS)
+            results[callers] = await _load(members, leaders[0], callers, seconds)
+        return results
 
 
-def compare(under_way: int, seconds: float, rounds: int) -> None:
-    """Measure the libraries alternately, and print the medians."""
-    found = [{library: measure(library, seconds, under_way) for library in LIBRARIES} for _ in range(rounds)]
-    theirs = statistics.median(each["pysyncobj"][0] for each in found)
-    for library in LIBRARIES:
-        rate, used = map(statistics.median, zip(*(each[library] for each in found), strict=True))
-        print(
-            f"{under_way:5,} under way, {library:18}{rate:9,.0f} calls/s {rate / max(theirs, 1):6.1f} ×"
-            f"{used:9.1f} µs of all processes per call",
-            flush=True,
-        )
+async def _load(members: Sequence[Process], leader: Process, callers: int, seconds: float) -> Result:
+    assert leader.stdin
+    started = sum(cpu_seconds(member.pid) for member in members)
+    leader.stdin.write(f"{callers} {seconds}\n".encode())
+    calls, growth, elapsed = map(float, (await _read(leader, seconds + TIMEOUT)).split())
+    used = sum(cpu_seconds(member.pid) for member in members) - started
+    if not calls or calls != growth:
+        raise OarlockError(f"{calls:,.0f} calls succeeded, and the counter grew by {growth:,.0f}")
+    return Result(calls / elapsed, used / calls * 1e6)
+
+
+async def _read(member: Process, timeout: float) -> str:
+    assert member.stdout
+    try:
+        line = await asyncio.wait_for(member.stdout.readline(), timeout)
+    except TimeoutError:
+        raise OarlockError(f"a member did not respond in {timeout:.0f} s") from None
+    if not line:
+        raise OarlockError("a member has exited; see its output above")
+    return line.decode().strip()
+
+
+async def _kill(members: Sequence[Process]) -> None:
+    for member in members:
+        with suppress(ProcessLookupError):
+            member.kill()
+    for member in members:
+        await member.wait()
+
+
+async def compare(
+    programs: dict[str, tuple[str, ...]], loads: Sequence[int], seconds: float, rounds: int
+) -> dict[tuple[str, int], Result]:
+    """Measure the programs in turn, and return the medians by program and number of callers."""
+    results = defaultdict(list)
+    for number in range(rounds):
+        print(f"round {number + 1} of {rounds}", file=sys.stderr)
+        for name in in_turn(list(programs), number):
+            for callers, result in (await measure(programs[name], loads, seconds)).items():
+                print(f"  {name}, {callers:,}: {result.rate:,.0f} /s, {result.cpu:,.1f} µs", file=sys.stderr)
+                results[name, callers].append(result)
+    return {key: Result(*map(statistics.median, zip(*each, strict=True))) for key, each in results.items()}
+
+
+def show(medians: dict[tuple[str, int], Result], names: list[str], ours: list[str], loads: list[int]) -> None:
+    """Print the tables, with the ratios of `ours` to the faster configuration of hashicorp/raft."""
+    compared = ours if HASHICORP in names else []
+    for heading, field, unit in (
+        ("callers: rate", "rate", "/s"),
+        ("callers: CPU time per call", "cpu", "µs"),
+    ):
+        rows = []
+        for callers in loads:
+            values = {name: getattr(medians[name, callers], field) for name in names}
+            row = [f"{callers:,}", *(rounded(value, unit) for value in values.values())]
+            if compared:
+                _, faster = max((medians[name, callers].rate, name) for name in (HASHICORP, BATCHING))
+                row += [ratio(values[name], values[faster]) for name in compared]
+            rows.append(row)
+        print_table([heading, *names, *(f"{name} / faster hashicorp/raft" for name in compared)], rows)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--seconds", type=float, default=5.0)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument(
-        "--under-way",
-        type=int,
-        nargs="+",
-        default=[1, 100, 500, 1000, 10_000],
-        help="numbers of concurrent calls",
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--member", nargs=6, help=argparse.SUPPRESS)
+    add = parser.add_argument
+    add("--callers", type=int, nargs="+", default=[1, 100, 1000, 10_000], help="numbers of callers")
+    add("--seconds", type=float, default=2.0, help="duration of each load (default: 2)")
+    add("--rounds", type=int, default=3, help="number of rounds (default: 3)")
+    add("--checkout", type=checkout, action="append", default=[], help="also measure this checkout")
+    add("--hashicorp", type=executable, help="the executable of library_member.go (default: build it)")
+    add("--no-hashicorp", action="store_true", help="do not measure hashicorp/raft")
+    add("--uvloop", action="store_true", help="also measure Oarlock on uvloop")
+    add("--pysyncobj", action="store_true", help="also measure PySyncObj, which keeps its log in memory")
     options = parser.parse_args()
-    if options.member:
-        library, name, listed, directory, seconds, under_way = options.member
-        ports = [int(port) for port in listed.split(",")]
-        if library != "pysyncobj":
-            run = asyncio.run if library == "oarlock" else uvloop.run
-            run(run_oarlock(name, ports, directory, float(seconds), int(under_way)))
-        else:
-            run_pysyncobj(name, ports, float(seconds), int(under_way))
-        return
-    for under_way in options.under_way:
-        compare(under_way, options.seconds, options.rounds)
+    if min(options.rounds, *options.callers) < 1 or not 0 < options.seconds < math.inf:
+        parser.error("--callers, --seconds and --rounds must be positive")
+    if options.pysyncobj and not importlib.util.find_spec("pysyncobj"):
+        parser.error(f"PySyncObj is not installed: {sys.executable} -m pip install pysyncobj")
+    warn_if_unoptimized()
+    programs = {"Oarlock": (*MEMBER, "asyncio")}
+    for directory in options.checkout:
+        if directory.name in programs:
+            parser.error("each checkout needs a distinct directory name, which becomes its column's title")
+        programs[directory.name] = in_checkout(directory, programs["Oarlock"])
+    ours = list(programs)
+    if options.uvloop:
+        programs["Oarlock on uvloop"] = (*MEMBER, "uvloop")
+    if not options.no_hashicorp:
+        member = str(options.hashicorp or peers.hashicorp_raft())
+        programs |= {HASHICORP: (member, "default"), BATCHING: (member, "batching")}
+    if options.pysyncobj:
+        programs["PySyncObj"] = (*MEMBER, "pysyncobj")
+    medians = asyncio.run(compare(programs, options.callers, options.seconds, options.rounds))
+    print(f"\n{machine()}; rounds: {options.rounds}")
+    show(medians, list(programs), ours, options.callers)
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except (OarlockError, OSError) as error:
+        sys.exit(f"benchmark: {error}")
+    except KeyboardInterrupt:
+        sys.exit(130)

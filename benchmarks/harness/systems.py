@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import shutil
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from harness.meters import cpu_seconds
 from oarlock.client import Client
@@ -17,6 +19,8 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import HOST, OARLOCK, TIMEOUT, MemberProcess, PortReservation, ProcessCluster
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -31,6 +35,19 @@ class System:
 
 def etcd_program(executable: Path) -> tuple[str, ...]:
     return (str(executable.absolute()), "--log-level", "error")
+
+
+def in_turn(systems: list[T], round_number: int) -> list[T]:
+    """Return the order for a round, so that each system goes first in turn."""
+    first = round_number % len(systems)
+    return systems[first:] + systems[:first]
+
+
+def executable(text: str) -> Path:
+    """Parse a command-line argument that names a program."""
+    if not (found := shutil.which(text)):
+        raise argparse.ArgumentTypeError(f"{text} is not an executable file")
+    return Path(found).absolute()
 
 
 def checkout(text: str) -> Path:
