@@ -25,7 +25,7 @@ def advance(
     since: float | None = None,
     code_since: float | None = None,
 ) -> Run:
-    """Simulate a new cluster with the given commands, and return the run.
+    """Simulate a new cluster with the given commands, and return the recorded events (a `Run`).
 
     The result is deterministic. To explore a different outcome, call this function again with the same
     earlier commands and different later ones. The call blocks (half a second per simulated minute with five
@@ -41,7 +41,7 @@ def advance(
             `oarlock.lab.code`.
 
     Raises:
-        UsageError: an argument is invalid. The message can be shown to the user.
+        UsageError: an argument is invalid. The error message is suitable for the user.
     """
     if not rules_of(parse_all(commands)):
         run = play_traced(commands, until, seed, code_since)

@@ -43,7 +43,7 @@ class Clients:
         self._last = 0
 
     def ask(self, command: Command, member: NodeId, raft: Raft | None, data: dict[str, str]) -> None:
-        """Send a `put` or a `read` to a member, whose core is `raft` and whose state machine is `data`."""
+        """Send a `put` or `read` to a member. `raft` is its Raft core, and `data` its state machine."""
         world = self._world
         self._last = number = self._last + 1
         world.recorder.add("client", number, {"member": member, "text": command.text, "outcome": None})

@@ -39,7 +39,7 @@ _RULE_FUNCTIONS = {(rule.function.split(".")[0], rule.function.split(".")[-1]) f
 def play_traced(
     commands: Sequence[Sequence[object]], until: float, seed: int, code_since: float | None
 ) -> Run:
-    """Like `play`, but if `code_since` is set, also record the source lines that caused each later event."""
+    """Simulate `commands`, and record the source lines that caused each event from time `code_since` on."""
     if code_since is None:
         return play(commands, until, seed)
     tracer = _Tracer(code_since)
@@ -126,7 +126,7 @@ class _Tracer:
 
 
 def _relevant_calls(stack: list[_Call]) -> Iterator[tuple[_Call, bool]]:
-    """Yield the calls to display for an event, as pairs of (call, whether the call decided the event)."""
+    """Yield the function calls to display for an event, each with a flag: whether it made the decision."""
     decider = next((call for call in reversed(stack[1:]) if _decides(call)), stack[0])
     for call in stack:
         carries_out = stack.index(call) == stack.index(decider) + 1 and not _is_bookkeeping(call)

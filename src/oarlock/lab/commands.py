@@ -1,6 +1,6 @@
 """The lab's command language: timed faults, client requests and operator actions.
 
-A run is given as a list of commands with their times in seconds::
+A simulation is specified as a list of commands with their times in seconds::
 
     [[0, "cluster 5"], [2.3, "crash 1"], [2.9, "cut 2 4"]]
 
@@ -113,7 +113,7 @@ def parse(text: str) -> Command:
 
 
 def parse_all(commands: Sequence[Sequence[object]]) -> list[tuple[float, Command]]:
-    """Return the commands of a run, ordered by time.
+    """Parse the commands of a simulation, and return them ordered by time.
 
     Raises:
         UsageError: a command is invalid, there are too many, or the first is not `cluster`.

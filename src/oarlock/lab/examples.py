@@ -1,6 +1,6 @@
 """For each rule of Raft, a scenario that violates a property of Raft when the rule is disabled.
 
-With the rule enabled, the same commands violate nothing.
+With the rule enabled, the same scenario violates no property.
 """
 
 from __future__ import annotations

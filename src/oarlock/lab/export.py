@@ -1,4 +1,4 @@
-"""Writes a run as a single HTML file that plays offline, even from ``file://``.
+"""Writes a recorded simulation as a single HTML file that plays offline, even from ``file://``.
 
 The page's JavaScript modules are inlined as data URLs in an import map, because browsers do not let a page
 from ``file://`` import other files. Strings in the recorded events cannot inject HTML, because ``<`` is
@@ -21,14 +21,14 @@ _SAFE = " !$&'()*+,-./:;=?@[]^_`{|}~"
 
 
 def page_files() -> dict[str, str]:
-    """Return the page's files by name."""
+    """Return the HTML, CSS and JavaScript files of the lab's web page, by name."""
     return {
         file.name: file.read_text(encoding="utf-8") for file in Path(__file__).with_name("page").iterdir()
     }
 
 
 def modules_of(page: Iterable[str]) -> list[str]:
-    """Return the names of the JavaScript modules that are needed to play a run."""
+    """Return the names of the JavaScript modules that are needed to play back a simulation."""
     return [name for name in page if name.endswith(".js") and name not in ("live.js", "worker.js")]
 
 

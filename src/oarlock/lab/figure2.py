@@ -1,4 +1,4 @@
-"""Maps each trace event to the rule that caused it, from Figure 2 of the Raft paper or a Raft extension."""
+"""Maps each trace event to the Raft rule that caused it: a rule in the paper's Figure 2, or an extension."""
 
 from __future__ import annotations
 

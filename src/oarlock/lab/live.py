@@ -25,11 +25,11 @@ from oarlock.runtime.cluster_events import ClusterEvent
 from oarlock.runtime.status import PeerReport, Status
 
 STORY_MAX: Final = 300
-"""Maximum number of cluster events on the page. The file from "save for a ticket" contains all events."""
+"""Maximum number of cluster events on the page. The downloadable report contains all events."""
 TEXT_MAX: Final = 2_000
 """Maximum displayed length of a string that was received from a member."""
 _ID_MIN: Final = 8
-"""Minimum length of a member ID to replace with a name. Shorter IDs could match unrelated numbers."""
+"""Member IDs of at least this length are replaced with names. Shorter IDs could match unrelated numbers."""
 _ONLY_MEMBER_DOWN: Final = "The only known member does not answer."
 
 
@@ -39,8 +39,8 @@ class Live:
     Args:
         endpoints: client addresses of one or more members. The other members are discovered automatically.
         ssl: the TLS context for https addresses. If given, addresses without a scheme use TLS, too.
-        processes: returns the members' processes that the page may stop and start. By default, the page
-            controls no processes.
+        processes: returns the server processes that the user may stop and start from the page. By default,
+            the page controls no processes.
     """
 
     def __init__(
@@ -173,7 +173,7 @@ class Live:
         return member.name if member is not None and member.name else source.id
 
     def _past(self) -> Iterator[ClusterEvent]:
-        """Yield all members' cluster events. For a member that reports none, yield its latest votes."""
+        """Yield all members' cluster events. If a member reports no events, yield its latest votes."""
         remembering = {source.id for source in self.polling.sources if source.past}
         for source in self.polling.sources:
             yield from source.past.values()

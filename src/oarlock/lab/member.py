@@ -1,4 +1,4 @@
-"""A member in the lab: a production core, a disk that can lose unsynced writes, and a state machine."""
+"""A simulated member: the production Raft core, a disk that can lose unsynced writes, and a state machine."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Disk(msgspec.Struct):
         self._drop_covered(stored)
 
     def recover(self) -> None:
-        """Drop the log entries that the snapshot replaces, in case a crash interrupted its installation."""
+        """Finish a snapshot installation that a crash interrupted, by dropping the obsolete log entries."""
         if self.snapshot is not None and not self._drop_covered(self.snapshot):
             self.entries = []
             self.base = CompactedPrefix(self.snapshot.snapshot.index, self.snapshot.snapshot.term)
@@ -74,10 +74,10 @@ class Disk(msgspec.Struct):
 
 
 class Member:
-    """One member of the lab's simulated cluster. Every method acts at the current virtual time.
+    """One member of the lab's simulated cluster. All methods run at the current virtual time.
 
     Args:
-        members: all members by ID. Used to fetch snapshots from other members.
+        members: all members by ID. This member fetches snapshots from them.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class Member:
         self.disk = disk
         self.raft: Raft | None = None
         self.starts = 0
-        """How often the member has started. Used to ignore callbacks from before a restart."""
+        """The member's start count, which identifies stale callbacks from before a restart."""
         self.slow_disk = 0.0
         self.data: dict[str, str] = {}
         self._writing: deque[Ready] = deque()
@@ -106,7 +106,7 @@ class Member:
         """The number of `Ready` batches that are being written; 0 if the disk is idle."""
         self._wakes_at = math.inf
         self._reads: list[tuple[int, int]] = []
-        """(read index, request number) of each read that is waiting for its read index to be applied."""
+        """The reads that wait for their read index to be applied, as (read index, request number)."""
 
     # ---- Start and stop
 
@@ -236,7 +236,7 @@ class Member:
         self._world.recorder.poll(raft, data=dict(self.data), slow_disk=self.slow_disk)
 
     def _invariant_violated(self, error: InvariantViolated) -> None:
-        """Stop the member after an invariant violation. This only happens if a rule of Raft is disabled."""
+        """Stop the member after an invariant violation. Violations require a disabled Raft rule."""
         self._world.broken(INVARIANTS, f"n{self.id} stops: {error}")
         self.stop()
 

@@ -32,18 +32,18 @@ Answer = TypeVar("Answer")
 
 
 class Source:
-    """A polled member. Until the member first responds, only its address may be known.
+    """A polled member. The member's ID may be unknown until its first response.
 
     Attributes:
         id: the member's ID; "" if it is unknown.
-        urls: the member's addresses. The first address is polled; after a failure, it moves to the end of the
-            list.
+        urls: the member's addresses. The first address is polled, and is moved to the end of the list if the
+            request fails.
         given: true if the user supplied the address, false if it was discovered from another member.
         status: the member's latest response, if any.
         answered_at: the time of the latest response, on the event loop's clock.
         problem: why the latest request failed; "" if it succeeded.
-        past: the member's cluster events, keyed by (member process, event number). Their times are converted
-            to the local clock.
+        past: the member's cluster events, keyed by (member process, event number). Event timestamps are
+            converted to the local clock.
     """
 
     def __init__(self, urls: Sequence[str], *, given: bool = False, member_id: str = "") -> None:
@@ -68,7 +68,7 @@ class Source:
         return self.status if now - self.answered_at < CURRENT else "no answer in time"
 
     def remember(self, history: EventHistory) -> None:
-        """Add new cluster events to the collected ones. Events from before a member's restart are kept."""
+        """Store the member's new cluster events. Events from before a member's restart are kept."""
         ahead = history.now - time.time()
         process = history.mark.partition(".")[0]
         for point in history.points[-EVENTS_MAX:]:
@@ -121,7 +121,7 @@ class Polling:
 
     Attributes:
         sources: the members and addresses that are polled.
-        members: the cluster's members by ID, from the newest configuration that any of them has reported.
+        members: the cluster's members by ID, from the newest configuration that any member has reported.
 
     Raises:
         UsageError: an endpoint cannot be parsed.

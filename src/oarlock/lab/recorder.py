@@ -1,8 +1,9 @@
-"""Records what Raft cores do, as the events of a run (see `oarlock.lab.run`).
+"""Records the activity of Raft cores as a list of events (see `oarlock.lab.run`).
 
 Both the lab's engine and the simulator use the recorder. The code that drives a Raft core passes
-`Recorder.trace` to `Raft`. That code calls `started` when the core starts, `poll` after each step, `sent` for
-each message, and `stopped` at the end. `add` records any other event. The recorder never modifies a core.
+`Recorder.trace` to `Raft`. The driver also calls `started` when the core starts, `poll` after each step,
+`sent` for each message, and `stopped` at the end. `add` records any other event. The recorder never modifies
+a core.
 """
 
 from __future__ import annotations
@@ -113,7 +114,7 @@ class Recorder:
         )
 
     def sent_as(self, kind: str, sender: NodeId, to: NodeId, arrival: float, content: dict[str, Any]) -> int:
-        """Record a transfer that is drawn as a message, such as snapshot data."""
+        """Record a data transfer, such as a snapshot download, that the lab displays as a message."""
         self._messages += 1
         self.add("send", self._messages, sender, to, round(arrival, self._digits), kind, content)
         return self._messages

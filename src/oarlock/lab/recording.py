@@ -1,7 +1,7 @@
 """Records a simulation as a list of events (a run) that the lab's web page can play back.
 
-A `Recording` only observes, and does not affect the simulation. A received message carries no reference to
-its `send` event. The event is found by comparing the message with those that were sent on the same link.
+A `Recording` only observes, and does not affect the simulation. To find the `send` event of a received
+message, the recording compares the message with the messages that were sent on the same link.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _UNUSED: Final[dict[str, Any]] = {
 
 
 class Recording:
-    """Records one simulation, as an `Observer` that forwards every call to the simulator's checkers.
+    """An `Observer` that records one simulation, and forwards every call to the simulator's checkers.
 
     Use: `Simulation(plan, log=EventLog(sink=recording.line), observe=recording.observe)`.
     """
@@ -57,12 +57,12 @@ class Recording:
         """All members that have ever been started."""
         self._running: dict[str, Raft] = {}
         self._stops = -1.0, 0
-        """When a process last stopped, and how many events had been recorded before that time."""
+        """The time of the latest process exit, and the number of events recorded before that time."""
         self._is_over = False
-        """Whether the final phase, an operator error, has started. The lab's page cannot show that phase."""
+        """Whether the recording has ended, because the simulation has reached its disaster phase."""
         self._requests = 0
         self._open: dict[tuple[str, str], int] = {}
-        """The numbers of pending requests, by client and text."""
+        """The ID of each pending request, by client and request text."""
         self._sent: dict[tuple[NodeId, NodeId], deque[tuple[Message, Event]]] = {}
         """For each link, the messages that have not yet arrived, with their `send` events."""
         self._lost: list[Event] = []
@@ -104,7 +104,7 @@ class Recording:
             self._stopped(raft)
 
     def _request(self, line: EventLine) -> None:
-        """Record an event log line about a client request or response. Both start with the request text."""
+        """Record a client request or response from an event log line that starts with the request text."""
         if line.kind == "call":
             self._requests += 1
             self._open[line.who, line.text.strip()] = self._requests
@@ -245,7 +245,7 @@ class Recording:
 
 
 def without_first(events: list[Event], cut: int) -> list[Event]:
-    """Replace the first `cut` events with events that describe the resulting state."""
+    """Truncate a recording: replace its first `cut` events with a summary of the state after them."""
     if cut <= 0:
         return events
     state = State()

@@ -1,4 +1,4 @@
-"""Computes everything that the lab's page requests: the table of contents, lessons, and runs.
+"""Computes the responses to the lab's web page: the table of contents, lessons, and simulations.
 
 `oarlock lab` serves these responses over HTTP. The static site stores the table of contents and the lessons
 as files, and computes runs by calling `answer_to` in the browser. Importing this module takes a moment,
@@ -23,7 +23,7 @@ from oarlock.lab.rules import RULES
 from oarlock.lab.run import Run
 
 SAVED_CODE_SECONDS: Final = 30.0
-"""In a run that is saved as HTML, events within this many seconds of the end include their source code."""
+"""A simulation that is saved as HTML includes source listings only for this many final seconds."""
 _LOCK: Final = threading.Lock()
 """Simulations run one at a time."""
 
@@ -88,7 +88,7 @@ def _contents() -> dict[str, Any]:
 def _lesson(name: str) -> dict[str, Any]:
     """Return a lesson, together with the simulated events of each of its scenes.
 
-    ``known`` lists the parts of the page that earlier lessons have already introduced.
+    The ``known`` field lists the symbols and controls that earlier lessons have introduced.
     """
     known: list[str] = []
     for lesson in LESSONS:

@@ -24,7 +24,7 @@ class Rule(msgspec.Struct, frozen=True):
     """A rule of the Raft algorithm, and the source edit that disables it."""
 
     name: str
-    """The name that the `without` command takes. It describes the bug that disabling the rule causes."""
+    """The argument of the `without` command, named after the bug that results from disabling the rule."""
     section: str
     """The section of the dissertation that states the rule."""
     sentence: str

@@ -7,10 +7,10 @@ The lab's engine and the simulator produce runs, and the lab's page shows them. 
      "commands": [[0, "cluster 5"], [2.31, "crash 1"]],
      "events": […]}
 
-`commands` lists what was done to the lab's cluster, and when (see `oarlock.lab.commands`). `until` is the end
-of the run. `digest` is a hash of the events: the same seed and commands always give the same digest. If the
-run stopped early, `ended` says why. `code`, if present, links events to the source of the core (see
-`oarlock.lab.code`).
+`commands` lists the injected faults and client requests, with their times (see `oarlock.lab.commands`).
+`until` is the end of the run. `digest` is a hash of the events: the same seed and commands always give the
+same digest. If the run stopped early, `ended` says why. `code`, if present, links events to the source of the
+core (see `oarlock.lab.code`).
 
 Every event is a list that begins with the event's time, in seconds, and its type. Events are in chronological
 order.
@@ -59,10 +59,10 @@ order.
     (definitely not applied) or "unknown: …". Recordings of simulations omit ``member``.
 ``[time, "story", member, text, section]``
     `text` explains what happened and why. `section` is the relevant section of Ongaro's dissertation, or "".
-    `member` is 0 if the text is about the whole cluster, or explains why a command had no effect.
+    `member` is 0 if the text concerns the whole cluster or a command that had no effect.
 ``[time, "broken", property, text]``
-    A property of Raft is violated. This only happens if a rule is disabled, or in a recording of a failed
-    simulation.
+    A property of Raft is violated. Violations occur only with a disabled Raft rule, or in a recording of a
+    failed simulation.
 
 Programs that read runs must ignore unknown types, fields and keys, because more may be added to format 1.
 """
@@ -80,7 +80,7 @@ Run = dict[str, Any]
 
 
 class State:
-    """The state of a cluster at a moment of a run, computed from the events up to then.
+    """The state of a simulated cluster at one point in time, computed from the preceding events.
 
     The JavaScript code of the lab's page computes the same state.
     """
@@ -92,7 +92,7 @@ class State:
         self.logs: dict[int, dict[int, list[Any]]] = {}
         """Each member's entries, by index."""
         self.links: dict[tuple[int, int], str] = {}
-        """Links that are not fine, by their two member IDs in ascending order."""
+        """The links that are cut or slow, keyed by their two member IDs in ascending order."""
         self.requests: dict[int, dict[str, Any]] = {}
         self._sent: dict[int, Event] = {}
 

@@ -56,7 +56,7 @@ class SafetyChecker:
         self._applied: dict[Index, tuple[Entry, NodeId]] = {}
         self._would_vote: dict[tuple[Term, NodeId], dict[NodeId, bool]] = {}
         self._without_pre_vote: dict[Term, NodeId] = {}
-        """Terms that a candidate started without having won a pre-vote."""
+        """The terms in which a candidate campaigned without first winning a pre-vote."""
 
     def _broken(self, violated: str, occasion: int, text: str) -> None:
         if (violated, occasion) not in self._reported:
@@ -103,7 +103,7 @@ class SafetyChecker:
                 return
 
     def _follows(self, raft: Raft) -> None:
-        """Report a violation if a candidate that had not won a pre-vote deposed a leader with a quorum."""
+        """Report a violation if a healthy leader was deposed by a candidate that skipped the pre-vote."""
         candidate = self._without_pre_vote.get(raft.term, NOBODY)
         followers = {
             node_id: True for node_id, each in self._cores().items() if each.leader_id == raft.id != node_id
@@ -121,7 +121,7 @@ class SafetyChecker:
             )
 
     def timed_out(self, raft: Raft) -> None:
-        """Report a violation if a leader without a quorum is still the leader after its timer has fired."""
+        """Report a violation if a leader has lost its quorum but does not step down when its timer fires."""
         if raft.leading is not None and not has_quorum(raft):
             self._broken(
                 LEADERS_IN_TOUCH,

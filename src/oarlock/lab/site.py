@@ -41,7 +41,7 @@ _HEADERS: Final = (
 
 
 class Site:
-    """The web server of the lab's page. Call `start`, and finally `close`.
+    """The web server of the lab's page. Call `start` before use, and `close` afterwards.
 
     Args:
         port: where to listen on 127.0.0.1; 0 selects a free port.

@@ -21,7 +21,7 @@ from oarlock.raft.raft import Raft
 from oarlock.raft.types import NOBODY, Entry, Index, NodeId, Term
 
 EXPLAIN_AFTER = 0.5
-"""If an entry is still uncommitted after this many seconds, the lab displays the reason."""
+"""Seconds after which the lab explains why an entry is still uncommitted."""
 SETTINGS: dict[str, Any] = {"election_timeout": 1.0, "heartbeat_interval": 0.2, "log_entries_kept": 100}
 """Default settings of the Raft cores. Options of the `cluster` command can override them."""
 
@@ -94,7 +94,7 @@ class World:
             self.after(EXPLAIN_AFTER, lambda: self._explain(event.node, event.last, event.term))
 
     def _explain(self, leader: NodeId, index: Index, term: Term) -> None:
-        """Explain why an entry that a leader appended a while ago is still uncommitted."""
+        """Explain why an entry is still uncommitted `EXPLAIN_AFTER` seconds after the leader appended it."""
         raft = self.cores.get(leader)
         if raft is not None and raft.leading and raft.term == term and raft.commit_index < index:
             self.narrate(leader, *story.not_committed(raft, index))

@@ -48,4 +48,4 @@ NUMBERED = (  # compat: 0.1
     safety.NO_MAJORITY,
     safety.CHALLENGE,
 )
-"""The lessons in the order that 0.1 had. A link from 0.1 identifies a lesson by its number, starting at 1."""
+"""The lessons in the order of release 0.1, whose links identify a lesson by its number (from 1)."""

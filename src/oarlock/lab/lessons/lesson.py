@@ -29,7 +29,7 @@ class Step(msgspec.Struct, frozen=True):
     correct: int = 0
     """The index of the correct answer in `choices`."""
     code: str = ""
-    """A fragment of an event's description. The "Show the code" button shows the source for that event."""
+    """A substring of the description of the event whose source the "Show the code" button displays."""
 
 
 class Scene(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,7 +47,7 @@ class Scene(msgspec.Struct, frozen=True, kw_only=True):
         return (*self.script, (0, f"without {self.without}")) if self.without else self.script
 
     def what_if(self, *steps: Step, add: Commands = (), without: str = "") -> Scene:
-        """Return a replay of this scene with additional commands or a disabled rule."""
+        """Return a variant of this scene with additional commands, or with a Raft rule disabled."""
         until = max(self.until, steps[-1].time + 0.5)
         return Scene(script=(*self.script, *add), without=without, until=until, seed=self.seed, steps=steps)
 
@@ -62,4 +62,4 @@ class Lesson(msgspec.Struct, frozen=True, kw_only=True):
     remember: tuple[str, ...]
     """The summary that ends the lesson."""
     differs: str = ""
-    """How the production core differs from the paper on this topic, if it does."""
+    """Any differences between Oarlock and the Raft paper on the lesson's topic."""
