@@ -4,8 +4,9 @@ The store need not be durable, but the kernel writes its dirty pages back anyway
 30 seconds. The log's syncs queue behind the kernel's writeback, which stalls every client. A background
 thread therefore flushes the file continuously.
 
-The flushing thread only keeps the disk busy for a limited fraction of the time. The kernel writes back
-whatever the thread cannot keep up with.
+The thread normally uses a small fraction of the disk's time. Under heavy load it lets a backlog of dirty
+pages accumulate, because a page that changes repeatedly is then written only once. When the backlog reaches
+`BACKLOG_BYTES`, the thread catches up in larger steps, so the kernel never finds much to flush.
 """
 
 from __future__ import annotations
@@ -24,15 +25,19 @@ from pathlib import Path
 _log = logging.getLogger(__name__)
 
 SHARE = 0.05
-"""Fraction of the time for which the thread may keep the disk busy."""
+"""Fraction of the time for which the thread may keep the disk busy, unless it is catching up."""
+BACKLOG_BYTES = 16 << 20
+"""Dirty bytes at which the thread catches up, using up to half of the disk's time."""
+CATCH_UP_STEP_BYTES = 512 << 10
+"""Average number of dirty bytes that one step flushes while the thread is catching up."""
 ENTRY_BYTES_MAX = 16 << 10
-"""Maximum bytes written per applied entry.
+"""Maximum bytes written per applied entry, in addition to twice the size of its command.
 
 This cap limits disk wear if the kernel caches the file in large folios, where one changed page dirties the
 whole folio.
 """
 ENTRIES_PER_SECOND_MAX = 5000
-"""Rate above which the flushing thread pauses, because it would only slow down clients."""
+"""Rate above which the thread flushes only a full backlog, because more flushes would slow down clients."""
 POLL_SECONDS = 0.25
 """Minimum interval between two flushes of the whole file."""
 FEW_BYTES = 512 << 10
@@ -40,7 +45,7 @@ FEW_BYTES = 512 << 10
 STEP_SECONDS = 0.001
 """Target duration for flushing one range of the file: about as long as one fsync of the log."""
 STEP_BYTES_MIN, STEP_BYTES_MAX = 256 << 10, 8 << 20
-PAUSE_SECONDS_MAX = 2.0
+PAUSE_SECONDS_MAX = 0.5
 """Maximum pause after flushing one range, so that one disk stall cannot idle the thread for a minute."""
 
 _WRITE, _WAIT_AFTER = 2, 4
@@ -64,17 +69,22 @@ class WriteBack:
         applied_index: returns the store's applied index.
         on_lost: called in the flushing thread, which then exits, after a writeback error. The kernel reports
             such an error only once, so the next start would miss it.
+        applied_bytes: returns the total size of the commands applied since the store was opened.
     """
 
     def __init__(
-        self, file: Path, applied_index: Callable[[], int], on_lost: Callable[[WritebackError], None]
+        self,
+        file: Path,
+        applied_index: Callable[[], int],
+        on_lost: Callable[[WritebackError], None],
+        applied_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
         self._file = file
         self._applied_index = applied_index
+        self._applied_bytes = applied_bytes
         self._on_lost = on_lost
         self._writer_thread = threading.get_native_id()
-        self._sample = time.monotonic(), applied_index()
-        """Time and applied index of the last rate measurement."""
+        self._first_index = applied_index()
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="oarlock-write-back", daemon=True)
         self._thread.start()
@@ -87,43 +97,41 @@ class WriteBack:
     def _run(self) -> None:
         if sys.platform != "linux":
             return
-        written, index = 0, self._sample[1]
-        while self._pause(POLL_SECONDS):
+        polled_at, polled_index = time.monotonic(), self._first_index
+        written, spent = 0, ENTRY_BYTES_MAX * polled_index
+        while not self._closing.wait(POLL_SECONDS):
             try:
                 changed, size = changed_bytes(self._writer_thread), self._file.stat().st_size
-                applied = self._applied_index()
-                if FEW_BYTES < min(changed - written, size) <= ENTRY_BYTES_MAX * (applied - index):
-                    written, index = changed, applied
-                    self._pass(size)
+                now, applied = time.monotonic(), self._applied_index()
+                busy = applied - polled_index > ENTRIES_PER_SECOND_MAX * (now - polled_at)
+                polled_at, polled_index = now, applied
+                dirty = min(changed - written, size)
+                budget = ENTRY_BYTES_MAX * applied + 2 * self._applied_bytes()
+                if (BACKLOG_BYTES if busy else FEW_BYTES) < dirty <= budget - spent:
+                    self._pass(size, changed - dirty)
+                    written, spent = changed, budget
             except WritebackError as error:
                 return self._on_lost(error)
             except OSError as error:
                 if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):  # transient
                     return _log.info("leaving writeback of %s to the kernel: %s", self._file, error)
 
-    def _pass(self, end: int) -> None:
-        """Flush the file up to `end`, in larger steps where few pages are dirty."""
-        offset, size = 0, STEP_BYTES_MIN
+    def _pass(self, end: int, written: int) -> None:
+        """Flush the file up to `end`. `written` is the part of `changed_bytes` that is already flushed."""
+        offset, size, backlog = 0, STEP_BYTES_MIN, 0
         while offset < end:
+            if backlog <= BACKLOG_BYTES:
+                backlog = min(changed_bytes(self._writer_thread) - written, end)
+            if behind := backlog > BACKLOG_BYTES:
+                # Under load, a step's duration is mostly the wait for the GIL, so it cannot set the size.
+                size = end * CATCH_UP_STEP_BYTES // backlog
             began = time.monotonic()
             write_range(self._file, offset, size)
             taken = time.monotonic() - began
             offset += size
             size = min(2 * size, STEP_BYTES_MAX) if taken < STEP_SECONDS else max(size // 2, STEP_BYTES_MIN)
-            if not self._pause(min(taken / SHARE, PAUSE_SECONDS_MAX)):
+            if self._closing.wait(min(taken if behind else taken / SHARE, PAUSE_SECONDS_MAX)):
                 return
-
-    def _pause(self, seconds: float) -> bool:
-        """Sleep for `seconds`, then for as long as the store is busy. Return False if closed."""
-        while not self._closing.wait(seconds):
-            (then, before), now = self._sample, time.monotonic()
-            if max(now - then, seconds) < POLL_SECONDS:
-                return True
-            self._sample = now, self._applied_index()
-            if self._sample[1] - before <= ENTRIES_PER_SECOND_MAX * (now - then):
-                return True
-            seconds = POLL_SECONDS
-        return False
 
 
 def changed_bytes(thread: int) -> int:

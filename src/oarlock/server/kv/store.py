@@ -88,6 +88,8 @@ class Store(StoreReader):
         """Called with a member's hash report and its cluster time."""
         self.on_disk: Callable[[int, bool], None] = lambda member, full: None
         """Called when a member has reported whether its disk is full."""
+        self.applied_bytes = 0
+        """The total size of the commands applied since the store was opened."""
         self.failed_entry = 0
         """The index of the command that raised an exception in the latest batch; 0 if none did."""
         self.inline_keys_max = INLINE_KEYS_MAX
@@ -326,6 +328,7 @@ class Store(StoreReader):
                 results.append(result)
             reached = state.State(applied_index, writer.revision, writer.compacted)
             state.save(txn, self._tables.meta, reached)
+        self.applied_bytes += sum([len(command.data) for command in commands])
         return results, writer
 
     def is_readable(self) -> bool:
