@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextvars
 
 import pytest
+from pydantic import BaseModel, field_validator
 
 import oarlock
 from oarlock.errors import CommandFailed, UsageError
 from oarlock.machine import Command, MachineAdapter, StateMachine, at, encode_call, run_query
+from oarlock.machine.calls import Call, decode_call, encode_decoded
 
 
 class Diary(StateMachine):
@@ -42,6 +44,38 @@ def test_a_command_sees_the_time_of_its_entry_on_every_member_and_again_after_a_
     assert MachineAdapter(Diary()).apply(batches[0], 3) == [1.5, 1.5, 2.001]
     one_by_one = MachineAdapter(Diary())
     assert [one_by_one.apply([each], each.index)[0] for each in batches[1]] == [1.5, 1.5, 2.001]
+
+
+class Offer(BaseModel):
+    expires: float
+
+    @field_validator("expires")
+    @classmethod
+    def check_expiry(cls, expires: float) -> float:
+        VALIDATED_AT.append(oarlock.now())
+        return expires
+
+
+VALIDATED_AT: list[float] = []
+
+
+class Market(StateMachine):
+    @oarlock.command
+    def post(self, offer: Offer) -> None: ...
+
+
+@pytest.mark.parametrize("observed", [False, True])
+def test_the_clock_is_set_before_the_arguments_of_a_command_are_decoded(observed: bool) -> None:
+    """Members with and without an observer take different paths, on which validators must agree."""
+    with at(0):
+        call = decode_call(encode_call(Market.post, (Offer(expires=9),), {}))
+    data = encode_decoded(Call(call.name, call.arguments))  # without `defaults`, so that it can be inlined
+    adapter = MachineAdapter(Market())
+    if observed:
+        adapter.on_change = lambda name, arguments: None
+    VALIDATED_AT.clear()
+    adapter.apply([Command(index, 1, data, request=True, time=1000 * index) for index in (1, 2, 3)], 3)
+    assert VALIDATED_AT == [1.0, 2.0, 3.0]
 
 
 def test_there_is_no_time_outside_a_command() -> None:
