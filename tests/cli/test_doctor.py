@@ -5,6 +5,7 @@ tests/runtime/test_doctor.py tests the findings themselves.
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,6 +15,7 @@ import pytest
 from oarlock.server.processes import ProcessCluster
 from tests.cli.conftest import UNSYNCED, Oarlock, running
 from tests.polling import insist
+from tests.slow_writes import outweigh_slow_writes
 
 pytestmark = pytest.mark.processes
 
@@ -30,6 +32,7 @@ def test_one_endpoint_is_enough_to_diagnose_the_whole_cluster(
         return oarlock("doctor", "--endpoints", three.endpoints[0], *more)
 
     def nothing_is_wrong() -> None:
+        asyncio.run(outweigh_slow_writes(three))
         code, out, err = doctor()
         assert (code, err) == (0, ""), out
         for member in three.members:

@@ -18,6 +18,7 @@ from tests.integration.conftest import UNSYNCED
 from tests.integration.test_returning import put, returns
 from tests.integration.traffic import agreed_hash, leader_of, status_of, write_keys
 from tests.polling import PATIENCE, comes_true
+from tests.slow_writes import outweigh_slow_writes
 
 pytestmark = pytest.mark.processes
 
@@ -43,6 +44,7 @@ async def test_the_lab_shows_a_cluster_with_an_older_leader_and_its_votes(
             assert [row["name"] for row in view["members"]] == ["m1", "m2", "m3"]
             assert any("m3 follows m" in point["text"] for point in view["story"])
 
+        await outweigh_slow_writes(cluster)
         cluster.members[2].terminate()  # so that an older member leads
         cluster.members[2].environment = {}
         cluster.members[2].start()

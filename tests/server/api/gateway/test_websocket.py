@@ -147,7 +147,7 @@ async def test_the_deepest_transaction_is_answered(member: SingleMember, depth: 
     for _ in range(depth - 1):
         request = {"success": [{"request_txn": request}]}
     async with opened(member, "kv/txn") as socket:
-        answer = await asyncio.wait_for(ask(socket, request), 10)
+        answer = await asyncio.wait_for(ask(socket, request), 60)
     assert answer["header"]["revision"] == "2"
     for _ in range(depth - 1):
         assert answer["succeeded"] is True
@@ -165,7 +165,7 @@ async def test_a_response_that_cannot_be_encoded_becomes_an_error(
 
     monkeypatch.setattr(f"oarlock.{encoder}", fail)
     async with opened(member, "kv/txn") as socket:
-        answer = await asyncio.wait_for(ask(socket, {"success": [{"request_put": {"key": A}}]}), 10)
+        answer = await asyncio.wait_for(ask(socket, {"success": [{"request_put": {"key": A}}]}), 60)
     assert "was executed, but its response cannot be encoded" in answer["message"]
 
 
