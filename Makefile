@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 # More workers than two cores can run, because tests with real processes spend much of their time waiting.
-JOBS ?= 4
+JOBS ?= 6
 PYTEST := $(BIN)/python -m pytest --dist worksteal -q -rsfE
 TESTS ?=
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import importlib.util
 import os
@@ -9,12 +10,15 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+import zlib
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
+from oarlock.storage import space
 from tests import fork_server
 from tests.settings import NIGHTLY, SEED, TIMED
 
@@ -25,6 +29,10 @@ settings.register_profile(
 )
 settings.register_profile("same", settings.get_profile("new"), derandomize=True)
 settings.load_profile("same" if SEED is None else "new")
+if SEED is None:
+    # Hypothesis also draws constants from the imported source files. Its examples would then depend on the
+    # tests that a worker has run before, and each worker would parse all those files.
+    providers._get_local_constants = lambda: providers._local_constants
 
 SLOW = (
     *("cli", "client", "compat", "deployments", "examples", "host", "integration", "lab", "library", "model"),
@@ -88,21 +96,25 @@ _EXECUTED = {
         "server/test_processes.py",
     )
 }
-"""Tests whose members are always new interpreters, with their own imports, memory and hash seeds."""
-_FORK_SERVER = fork_server.ForkServer()
+"""Tests whose members are always new interpreters, with their own memory and full-size log segments."""
+_FORK_SERVERS = fork_server.ForkServers()
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _fork_members(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fork members instead of executing them, except in nightly and timed runs."""
+def _start_members_quickly(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fork members and give them small log segments, except in nightly and timed runs."""
     with pytest.MonkeyPatch.context() as patch:
-        if sys.platform == "linux" and not (NIGHTLY or TIMED or request.path in _EXECUTED):
-            fork_server.install(_FORK_SERVER, patch)
+        if sys.platform == "linux" and request.path not in _EXECUTED and not (NIGHTLY or TIMED):
+            fork_server.install(_FORK_SERVERS, patch)
+            if not request.path.is_relative_to(_TESTS / "cli"):
+                fork_server.install_for_commands(_FORK_SERVERS, patch)
+            if not request.path.is_relative_to(_TESTS / "storage"):
+                patch.setattr(space, "SEGMENT_BYTES", fork_server.SEGMENT_BYTES)
         yield
 
 
 def pytest_unconfigure() -> None:
-    _FORK_SERVER.close()
+    _FORK_SERVERS.close()
 
 
 def _is_slow(path: Path) -> bool:
@@ -119,10 +131,34 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.slow)
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Shuffle the modules of a parallel run in a fixed order, so that some compute while others wait."""
+    if hasattr(config, "workerinput"):
+        items.sort(key=lambda item: zlib.crc32(item.nodeid.partition("::")[0].encode()))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Let one worker at a time import a test module, so that the others find its bytecode in the cache."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
     """Exempt the thousands of collected tests from garbage collection, which they make slow."""
-    gc.collect()
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(20_000)
+        gc.enable()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -2,7 +2,7 @@
 
 Imports are most of a member's startup time, and the tests start hundreds of members. A forked member is
 still a real process with its own session, environment and log file. `install` makes `MemberProcess` use this
-server for Oarlock's own programs; other programs and other releases are executed as usual.
+server for Oarlock's own programs, also of earlier releases. Other programs are executed as usual.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -26,25 +27,22 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     import pytest
 
-PRELOADED = ("oarlock.cli.serve", "oarlock.server.serve", "oarlock.library.replica", "uvloop")
+PRELOADED = (
+    *("oarlock.cli.serve", "oarlock.server.serve", "oarlock.server.settings", "oarlock.library.replica"),
+    *("oarlock.cli.maintenance", "oarlock.server.transient_errors", "encodings.idna", "pkgutil", "uvloop"),
+)
+SEGMENT_BYTES = 4 << 20
+"""The size of log segments, as on a small disk. Reading 64 MiB would be half the cost of a restart."""
 _POLL_SECONDS = 0.005
 
 
 class ForkServer:
     """The client of a fork server, which is started on first use."""
 
-    def __init__(self) -> None:
-        self._environment = dict(os.environ)
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        self._environment = environment
         self._lock = threading.Lock()
         self._running: tuple[subprocess.Popen[bytes], Connection] | None = None
-
-    def can_run(self, command: list[str], environment: Mapping[str, str]) -> bool:
-        """Whether a fork behaves like a new interpreter with this command and environment."""
-        return (
-            command[0] == sys.executable
-            and (command[1:3] == ["-m", "oarlock.cli"] or command[1].endswith(".py"))
-            and _python_variables(environment) == _python_variables(self._environment)
-        )
 
     def call(self, *request: object) -> Any:
         with self._lock:
@@ -70,8 +68,33 @@ class ForkServer:
             process.wait()
 
 
-def _python_variables(environment: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in environment.items() if name.startswith("PYTHON")}
+class ForkServers:
+    """One fork server for each combination of Python's environment variables, such as PYTHONPATH."""
+
+    def __init__(self) -> None:
+        self._environment = {name: value for name, value in os.environ.items() if not _is_pythons(name)}
+        self._servers: dict[frozenset[tuple[str, str]], ForkServer] = {}
+
+    def get(self, environment: Mapping[str, str]) -> ForkServer:
+        """Return the server whose forks behave like a new interpreter with this environment."""
+        variables = {name: value for name, value in environment.items() if _is_pythons(name)}
+        return self._servers.setdefault(
+            frozenset(variables.items()), ForkServer(self._environment | variables)
+        )
+
+    def close(self) -> None:
+        for server in self._servers.values():
+            server.close()
+
+
+def _is_pythons(variable: str) -> bool:
+    return variable.startswith("PYTHON")
+
+
+def _can_fork(command: list[str]) -> bool:
+    return command[0] == sys.executable and (
+        command[1:3] == ["-m", "oarlock.cli"] or command[1].endswith(".py")
+    )
 
 
 class ForkedProcess:
@@ -79,7 +102,7 @@ class ForkedProcess:
 
     def __init__(self, server: ForkServer, pid: int) -> None:
         self.pid = pid
-        self._server = server
+        self.server = server
         self._lock = threading.Lock()
         self._code: int | None = None
 
@@ -89,7 +112,7 @@ class ForkedProcess:
                 # The process remains a zombie until it is reaped here, so its ID cannot be reused.
                 state = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[0]
                 if state == "Z":
-                    self._code = self._server.call("reap", self.pid)
+                    self._code = self.server.call("reap", self.pid)
             return self._code
 
     def send_signal(self, number: int) -> None:
@@ -106,19 +129,20 @@ class ForkedProcess:
         return code
 
 
-def install(server: ForkServer, patch: pytest.MonkeyPatch) -> None:
+def install(servers: ForkServers, patch: pytest.MonkeyPatch) -> None:
     """Make `MemberProcess` fork its processes where possible."""
     from oarlock.server.processes import MemberProcess
 
     execute, freeze_child = MemberProcess.start, MemberProcess.freeze
 
     def start(member: Any, environment: Mapping[str, str] | None = None) -> None:
-        variables = {**os.environ, **member.environment, **(environment or {})}
-        if member.running or not server.can_run(member.command, variables):
+        if member.running or not _can_fork(member.command):
             return execute(member, environment)
+        variables = {**os.environ, **member.environment, **(environment or {})}
+        server = servers.get(variables)
         member.log_file.touch()
-        place = os.path.abspath(member.directory), os.path.abspath(member.log_file)
-        pid = server.call("fork", member.command[1:], variables, *place)
+        directory, log = os.path.abspath(member.directory), os.path.abspath(member.log_file)
+        pid = server.call("fork", member.command[1:], variables, directory, log, log)
         member._process, member.stopped = ForkedProcess(server, pid), False
 
     def freeze(member: Any) -> None:
@@ -126,11 +150,35 @@ def install(server: ForkServer, patch: pytest.MonkeyPatch) -> None:
             freeze_child(member)
         elif member.running:
             member.signal(signal.SIGSTOP)
-            server.call("wait until stopped", member.pid)
+            member._process.server.call("wait until stopped", member.pid)
             member.stopped = True
 
     patch.setattr(MemberProcess, "start", start)
     patch.setattr(MemberProcess, "freeze", freeze)
+
+
+def install_for_commands(servers: ForkServers, patch: pytest.MonkeyPatch) -> None:
+    """Make `subprocess.run` fork `oarlock` commands that have no input and whose output is captured."""
+    execute = subprocess.run
+
+    def run(command: Sequence[Any], **options: Any) -> subprocess.CompletedProcess[Any]:
+        given = {name for name, value in options.items() if value} - {"cwd", "env", "timeout"}
+        words = list(map(str, command))
+        if words[:3] != [sys.executable, "-m", "oarlock.cli"] or given != {"capture_output", "text"}:
+            return execute(command, **options)
+        variables = dict(options.get("env") or os.environ)
+        server, directory = servers.get(variables), os.path.abspath(options.get("cwd") or ".")
+        with tempfile.NamedTemporaryFile("r") as out, tempfile.NamedTemporaryFile("r") as err:
+            process = ForkedProcess(
+                server, server.call("fork", words[1:], variables, directory, out.name, err.name)
+            )
+            try:
+                code = process.wait(options.get("timeout"))
+            finally:
+                process.send_signal(signal.SIGKILL)
+            return subprocess.CompletedProcess(command, code, out.read(), err.read())
+
+    patch.setattr(subprocess, "run", run)
 
 
 # ---- The server's process
@@ -160,15 +208,18 @@ def _serve(connection: Connection) -> list[Any] | None:
             connection.send(result)
 
 
-def _run(arguments: list[str], environment: dict[str, str], directory: str, log_file: str) -> None:
+def _run(arguments: list[str], environment: dict[str, str], directory: str, out: str, err: str) -> None:
     """Do what `python ARGUMENTS` does."""
     os.setsid()
     os.chdir(directory)
-    with open(os.devnull, "rb") as nothing, open(log_file, "ab") as log:
-        for file, descriptor in ((nothing, 0), (log, 1), (log, 2)):
+    for descriptor, (path, mode) in enumerate(((os.devnull, "rb"), (out, "ab"), (err, "ab"))):
+        with open(path, mode) as file:
             os.dup2(file.fileno(), descriptor)
     os.environ.clear()
     os.environ.update(environment)
+    # A member unfreezes all objects when it starts. Collecting the inherited ones would copy their pages.
+    unfreeze = gc.unfreeze
+    gc.unfreeze = lambda: setattr(gc, "unfreeze", unfreeze)
     sys.orig_argv = [sys.executable, *arguments]
     if arguments[0] == "-m":
         sys.argv = arguments[1:]
@@ -179,9 +230,14 @@ def _run(arguments: list[str], environment: dict[str, str], directory: str, log_
 
 
 if __name__ == "__main__":
+    gc.disable()
     for name in PRELOADED:
-        importlib.import_module(name)
+        with suppress(ModuleNotFoundError):  # earlier releases have other modules
+            importlib.import_module(name)
+    if "PYTHONPATH" not in os.environ:  # earlier releases keep their defaults
+        importlib.import_module("oarlock.storage.space").SEGMENT_BYTES = SEGMENT_BYTES
     gc.freeze()
+    gc.enable()
     with Connection(os.dup(0)) as control:
         forked = _serve(control)
     if forked is not None:

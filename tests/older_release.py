@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import fcntl
 import io
+import os
 import subprocess
 import tarfile
 from pathlib import Path
@@ -31,3 +33,17 @@ def extract(directory: Path, release: str = RELEASE) -> Path:
         files.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian's Python 3.11.2 has none
         files.extractall(directory)
     return directory / "src"
+
+
+def environment_of(release: str, directories: pytest.TempPathFactory) -> dict[str, str]:
+    """Return the environment variables with which `oarlock` is a release.
+
+    All workers of a test run share the release's source, so that it is compiled only once.
+    """
+    root = directories.getbasetemp()
+    directory = (root.parent if "PYTEST_XDIST_WORKER" in os.environ else root) / f"release-{release}"
+    with directory.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not directory.exists():
+            extract(directory, release)
+    return {"PYTHONPATH": str(directory / "src"), "PYTHONDONTWRITEBYTECODE": ""}

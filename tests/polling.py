@@ -18,11 +18,18 @@ PATIENCE = 60.0
 """The longest time to wait for a condition, in seconds."""
 
 
+def _pause(waited: float) -> float:
+    """Return the seconds until the next poll. Polls cost CPU time, so a long wait backs off."""
+    return min(0.02 + waited / 8, 0.2)
+
+
 async def eventually(condition: Callable[[], Awaitable[bool]], seconds: float = PATIENCE) -> None:
     """Wait until `condition` holds, or raise TimeoutError after `seconds`."""
+    clock = asyncio.get_running_loop().time
+    began = clock()
     async with asyncio.timeout(seconds):
         while not await condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(_pause(clock() - began))
 
 
 async def comes_true(claims: Callable[[], Awaitable[Result]], *excuses: type[Exception]) -> Result:
@@ -30,15 +37,15 @@ async def comes_true(claims: Callable[[], Awaitable[Result]], *excuses: type[Exc
 
     It raises the last error after `PATIENCE`. `excuses` are errors that a moment without a leader can cause.
     """
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + PATIENCE
+    clock = asyncio.get_running_loop().time
+    began = clock()
     while True:
         try:
             return await claims()
         except (AssertionError, *excuses):
-            if loop.time() > deadline:
+            if clock() - began > PATIENCE:
                 raise
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(_pause(clock() - began))
 
 
 def insist(claims: Callable[[], None]) -> None:

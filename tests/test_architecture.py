@@ -72,10 +72,15 @@ def parsed(path: Path) -> ast.Module:
     return ast.parse(path.read_text(), str(path))
 
 
+@cache
+def nodes(path: Path) -> list[ast.AST]:
+    return list(ast.walk(parsed(path)))
+
+
 def imports(path: Path) -> Iterator[tuple[int, str]]:
     """Return the line and the absolute name of each imported module."""
     package = ["oarlock", *path.relative_to(SOURCE).parts[:-1]]
-    for node in ast.walk(parsed(path)):
+    for node in nodes(path):
         if isinstance(node, ast.Import):
             yield from ((node.lineno, alias.name) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -158,7 +163,7 @@ def test_nothing_that_can_run_code_from_bytes_is_imported(path: Path) -> None:
 
 @holds_for_each([path for path in modules() if package_of(path) != "testing"])
 def test_no_assert_statement_guards_production_code(path: Path) -> None:
-    for node in ast.walk(parsed(path)):
+    for node in nodes(path):
         assert not isinstance(node, ast.Assert), (
             f"{label(path)}:{node.lineno}: `python -O` removes assert; use invariant()"
         )
@@ -179,7 +184,7 @@ def test_pure_modules_import_no_impure_module(path: Path) -> None:
 @holds_for_each(PURE_PATHS)
 def test_pure_modules_take_randomness_as_an_argument(path: Path) -> None:
     """`random.Random` is allowed as a type, but not creating a generator or using the global one."""
-    for node in ast.walk(parsed(path)):
+    for node in nodes(path):
         if isinstance(node, ast.ImportFrom) and node.module == "random":
             names = {alias.name for alias in node.names}
             assert names == {"Random"}, f"{label(path)}:{node.lineno} imports {names} from random"
@@ -195,7 +200,7 @@ def test_pure_modules_take_randomness_as_an_argument(path: Path) -> None:
 @holds_for_each(PURE_PATHS)
 def test_pure_modules_call_nothing_impure(path: Path) -> None:
     """They use no files and no console. `id()` and `hash()` differ between two equal runs."""
-    for node in ast.walk(parsed(path)):
+    for node in nodes(path):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
             assert node.func.id not in IMPURE_CALLS, f"{label(path)}:{node.lineno} calls {node.func.id}()"
 
@@ -203,7 +208,7 @@ def test_pure_modules_call_nothing_impure(path: Path) -> None:
 @holds_for_each(PURE_PATHS)
 def test_pure_modules_never_iterate_over_a_set_expression(path: Path) -> None:
     """The order of a set differs between processes."""
-    for node in ast.walk(parsed(path)):
+    for node in nodes(path):
         iterables = []
         if isinstance(node, ast.For):
             iterables = [node.iter]

@@ -19,7 +19,7 @@ SERVERS = ("etcd", "oarlock")
 OURS = (*OARLOCK, "--unsafe-no-fsync")
 MEMORY = "/dev/shm"
 MEMORY_ROOM = 2 << 30
-"""Free bytes that the directory in memory needs: a member reserves up to 128 MiB, and some tests use four."""
+"""Free bytes that the directory in memory needs: a member reserves up to 192 MiB, and some tests use four."""
 
 
 @contextmanager
@@ -49,7 +49,7 @@ def server(request: pytest.FixtureRequest, etcd_binary: str) -> Iterator[Process
     etcd = (etcd_binary, "--log-level", "error", "--unsafe-no-fsync")
     program = etcd if request.param == "etcd" else OURS
     with in_memory() as directory:
-        cluster = ProcessCluster(directory, size=1, program=program)
+        cluster = ProcessCluster(directory, size=1, program=program, flags=("--bcrypt-cost", "4"))
         try:
             cluster.start()
             asyncio.run(cluster.wait_ready())

@@ -15,7 +15,9 @@ from typing import Any
 
 from oarlock import OarlockError
 from oarlock.server.processes import HOST, PortReservation
+from oarlock.storage import space
 from oarlock.sync import Replica
+from tests.fork_server import SEGMENT_BYTES
 from tests.polling import PATIENCE
 
 NAMES = "abc"
@@ -29,6 +31,7 @@ class Refusal(Exception):
 
 def _serve(pipe: Connection, make: Callable[[], Any], options: dict[str, Any]) -> None:
     logging.basicConfig(filename=f"{options['data_dir']}.log", level=logging.INFO, force=True)
+    space.SEGMENT_BYTES = SEGMENT_BYTES
     replica = Replica(make(), **options)
     while True:
         method, arguments = pipe.recv()

@@ -107,7 +107,7 @@ class Visitors:
                 async with asyncio.timeout(PATIENCE):
                     answer = await self._post(site, page)
             except (OSError, ValueError, TimeoutError):
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(0.25)
                 continue
             if "visits" in answer:
                 assert answer["visits"] == 1, f"{page} was counted twice"

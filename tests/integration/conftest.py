@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 import pytest
 
 from oarlock.server.processes import ProcessCluster
-from tests.older_release import extract
+from tests.older_release import RELEASE, environment_of
 
 UNSYNCED = ("--unsafe-no-fsync",)
 """A flag of Oarlock and etcd, for tests that do not depend on the disk, which may be busy."""
@@ -21,8 +21,7 @@ TIME_ENOUGH = "--command-timeout=60s"
 @pytest.fixture(scope="session")
 def older(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
     """The environment variables with which `oarlock` is the previous release."""
-    source = extract(tmp_path_factory.mktemp("older"))
-    return {"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""}  # compiled modules start faster
+    return environment_of(RELEASE, tmp_path_factory)
 
 
 @pytest.fixture(scope="module")

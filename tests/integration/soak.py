@@ -262,7 +262,7 @@ async def endure(directory: Path, options: argparse.Namespace) -> None:
     """Run the ordeal. Raises AssertionError or `OarlockError` if the cluster fails."""
     flags = ("--snapshot-count", str(options.snapshot_count), "--auto-compaction-retention", "1m")
     async with ProcessCluster(directory, options.members, flags=flags) as cluster:
-        traffic = Traffic(cluster.endpoints, pause=options.pause, seed=options.seed)
+        traffic = Traffic(cluster.endpoints, pause=options.pause, idle_pause=0.0, seed=options.seed)
         ordeal = Ordeal(cluster, traffic, options)
         began = time.monotonic()
         try:

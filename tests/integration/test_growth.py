@@ -100,6 +100,7 @@ class Growth:
     async def kill_one(self) -> None:
         """Kill a member and start it again."""
         member = await self.leader() if self.chance.random() < 0.5 else self.chance.choice(self.members)
+        await self.traffic.progress(self.cluster.members)
         print(f"kill {member.name}")
         member.kill()
         await asyncio.sleep(self.chance.uniform(0.0, 1.0))
@@ -159,6 +160,7 @@ async def test_nothing_is_lost_while_a_cluster_grows_from_one_to_five_and_shrink
 async def grown_while_the_leader_dies(growth: Growth) -> MemberProcess:
     """The next leader completes the change, because it is in the log. The new member is killed, too."""
     leader = await growth.leader()
+    await growth.traffic.progress(growth.cluster.members)
     added = await growth.add(asks=next(member for member in growth.members if member is not leader))
     print(f"kill {leader.name}, which adds {added.name}")
     leader.kill()

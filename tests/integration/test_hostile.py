@@ -65,7 +65,7 @@ async def serving(member: MemberProcess, growth_mib_max: float = GROWTH_MIB_MAX)
                 if TIMED:
                     assert time.monotonic() - began < SLOWEST_PUT
                 done += 1
-                await asyncio.sleep(0.005)
+                await asyncio.sleep(0.03)
 
     connections = sockets_of(member)
     memory = Memory(member.pid)

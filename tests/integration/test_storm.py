@@ -30,6 +30,7 @@ async def disturb(cluster: ProcessCluster, traffic: Traffic, chance: random.Rand
         member = chance.choice(cluster.members)
         if target == "leader":
             member = await leader_of(cluster.members)
+        await traffic.progress(cluster.members)
         print(f"round {number}: {fault} {member.name}, {len(traffic.acknowledged)} acknowledged")
         if fault == "kill":
             member.kill()

@@ -27,7 +27,9 @@ from oarlock.tls import Certificates, common_name
 from oarlock.tls.authority import Authority
 from tests.integration.conftest import UNSYNCED, _running, run_program
 from tests.integration.test_hostile import peer_port, send, serving
+from tests.pace import Pace
 from tests.polling import PATIENCE, comes_true, eventually
+from tests.slow_writes import outweigh_slow_writes
 
 pytestmark = pytest.mark.processes
 
@@ -97,6 +99,7 @@ def test_the_command_line_and_curl_accept_the_same_certificates(
 
     async def healthy() -> None:
         """Check the health repeatedly: the cluster may be changing its leader."""
+        await outweigh_slow_writes(secure)
         for command, output in (
             (("get", "nothing"), ""),
             (("doctor",), "Nothing is wrong."),
@@ -119,6 +122,7 @@ class Writers:
         self.cluster = cluster
         self.written: list[str] = []
         self.stopping = False
+        self._pace = Pace(0.0)
 
     async def _write(self, number: int) -> None:
         count = 0
@@ -130,12 +134,14 @@ class Writers:
                 except OutcomeUnknown:
                     continue  # the member was killed
                 self.written.append(key)
+            await self._pace.pause()
 
     async def progress(self, writes: int = 20) -> None:
         """Wait until this number of further writes were acknowledged."""
         enough = len(self.written) + writes
 
         async def done() -> bool:
+            self._pace.burst()
             return len(self.written) >= enough
 
         await eventually(done)
@@ -198,6 +204,7 @@ async def test_elections_and_snapshots_work_with_tls(tmp_path: Path, certificate
 
                 await eventually(led)
                 victim = next(member for member in cluster.members if member.name == leader)
+                await writers.progress(2)
                 victim.kill()
                 await writers.progress(100)
                 victim.start()

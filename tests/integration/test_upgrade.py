@@ -24,7 +24,7 @@ from tests.integration import replicated_registers
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import status_of
 from tests.integration.upgrade_load import Load
-from tests.older_release import LATEST, RELEASE, extract
+from tests.older_release import LATEST, RELEASE, environment_of
 from tests.polling import comes_true, eventually
 
 ROUNDS = int(os.environ.get("ROUNDS", "0"))
@@ -40,8 +40,7 @@ MISSED = 10
 @pytest.fixture(scope="module")
 def latest(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
     """The environment variables with which `oarlock` is the latest release."""
-    source = extract(tmp_path_factory.mktemp("latest"), LATEST)
-    return {"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""}
+    return environment_of(LATEST, tmp_path_factory)
 
 
 async def restarts(
@@ -68,10 +67,12 @@ async def test_a_cluster_is_upgraded_under_load_and_goes_back(
     async with ProcessCluster(tmp_path, flags=(*UNSYNCED, *SNAPSHOTS), environments=environments) as cluster:
         load = Load(cluster.endpoints, value_bytes=value_bytes, attempts=attempts)
         async with load.running():
+            await load.progress(2)
             async for member in restarts(cluster.members, TODAY, older):
                 await load.progress(MISSED)
                 member.start()
                 await member.wait_ready(page="/readyz")
+                await load.progress(2)  # the next member stops under full load
         await load.check()
         print(load.summary)
 
@@ -95,6 +96,7 @@ async def test_a_cluster_gets_its_history_id_once_all_are_upgraded_and_can_still
         ids = [status["id"] for status in await statuses()]
         load = Load(cluster.endpoints, value_bytes=value_bytes, attempts=attempts)
         async with load.running():
+            await load.progress(2)
             async for member in restarts(cluster.members, TODAY, latest, TODAY):
                 await load.progress(MISSED)
                 member.start()
@@ -106,6 +108,7 @@ async def test_a_cluster_gets_its_history_id_once_all_are_upgraded_and_can_still
                     await comes_true(all_have_an_id)
                 elif not histories:
                     assert not any(status["history"]["id"] for status in upgraded)
+                await load.progress(2)  # the next member stops under full load
         await load.check()
         print(load.summary)
         assert len(histories) == 1

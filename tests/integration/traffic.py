@@ -33,6 +33,7 @@ from oarlock.client import Client as EtcdClient
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.processes import MemberProcess, http_get
+from tests.pace import IDLE_SECONDS, Pace
 from tests.polling import PATIENCE
 
 CALL_TIMEOUT = 5.0
@@ -67,7 +68,7 @@ class Client:
                     await self.write(channel)
                     if traffic.reading:
                         await self.read(channel)
-                    await asyncio.sleep(traffic.pause)
+                    await traffic.pace.pause()
             except RpcError as error:
                 traffic.failures[error.code.name] += 1
                 turn += 1
@@ -116,6 +117,7 @@ class Traffic:
     Args:
         endpoints: The endpoints that the clients try in turn. They may change while the clients run.
         pause: Seconds between the rounds of a client, so that the machine is not overloaded.
+        idle_pause: Additional seconds while nothing waits for `progress`.
         reading: Whether each write is followed by a read.
     """
 
@@ -125,11 +127,12 @@ class Traffic:
         *,
         clients: int = 6,
         pause: float = 0.01,
+        idle_pause: float = IDLE_SECONDS,
         reading: bool = True,
         seed: int = 1,
     ) -> None:
         self.endpoints = list(endpoints)
-        self.pause = pause
+        self.pace = Pace(pause, idle_pause)
         self.reading = reading
         self.seed = seed
         self.stopping = False
@@ -173,6 +176,7 @@ class Traffic:
         """Wait for further acknowledged writes: a majority is running."""
         before, deadline = len(self.moments), time.monotonic() + PATIENCE
         while len(self.moments) < before + writes:
+            self.pace.burst()
             for task in self._tasks:
                 if task.done():
                     task.result()  # a violation
@@ -227,7 +231,7 @@ async def leader_of(members: Sequence[MemberProcess]) -> MemberProcess:
 
 async def status_of(member: MemberProcess) -> Any:
     """Return the status page of a member."""
-    code, body = await http_get(member.client_port, "/status")
+    code, body = await http_get(member.client_port, "/status", ssl=member.ssl)
     assert code == 200, f"{member.name} has no status\n{member.log_tail()}"
     return json.loads(body)
 

@@ -22,6 +22,7 @@ from oarlock.client.results import KeyValue
 from oarlock.client.watch import Event
 from oarlock.errors import OarlockError
 from oarlock.linearizability import KV, Operation, check
+from tests.pace import Pace
 from tests.polling import PATIENCE, eventually
 
 Result = TypeVar("Result")
@@ -53,6 +54,7 @@ class Load:
         self.events: list[Event] = []
         self._value_bytes = value_bytes
         self._attempts = attempts
+        self._pace = Pace(PAUSE)
         self._stopping = False
 
     @asynccontextmanager
@@ -73,6 +75,7 @@ class Load:
         wanted = len(self.notes) + writes
 
         async def written() -> bool:
+            self._pace.burst()
             return len(self.notes) >= wanted
 
         await eventually(written)
@@ -149,7 +152,7 @@ class Load:
         async with self._client(number) as client:
             while not self._stopping:
                 await self._persist("register", ask)
-                await asyncio.sleep(PAUSE)
+                await self._pace.pause()
 
     async def _notes(self, number: int) -> None:
         async with self._client(number) as client:
@@ -158,14 +161,14 @@ class Load:
                 value = key.ljust(self._value_bytes, b".")
                 await self._persist("note", lambda key=key, value=value: client.put(key, value))
                 self.notes[key] = value
-                await asyncio.sleep(PAUSE)
+                await self._pace.pause()
 
     async def _leases(self, number: int) -> None:
         async with self._client(number) as client:
             while not self._stopping:
                 await self._lease(client)
                 self.leases += 1
-                await asyncio.sleep(PAUSE)
+                await self._pace.pause()
 
     async def _lease(self, client: Client) -> None:
         """Grant, renew and revoke a lease, and check that its key exists just as long."""

@@ -25,7 +25,7 @@ def place_of(member: int) -> int:
     return member % 10 - 1
 
 
-class Value(msgspec.Struct, frozen=True, cache_hash=True):
+class Value(msgspec.Struct, frozen=True, cache_hash=True, gc=False):
     def but(self, **changes: Any) -> Self:
         return msgspec.structs.replace(self, **changes)
 
@@ -73,7 +73,7 @@ class Wal(Value):
     """Ghost: the member all of whose promises are in it; 0 if it is, or descends from, a stale copy."""
 
 
-class Damage(enum.Enum):
+class Damage(enum.StrEnum):
     NONE = "none"
     STORE = "store"
     """Building the state again from the snapshot and the log repairs it."""
@@ -139,7 +139,7 @@ class Member(Value):
         return self.state is State.SERVING or self.state is State.BOOTSTRAPPING
 
 
-class Flag(enum.Enum):
+class Flag(enum.StrEnum):
     """Whether the unit file has `--force-new-cluster`."""
 
     NONE = "none"

@@ -11,6 +11,7 @@ from __future__ import annotations
 import ast
 import importlib
 import random
+from functools import cache
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -787,17 +788,18 @@ def test_every_rule_of_the_list_is_tested_or_has_a_reason() -> None:
     assert len({(rule.section, rule.text) for rule in RULES}) == len(RULES)
 
 
+@cache
+def functions_in(path: Path) -> set[str]:
+    nodes = ast.walk(ast.parse(path.read_text()))
+    return {node.name for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+
+
 @pytest.mark.parametrize("test", sorted({test for rule in RULES for test in rule.tests}))
 def test_every_test_that_the_list_names_exists(test: str) -> None:
     file, name = test.split("::")
     path = TESTS / file
     name, _, case = name.partition("[")
-    functions = {
-        node.name
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-    }
-    assert name in functions
+    assert name in functions_in(path)
     if case and path.name == "test_scenarios.py":
         assert (path.parent / "scenarios" / f"{case[:-1]}.txt").exists()
 

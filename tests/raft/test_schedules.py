@@ -27,22 +27,48 @@ CHUNK = 50
 """Number of schedules per test, so that pytest-xdist can distribute them."""
 
 NOTICED_BY = {
+    "append_entries_of_lower_term_accepted": 5,
     "vote_of_earlier_term_counts": 22,
+    "match_index_from_stale_reply": 2,
+    "no_log_check_in_votes": 3,
+    "log_check_ignores_terms": 4,
     "log_check_ignores_length": 12,
+    "candidate_ignores_new_leader": 2,
     "election_never_starts_again": 20,
     "previous_term_not_checked": 10,
+    "late_message_cuts_the_tail": 2,
+    "no_heartbeats": 3,
+    "pre_vote_against_live_leader": 5,
     "no_stickiness": 16,
-    "incoming_half_commits": 16,
+    "no_check_quorum": 5,
+    "read_not_confirmed": 3,
+    "read_before_first_commit": 3,
+    "read_joins_a_round_under_way": 3,
+    "follower_reads_its_own_commit_index": 3,
+    "refused_batch_appended": 2,
+    "change_before_own_commit": 2,
+    "incoming_half_commits": 12,
     "incoming_half_elects": 18,
-    "removed_voter_cannot_stand": 16,
+    "learners_commit": 2,
+    "leader_counts_itself_though_no_voter": 6,
+    "newcomer_never_promoted": 2,
+    "demoted_members_forgotten": 2,
+    "truncated_configuration_stays": 18,
+    "snapshot_keeps_the_configuration": 7,
+    "snapshot_of_later_configuration": 2,
     "conflict_counts_as_covered": 47,
-    "failed_fetch_not_repeated": 19,
+    "failed_fetch_not_repeated": 3,
     "expired_session_begins_anew": 14,
-    "sick_member_stands": 9,
+    "held_forgotten": 8,
+    "target_never_told": 3,
+    "transfer_refused_by_voters": 3,
+    "preferred_member_ignored": 2,
+    "lease_survives_a_transfer": 10,
     "lease_begins_with_the_echo": 11,
-    "lease_forgotten_in_restart": 23,
-    "rumour_ends_a_promise": 28,
-    "read_by_lease_before_first_commit": 11,
+    "lease_too_long": 9,
+    "lease_forgotten_in_restart": 25,
+    "rumour_ends_a_promise": 16,
+    "read_by_lease_before_first_commit": 2,
 }
 """Broken rule → a seed that notices it. This seed is tried first, which only saves time."""
 
@@ -88,7 +114,7 @@ def test_clusters_that_start_small_violate_no_property(size: int) -> None:
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=[mutation.name for mutation in MUTATIONS])
 def test_the_schedules_detect_a_broken_rule(mutation: Mutation) -> None:
     with broken(mutation):
-        for seed in (NOTICED_BY.get(mutation.name, 0), *range(mutation.seeds)):
+        for seed in dict.fromkeys((NOTICED_BY.get(mutation.name, 0), *range(mutation.seeds))):
             try:
                 run_schedule(seed, profile=mutation.profile)
             except Exception as error:
