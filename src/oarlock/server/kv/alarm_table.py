@@ -1,4 +1,4 @@
-"""Stores alarms: problems on one member that affect the whole cluster.
+"""Stores the NOSPACE and CORRUPT alarms, which one member raises and the whole cluster obeys.
 
 Alarms are part of the replicated state, as in etcd. While any member has a NOSPACE alarm, requests that add
 data are rejected. While any member has a CORRUPT alarm, all writes are rejected

@@ -57,7 +57,7 @@ class KeepAlive(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Expire(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A command that revokes those of the given leases that have expired."""
+    """A command that revokes each of the given leases if it has expired."""
 
     ids: tuple[int, ...]
 

@@ -1,7 +1,7 @@
 """Errors of the key-value store. A request that fails with a `KvError` changes nothing.
 
-The error messages are Oarlock's own; `oarlock.server.api.errors` has the texts and codes that etcd's clients
-know.
+The error messages are Oarlock's own; `oarlock.server.api.errors` has the messages and codes that etcd clients
+expect.
 """
 
 from __future__ import annotations
@@ -10,7 +10,10 @@ from oarlock.errors import RequestError, StorageError
 
 
 class StoreDamaged(StorageError):
-    """A member's key-value store is corrupt, or has diverged from its peers'. The member rebuilds it."""
+    """A member's key-value store is corrupt, or has diverged from the other members' stores.
+
+    The member rebuilds a damaged store.
+    """
 
 
 class KvError(RequestError):

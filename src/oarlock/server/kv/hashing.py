@@ -83,7 +83,7 @@ class Hasher:
         return False
 
     def _is_visible(self, index: lmdb.Cursor[bytes], revision: bytes, key: bytes) -> bool:
-        """Whether this record is the version of its key that is current at the requested revision."""
+        """Whether this record is its key's latest version at the requested revision."""
         found = index.set_range_dup(stored_key(key), self._visible_at)
         return found and record_key(index.value()) == revision
 

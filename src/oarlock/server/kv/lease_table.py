@@ -4,14 +4,15 @@
 
 Three LMDB tables hold the leases:
 
-- `leases`: ID (8 bytes, big-endian) → TTL in seconds, deadline, and the lease's time in `due`.
+- `leases`: ID (8 bytes, big-endian) → TTL in seconds, deadline, and the time of the next expiry check.
 - `attached`: ID → the keys that are attached to the lease, as LMDB's sorted duplicates. `Writer` updates this
   table when it puts or deletes a key.
 - `due`: when each lease's expiry has to be checked next, as (time, ID) in time order.
 
 Times are on the cluster clock (`Command.time`), in milliseconds. A renewal updates the lease's deadline but
-not its entry in the `due` table, so a renewal writes only one record. When the time of a `due` entry arrives,
-the lease expires unless it was renewed. For a renewed lease, the entry is moved to the new deadline.
+not its entry in the `due` table, so a renewal writes only one record. When a lease's expiry check comes due,
+the lease expires unless it was renewed. The expiry check of a renewed lease is rescheduled for the new
+deadline.
 """
 
 from __future__ import annotations
@@ -105,7 +106,7 @@ class Leases:
         return [self._pairs.key(*item) for item in self.pairs(lease_id)]
 
     def due(self, time: int, at_most: int) -> list[int]:
-        """Return the leases whose expiry check is due at `time`. Some may have been renewed since."""
+        """Return the leases whose expiry check is due at `time`, including any that were renewed."""
         return [lease_id for _, lease_id in self.filed(BEGINNING, time, at_most)]
 
     def filed(self, after: DueEntry, time: int, at_most: int) -> list[DueEntry]:

@@ -1,8 +1,9 @@
 """Caches the key counts of paginated lists, so that a list scans its range for counting only once.
 
 Each page of a list reports how many keys remain in the range. A later page has the same revision and range
-end as an earlier one, so its count is the earlier count minus the keys between the two start keys. The pages
-need not be adjacent: clients spread their requests over the members, and may resume in the middle of a page.
+end as an earlier one, so its count is the earlier count minus the keys between the two start keys. The two
+pages need not be adjacent: clients spread their requests over the members, and may resume in the middle of a
+page.
 
 The keys at a committed revision never change, so a cached count stays valid. The caller rejects compacted
 revisions before it consults the cache.
@@ -11,7 +12,7 @@ revisions before it consults the cache.
 from __future__ import annotations
 
 PAGES_MAX = 256
-"""Number of cached counts, and thus the number of concurrent lists that the cache can serve."""
+"""Maximum number of cached key counts. Each list in progress needs at least one."""
 KEY_BYTES_MAX = 4 << 10
 """A count is not cached if the two bounds of its range together exceed this size."""
 

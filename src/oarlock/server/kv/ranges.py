@@ -140,7 +140,7 @@ def _without_values(
 ) -> list[bytes]:
     """Encode key-value pairs without their values. Raises `TooManyKeys` as `read` does.
 
-    The index has all other fields, except for a lease ID and the end of a long key.
+    The fields come from the index. A record is only read if its key is long or has a lease.
     """
     kvs: list[bytes] = []
     read_bytes = response_bytes = 0
@@ -166,8 +166,7 @@ def _decode_kept(
 ) -> list[kv_pb2.KeyValue]:
     """Decode the key-value pairs that pass the filters, without their values if `bare`.
 
-    The list may be longer than the request's limit. It is trimmed to that limit whenever its size reaches
-    `bytes_max`.
+    The result may exceed the request's limit, because it is only trimmed when its size reaches `bytes_max`.
     """
     pairs, size = [], 0
     for record in records:

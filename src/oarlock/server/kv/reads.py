@@ -38,8 +38,8 @@ from oarlock.server.kv.slices import LACKS_REVISIONS, Slice, hash_slice
 
 RESPONSE_BYTES_MAX = 256 << 20
 """Limit on the key-value bytes that one read holds in memory; encoding and sending takes four times as much.
-The same limit applies to the results of one batch of commands, which may contain thousands of commands during
-log replay."""
+This limit also applies to the combined results of one batch, which may hold thousands of commands during log
+replay."""
 PIECE_BYTES = 256 << 10
 """Approximate size of each chunk that `load_lazily` yields, in bytes."""
 PIECE_PAIRS = 1_000
@@ -78,7 +78,7 @@ class StoreReader(MappedFile):
         self.removal_error = ""
         """The corruption error that blocks the removal of compacted history, if any."""
         self._kept: list[int] = []
-        """For each running read that delays the removal of history: the `compact_revision` when it began."""
+        """The `compact_revision` at the start of each running read that still needs its history."""
 
     @_reports_damage
     def range(self, request: rpc_pb2.RangeRequest, at_most: int = 0, bytes_max: int = 0) -> RangeResult:
@@ -269,12 +269,12 @@ class StoreReader(MappedFile):
                     return HistoryHash(hasher.value, began, compacted)
 
     def hash_slice(self, part: Slice) -> tuple[Slice, bytes, Slice | None] | None:
-        """Hash a small part of the history, in another thread.
+        """Hash a small range of records for the consistency check. Runs in a worker thread.
 
         Returns:
             The slice, its hash, and the next slice. If `part` has no revision, the current one is used. The
-            result is None if this member is not at the applied index at which the slice is to be hashed, or
-            if the member still has compacted history to remove.
+            result is None if this member's applied index does not match the request, or if the member still
+            has compacted history to remove.
         """
         with self._txn_in_thread() as txn:
             applied, revision, compacted = state.load(txn, self._tables.meta)

@@ -7,8 +7,8 @@ are served without decoding. A tombstone has only the key and mod_revision.
 
 `index`: key → the revisions that changed the key, as LMDB's sorted duplicates of fixed size. Revisions are
 stored *inverted* (2**64-1 - main), so the newest comes first and each read takes a single lookup. The first
-of a key's index entries points to its current version. To read a key at revision R, take its first index
-entry that is not less than the inverted R.
+of a key's index entries points to its current version. A key's version at revision R is its first index entry
+that is greater than or equal to the inverted R.
 
 `leases`, `attached` and `due`: see `oarlock.server.kv.lease_table`. `auth`: see
 `oarlock.server.kv.auth.tables`. `meta`: see `oarlock.server.kv.store`.
@@ -131,6 +131,7 @@ def record_key(entry: bytes) -> bytes:
 def newest_at(revision: int) -> bytes:
     """Return the index search prefix for `revision`.
 
-    The prefix sorts after the entries of all newer revisions, and before the others.
+    The prefix sorts after the entries of newer revisions, and before the entries of `revision` and older
+    ones.
     """
     return _REVISION.pack(MAIN_TOP - revision, 0)

@@ -91,7 +91,7 @@ class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     def of_member(cls, held: HistoryHash, member: int, *, asks: bool = False) -> HashReport:
         """Build a member's hash report.
 
-        Members of release 0.1 ignore it, because it names a revision that they never reach.
+        Members that run release 0.1 ignore the report, because it names a revision that they never reach.
         """
         return cls(0, (1 << 63) - 1, -1, member, held, asks)  # compat: 0.1
 

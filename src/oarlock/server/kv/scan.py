@@ -34,7 +34,7 @@ from oarlock.server.kv.records import (
 
 NO_END = b"\0"
 COUNT_SPEEDUP = 3
-"""How many keys `Index.count` visits in the time that `Index.find` takes for one."""
+"""Counting keys is about this many times faster than listing them."""
 _UNLIMITED = 1 << 62
 _LACKS_RECORD = "an index entry has no record"
 _PIECE_MAX = 64
@@ -188,7 +188,7 @@ class Index:
     def live(
         self, key: bytes, range_end: bytes, revision: int = 0, at_most: int = 0, limit: int = 0
     ) -> list[tuple[bytes, bytes]]:
-        """Return (stored key, index entry) for the first `limit` keys (0: all) that `find` would find."""
+        """Return (stored key, index entry) for the first `limit` keys in the range; 0 means all keys."""
         if not range_end:
             return [(stored_key(key), entry) for entry in self.find(key, b"", revision)]
         found = []
@@ -208,10 +208,10 @@ class Index:
         return found
 
     def count(self, key: bytes, range_end: bytes, revision: int = 0, at_most: int = 0) -> int:
-        """Return the number of keys that `find` would find, without collecting them.
+        """Count the keys in the range at `revision` (0: current), without collecting them.
 
         Raises:
-            TooManyKeys: counting would take longer than `find` takes for `at_most` keys (unless it is 0).
+            TooManyKeys: counting would take longer than listing `at_most` keys. 0 disables the limit.
         """
         if not range_end or max(len(key), len(range_end)) > LONG_PREFIX:
             return len(self.find(key, range_end, revision, at_most))
@@ -270,8 +270,8 @@ class Index:
     ) -> Generator[tuple[bytes, bytes], None, None]:
         """Yield the stored key and newest index entry of every key in the range, including deleted keys.
 
-        Long keys are shortened in the index, so those with the same prefix may be out of order there. Long
-        keys with the same prefix are therefore collected, and sorted once the next prefix begins.
+        The index stores long keys in shortened form, so long keys with the same prefix may be out of order.
+        Long keys with the same prefix are therefore collected, and sorted once the next prefix begins.
         """
         end = b"" if range_end == NO_END else range_end
         if end and end <= start:

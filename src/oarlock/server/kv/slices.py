@@ -1,9 +1,11 @@
-"""Hashes small slices of a store. Members with equal data have equal hashes.
+"""Hashes a store in small key ranges ("slices") for the consistency check.
 
-A slice is a part of one table. The tables `revisions` and `index` are hashed as of one revision of the store.
-Later changes are ignored, so members can hash a slice at different times. However, each member removes
-compacted records at its own pace. A member therefore hashes a slice only if the request has the member's own
-`compact_revision`, and only after removing all compacted records.
+Members with equal data have equal hashes.
+
+A slice is a range of consecutive records in one LMDB table. The tables `revisions` and `index` are hashed as
+of one revision of the store. Later changes are ignored, so members can hash a slice at different times.
+However, each member removes compacted records at its own pace. A member therefore removes all compacted
+records before it computes a hash. The member must also have the `compact_revision` that the request names.
 
 The lease and auth tables have no history. Members can only compare the lease and auth tables while they are
 at the same applied index, which happens whenever writes pause. The `attached` table (lease to keys) is not
@@ -23,16 +25,16 @@ from google_crc32c import extend
 from oarlock.server.kv.records import Tables, newest_at, revision_key
 
 _SLICE_BYTES = 256 << 10
-"""A slice ends with the record that brings its total size to this many bytes."""
+"""The consistency check hashes about this many bytes of records at a time."""
 _RECORD_BYTES = 256
-"""Each record counts as this many extra bytes, so that hashing a slice takes about half a millisecond."""
+"""Each record counts as this many extra bytes, so that one hashing step takes about half a millisecond."""
 _ENTRIES_PER_KEY = 8
 """When the `index` table is hashed, only this many recent versions of each key are included.
 
 The hash of the `revisions` table includes all versions.
 """
 LACKS_REVISIONS = b"lacks revisions"
-"""The hash that a member reports if it has applied the log entries but still lacks their revisions."""
+"""The hash that a member reports if its store's revision is too low for its applied index."""
 
 _pack = struct.Struct(">I").pack
 
@@ -68,13 +70,13 @@ class Slice(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def now(self) -> Slice:
-        """The slice at the same position, as of the current revision."""
+        """Return the same range of records, as of the current revision."""
         return Slice(self.table, self.start)
 
     def following(self, start: bytes) -> Slice | None:
         """Return the next slice, which begins at key `start`.
 
-        If `start` is empty, it begins the next table.
+        An empty `start` means the beginning of the next table.
         """
         if start:
             return Slice(self.table, start)
@@ -93,7 +95,7 @@ def hash_slice(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> tup
 
 
 def _records(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the table's records from the start of a slice onwards. The caller decides where to stop."""
+    """Yield the table's records, starting at the first key to be hashed. The caller decides where to stop."""
     if part.table is Table.INDEX:
         yield from _by_key(txn, tables, part)
         return
@@ -107,7 +109,7 @@ def _records(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> Itera
 
 
 def _by_key(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> Iterator[tuple[bytes, bytes]]:
-    """Yield each key with its most recent index entries, as of the slice's revision."""
+    """Yield each key with its most recent index entries, as of the revision to be hashed."""
     limit = newest_at(part.revision)
     with txn.cursor(tables.index) as cursor:
         more = cursor.set_range(part.start) if part.start else cursor.first()

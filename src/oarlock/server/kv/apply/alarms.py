@@ -24,7 +24,7 @@ _CHANGING = (
 )
 """Requests that CORRUPT forbids.
 
-Users, roles and alarms can be changed even while the CORRUPT alarm is active.
+The CORRUPT alarm does not block changes to users, roles or alarms.
 """
 
 

@@ -1,10 +1,10 @@
 """Applies the commands that change users, roles and tokens, and authorizes all commands.
 
 Permissions are checked when a command is applied, so a command is rejected if its user lost the permission
-after proposing it. Internal commands, and those that need no permission, are not checked.
+after proposing it. Authorization skips internal commands and commands that need no permission.
 
-While auth is enabled, a client's command carries the user name (`commands.sign`). If a command needs a
-permission but carries no user name, it was proposed before auth was enabled, and is rejected.
+While auth is enabled, a client's command carries the user name (`commands.sign`). A command that was proposed
+before auth was enabled has no user name, so it is rejected if it needs a permission.
 
 A rejected command raises `AuthRefused` and changes nothing.
 """
@@ -30,7 +30,7 @@ from oarlock.server.kv.results import AuthResult
 def enable(writer: Writer, request: rpc_pb2.AuthEnableRequest) -> AuthResult:
     """Enable auth.
 
-    The auth revision is not incremented, so authentication checks made at that revision remain valid.
+    Enabling auth does not increment the auth revision, so earlier authentications remain valid.
     """
     accounts = writer.accounts
     enabled, revision = accounts.state()
@@ -212,7 +212,7 @@ def _same_range(
 
 
 def _password(encoded: str) -> bytes:
-    """Decode the password's hash from base64, its form in requests. An empty hash matches no password."""
+    """Decode a request's base64-encoded password hash. An empty hash matches no password."""
     try:
         return base64.b64decode(encoded.replace("\r", "").replace("\n", ""), validate=True)
     except (binascii.Error, ValueError):
@@ -246,7 +246,7 @@ _ALLOWED_BY: dict[type, Callable[[AccessChecker, Any], None]] = {
 
 
 def check(writer: Writer, request: Any, data: bytes) -> None:
-    """Raise `AuthRefused` unless the user who proposed `data` is currently permitted to run `request`."""
+    """Raise `AuthRefused` unless the user named in the command is currently permitted to run `request`."""
     allow = _ALLOWED_BY.get(type(request))
     if allow is not None and writer.auth is not None:
         allow(AccessChecker(writer.reader, writer.tables, writer.auth, Caller(*signature(data))), request)

@@ -34,10 +34,10 @@ from oarlock.server.kv.results import CompactResult
 
 _REMOVAL = b"removal"
 _progress = struct.Struct(">QIQ")
-"""How far the removal of compacted records has come.
+"""The progress of removing compacted records.
 
-The fields are the next revision to scan (main, sub), and the `compact_revision` that the scan is working
-towards. A sub revision of `SUB_TOP` means that the scan is complete.
+The progress record holds the next revision to scan (main, sub), and the `compact_revision` at which the scan
+ends. A sub revision of `SUB_TOP` means that the scan is complete.
 """
 _NOT_STARTED = _progress.pack(0, SUB_TOP, 0)
 
@@ -54,7 +54,7 @@ def compact(writer: Writer, request: rpc_pb2.CompactionRequest) -> CompactResult
 
 
 def is_due(txn: lmdb.Transaction[bytes], tables: Tables, compact_revision: int) -> bool:
-    """Whether compacted records may remain to be removed."""
+    """Whether the store may still contain compacted records."""
     _, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_STARTED, tables.meta))
     return bool(compact_revision > walked or sub != SUB_TOP)
 

@@ -20,7 +20,7 @@ from oarlock.server.kv.results import DeleteResult, LeaseResult
 EXPIRED_KEYS = 10_000
 """An `Expire` command stops after deleting this many keys, and leaves other leases to the next command.
 
-Deleting that many keys takes about 50 ms, during which the member serves no requests. All keys of one lease
+A full `Expire` command takes about 50 ms, during which the member serves no requests. All keys of one lease
 are always deleted by the same command.
 """
 

@@ -1,9 +1,9 @@
 """Transactions: evaluate the compares, then run one of two branches at a single revision.
 
-The order is etcd's. First, all compares are evaluated against the state before the transaction. This includes
-the compares of the nested transactions that will run. Next, every operation is validated against the store.
-Finally the operations run, each seeing the effects of the previous ones. A rejected transaction therefore
-changes nothing.
+The order is etcd's. First, all compares are evaluated against the state before the transaction. The compares
+of nested transactions also see the state before the outer transaction. Next, every operation is validated
+against the store. Finally the operations run, each seeing the effects of the previous ones. A rejected
+transaction therefore changes nothing.
 
 Errors that do not depend on the store's state are found earlier, when the request arrives: see
 `oarlock.server.kv.apply.txn_validation`.

@@ -23,7 +23,8 @@ from oarlock.server.kv.requests import Put, Transaction
 NESTED_FACTOR = 64
 """Limit on the total number of operations in a transaction, as a multiple of --max-txn-ops.
 
-etcd has no such limit. Oarlock needs one because a member serves no requests while it applies a transaction.
+etcd does not limit the total number of nested operations. Oarlock limits it because a member serves no
+requests while it applies a transaction.
 """
 
 
@@ -48,7 +49,7 @@ def decode_txn(message: bytes, operations_max: int) -> Transaction:
 def _check_operations(transaction: Transaction, operations_max: int) -> int:
     """Validate each operation.
 
-    Return the number of writes in whichever branch of the transaction has more.
+    Return the larger of the two branches' write counts.
     """
     compares, success, failure = transaction.compares, transaction.success, transaction.failure
     longest = max(len(compares), len(success), len(failure))
@@ -84,8 +85,8 @@ def _check_branch(operations: Sequence[Any], nested_max: int) -> int:
 class _KeyIntervals:
     """The set of keys that a transaction writes, made of half-open intervals.
 
-    `_bounds` has the start and the end of each interval, in strictly ascending order. A key is therefore in
-    the set if an odd number of bounds are less than or equal to it.
+    `_bounds` has the start and the end of each interval, in strictly ascending order. A key is in the set if
+    an odd number of interval bounds are less than or equal to the key.
     """
 
     __slots__ = ("_bounds",)

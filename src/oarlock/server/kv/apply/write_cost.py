@@ -22,7 +22,7 @@ timeout of one second."""
 BYTES_MAX = 128 << 20
 """Maximum bytes of key-value pairs that one write may read."""
 PUT_KEYS = 4
-"""The cost of a put, in visited keys."""
+"""A put costs as much as visiting this many keys."""
 _FEW = 8
 """The cost is not estimated for transactions with at most this many compares and puts."""
 
@@ -31,7 +31,7 @@ Part = tuple[int, bytes, bytes, int, bool]
 """One operation of a write, as (fixed cost, key, range_end, revision, whether it reads records)."""
 
 _BY_VALUE = (rpc_pb2.Compare.VALUE, rpc_pb2.Compare.LEASE)
-"""Compare targets that the key index cannot answer, so that the full record must be read."""
+"""Compare targets that are missing from the key index, and require reading the full record."""
 
 
 def is_trivial(write: Write) -> bool:

@@ -5,7 +5,7 @@ transaction can continue with the next command.
 
 As in etcd, each change has a main revision and a sub revision. A command that changes anything increments the
 main revision, and all its changes share that number. The sub revision numbers the command's changes from 0.
-(A command that expires several leases counts as one command for each lease.)
+When one command expires several leases, each lease's deletions get their own main revision.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ _DELETE_BATCH = 1000
 _DELETION_BYTES = 250
 """Fixed file growth per deleted key, for the tombstone and the rewritten index page.
 
-The file also grows by `_DELETION_KEYS` times the key's length. The estimate was measured with keys of 10 to
-400 bytes.
+The file also grows by `_DELETION_KEYS` times the key's length. The file growth was measured with keys of 10
+to 400 bytes.
 """
 _DELETION_KEYS = 4
 
@@ -82,9 +82,9 @@ class Writer:
         hash_reports: the hash reports in this batch, each with its cluster time, for the corruption check.
         disks: the disk reports in this batch, as (member ID, whether its disk is full).
         changes: the changes to deliver to watchers. The changes are only collected if `collects_changes` is
-            set. auth: the users' permissions, including changes in this batch; None while auth is disabled.
-            reserve: called before a large change with its rough size in bytes, so that the file can grow
-            first.
+            set.
+        auth: the users' permissions, including changes in this batch; None while auth is disabled.
+        reserve: called before a large change with its rough size in bytes, so that the file can grow first.
     """
 
     __slots__ = (

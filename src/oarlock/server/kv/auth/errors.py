@@ -1,6 +1,7 @@
 """The exception that access control raises, and the possible reasons.
 
-The messages are for Oarlock's own logs; `oarlock.server.api.errors` has the texts that etcd's clients know.
+The messages are for Oarlock's own logs; `oarlock.server.api.errors` has the messages that etcd clients
+expect.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Checks a user's permissions, before a read is served and when a write is applied.
 
-While auth is enabled, `Auth` caches the permissions of each user until users or roles change. The checks are
-those of etcd's latest 3.5 releases. A user needs read permission for what a request returns, and write
+While auth is enabled, `Auth` caches the permissions of each user until users or roles change. The permission
+checks match the latest etcd 3.5 releases. A user needs read permission for what a request returns, and write
 permission for what it changes. To use a lease, a user needs write permission for all keys attached to it. In
 a transaction, the comparisons and the operations of both branches are checked.
 """
@@ -134,7 +134,7 @@ class AccessChecker:
             raise AuthRefused(AuthReason.DENIED)
 
     def _current_permissions(self) -> Permissions:
-        """Return the caller's permissions, if the auth revision is unchanged since the caller logged in.
+        """Return the caller's permissions, provided that the auth revision has not changed since login.
 
         The revision check keeps a JWT from remaining valid after its user is deleted.
         """

@@ -1,4 +1,4 @@
-"""`KeyRangeSet`: the keys that the permissions of all of a user's roles cover.
+"""`KeyRangeSet`: the union of the key ranges that a user's roles grant access to.
 
 As in etcd, adjacent and overlapping ranges are merged: a user who may read [a, c) through one role and [c, e)
 through another may request [b, d).

@@ -1,7 +1,7 @@
 """Stores users and roles.
 
 The `auth` table has one record for each user (`authpb.User`) and each role (`authpb.Role`). The table also
-holds the auth tokens (`oarlock.server.kv.auth.tokens`). One more record contains the auth revision, and
+holds the auth tokens (`oarlock.server.kv.auth.tokens`). A separate record stores the auth revision and
 whether auth is enabled. As in etcd, every change to users or roles increments the auth revision.
 
 `oarlock.server.kv.auth.permissions` derives a user's permissions from these records.
@@ -20,7 +20,7 @@ from oarlock.rpc.etcd_pb import auth_pb2
 from oarlock.server.kv.records import stored_key
 
 ROOT = "root"
-"""The name of the root user, which must exist before auth can be enabled, and of the root role."""
+"""The name of both the root user and the root role. Auth can only be enabled if the root user exists."""
 FIRST_AUTH_REVISION = 1
 
 _USER = b"u"

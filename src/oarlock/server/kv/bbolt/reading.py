@@ -21,8 +21,8 @@ class Database:
         data: the bytes of the file, usually a memory map of it.
 
     Raises:
-        InvalidFile: the data is not a bbolt file, or is corrupt. Corruption beyond the meta pages is only
-        detected on access.
+        InvalidFile: the data is not a bbolt file, or is corrupt. Corruption in any page other than the meta
+            pages is only detected when that page is read.
     """
 
     def __init__(self, data: bytes) -> None:

@@ -15,7 +15,7 @@ from oarlock.server.kv.records import Tables
 VALUE_MAX = 1900
 """Values above this size are stored on overflow pages, so defragmenting them frees no space."""
 HISTORY_MAX = 64
-"""Keys with more than this many versions have their own subtree, so defragmenting them frees no space."""
+"""A key with more than this many versions has its own subtree, so defragmenting the key frees no space."""
 
 
 class ResumePoint(msgspec.Struct, frozen=True):

@@ -46,13 +46,15 @@ _NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 _ID = (1 << 64) - 1
 """Lease IDs are signed, but varints in the WAL are decoded as unsigned."""
 _ACCESS = 0
-"""A pseudo lease ID that tracks whether auth is enabled. No real lease has this ID."""
+"""A placeholder in the set of lease IDs, which means that auth is enabled. No real lease has this ID."""
 
 _OLD_REQUEST = 2
-"""The field for an etcd v2 request, which etcd 3.4 uses to store members. In an entry that is itself a v2
-request, the same field number holds the method, such as PUT."""
+"""The field for an etcd v2 request, which etcd 3.4 uses to store members.
+
+If the whole WAL entry is a v2 request, this field number holds the method, such as PUT.
+"""
 _LEASES = {8: 2, 9: 1}
-"""For lease grants and revocations: maps the request's field number to that of the lease ID inside it."""
+"""For lease grants and revocations: maps the request's field number to the field number of its lease ID."""
 _GRANT = 8
 _ENABLE, _DISABLE = 1000, 1011
 """Fields of a request that enables or disables auth."""
@@ -80,7 +82,7 @@ def missing_writes(directory: Path, reached: int, leases: Collection[int], acces
         access_control: whether auth is enabled in the database.
 
     Raises:
-        StorageError: the WAL is corrupt or incomplete, so the number is unknown.
+        StorageError: the WAL is corrupt or incomplete, so the missing writes cannot be counted.
     """
     requests: dict[int, _Fields] = {}
     last = 0
@@ -112,7 +114,7 @@ class RestoredCluster(NamedTuple):
 
 
 def restored_cluster(directory: Path) -> RestoredCluster | None:
-    """Return the cluster in a freshly restored WAL; None if etcd created the WAL or has run on it since.
+    """Return the cluster that `etcdutl snapshot restore` wrote to a WAL; None if etcd has used the WAL.
 
     Raises:
         StorageError: the WAL is corrupt.
@@ -204,7 +206,7 @@ def _size_of(log: bytes, begin: int) -> int:
 
 
 def _number(fields: _Fields, field: int) -> int:
-    """Return the number in a field, or 0."""
+    """Return the value of an integer protobuf field, or 0 if the field is absent."""
     value = fields.get(field, 0)
     return value if isinstance(value, int) else 0
 

@@ -1,4 +1,4 @@
-"""Finds the free pages of a store's file, for which LMDB has no API.
+"""Finds the free pages of a store by parsing its file, because LMDB has no API for listing them.
 
 LMDB lists its free pages in a separate tree. Each key in LMDB's free-page tree is a transaction ID. The value
 is the number of pages that the transaction freed, followed by their page numbers. This module reads the tree
@@ -69,8 +69,8 @@ def freed(read: Read, head: bytes, page_size: int, after: int = -1) -> array[int
     With `after`, return only the pages freed after that transaction.
 
     This function is safe in any thread, as long as an open read transaction keeps the state of `head` from
-    being overwritten. If `after` is given, a read transaction must also be open on that transaction's state,
-    or some pages may have been reused. Raises `OSError`.
+    being overwritten. If `after` is given, the caller must also hold a read transaction with that ID, so that
+    LMDB cannot reuse the pages. Raises `OSError`.
     """
     root = _root(head, page_size)
     numbers = array("Q")

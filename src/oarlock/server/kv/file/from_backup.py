@@ -1,7 +1,7 @@
 """Creates a store from an Oarlock backup, an etcd snapshot, or an etcd member's database.
 
 A snapshot ends with the SHA-256 of everything before it. The database of a stopped etcd member,
-`member/snap/db`, has no such digest.
+`member/snap/db`, has no SHA-256 digest.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ DIGEST_BYTES = hashlib.sha256().digest_size
 _SECTOR_BYTES = 512
 """The size of an etcd database is a multiple of this number.
 
-Any extra bytes in a file show that a checksum is appended.
+A file whose size is not such a multiple ends with a checksum.
 """
 _HASHED_BYTES = 256 << 10
 """Number of bytes of a database that `fingerprint` reads.
@@ -103,7 +103,7 @@ def _from_etcd(backup: Path, directory: Path, verify: bool) -> None:
 
 @contextmanager
 def _database(path: Path) -> Iterator[tuple[Database, mmap.mmap]]:
-    """Open an etcd database, and raise `StorageError` for corruption found while it is open."""
+    """Open an etcd database. Inside the context, corruption errors are converted to `StorageError`."""
     if not path.stat().st_size:
         raise StorageError(f"{path}: is empty")
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:

@@ -95,7 +95,7 @@ def import_database(
 
 
 def _import(work: _Importer, directory: Path, map_bytes: int, release: Callable[[], None]) -> None:
-    """Write the store in chunks, and close it after each chunk to release the mapped memory."""
+    """Write the store in chunks, closing the store after each chunk to release its mapped memory."""
     complete, used = False, 0
     while not complete:
         with lmdb_env.open_at(directory, map_bytes) as env:
@@ -121,7 +121,7 @@ class _Importer:
         self._entries = self._index.entries()
         self._leases = lease_ids(source)
         self._leased: dict[bytes, int] = {}
-        """The current lease of each key that has one."""
+        """Maps each leased key to its current lease ID."""
         self._revision = state.FIRST_REVISION
 
     def close(self) -> None:

@@ -47,11 +47,11 @@ LONG_WRITE_NS = 60_000_000_000
 FREE_PARTS = 8
 """One growth step uses at most 1/FREE_PARTS of the free disk space.
 
-The step is never smaller than the free space that the map must keep.
+A growth step is never smaller than the headroom that the memory map must keep free.
 """
 _STEP_BYTES = 1 << 20
 PREFETCH_BYTES_MAX = 512 << 20
-"""Maximum bytes prefetched at startup, which takes a slow disk a few seconds."""
+"""Maximum bytes prefetched at startup. A slow disk reads this amount in a few seconds."""
 BACKOFF_SECONDS = 0.2
 """How long reader threads pause while the memory map is waiting to be enlarged."""
 
@@ -75,7 +75,7 @@ class MappedFile:
     size: int
     """The file size in bytes, excluding the preallocated tail."""
     awaits_snapshot = False
-    """Always false, because only the Raft log's disk can be waiting for a snapshot to free space."""
+    """Always false: writing a snapshot can free disk space for the Raft log, but not for the store."""
     _env: lmdb.Environment
     _tables: Tables
     _page_size: int
@@ -84,13 +84,13 @@ class MappedFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.mark: DirtyMarker = NoDirtyMarker()
-        """The dirty marker, which is notified of every write to the file."""
+        """Records each write to the file, so that the next start can tell whether the file is intact."""
         self.full = False
         """Whether the last attempt to enlarge the file in advance failed because the disk was full."""
         self._refused_at = 0
         """The file size at the last ENOSPC.
 
-        Enlarging the file is not retried until its used size has grown beyond this value.
+        The store retries enlarging its file once the used size exceeds this value.
         """
         self._closed = False
         self._reader: lmdb.Transaction[bytes] | None = None

@@ -24,7 +24,7 @@ from oarlock.server.kv.records import Tables
 SHRINK_BYTES = 64 << 20
 """A file is shrunk at startup only if it has at least this much free space."""
 SIZE_FACTOR = 1.25
-"""Size of the new file, relative to the pages in use.
+"""Ratio of the new file's size to the size of the pages in use.
 
 The copy is packed more densely than the original. If the copy still does not fit, the old file is kept.
 """

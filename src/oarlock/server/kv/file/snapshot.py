@@ -3,8 +3,8 @@
 **Format.** A snapshot is a point-in-time copy of LMDB's file, up to the last page in use. LMDB never changes
 a page that a read transaction can see, so an open read transaction *pins* the state of that moment. A worker
 thread reads the pages sequentially while the store applies further commands. LMDB's two meta pages are an
-exception, because they are changed in place. They are therefore read before the store applies any further
-command. In place of free pages, the copy has zeros, which take no disk space.
+exception, because they are changed in place. The meta pages are therefore read before the store applies any
+further command. In place of free pages, the copy has zeros, which take no disk space.
 
 **Advancing the pin.** While a read transaction is open, LMDB cannot reuse pages that are freed later, and
 each put frees about one page. If one read transaction stayed open for the whole copy, a busy store would grow
@@ -62,8 +62,10 @@ The restored store need not be durable yet, but one large writeback would stall 
 seconds.
 """
 _PIECES_UNTIL_RETRY = 4
-"""Chunks to copy before trying again to keep freed pages in memory, if there were too many. Every copied
-chunk leaves fewer pages to keep in memory."""
+"""Number of chunks to copy before retrying, after the freed pages have exceeded `RESCUED_BYTES_MAX`.
+
+Every copied chunk leaves fewer pages to keep in memory.
+"""
 META_PAGES = 2
 
 
@@ -189,7 +191,7 @@ class StoreCapture:
 
 
 class _PageOverlay:
-    """Tracks the pages in which a snapshot differs from the live file: free ones, and those kept in memory.
+    """Tracks the pages where a snapshot differs from the live file: free pages and pages saved in memory.
 
     Recently used pages are read through a separate mmap. With one system call per page, the thread would wait
     for the GIL thousands of times.
@@ -287,7 +289,7 @@ def prepare(
 
     Args:
         applied_index_of: reads the applied index from the store. The function may raise `DataDirError`.
-            map_bytes: minimum size of the map.
+        map_bytes: minimum size of the map.
 
     Raises:
         StorageError: the chunks are not a complete store, or there is no space.
