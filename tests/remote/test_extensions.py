@@ -12,8 +12,11 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Queue
+from oarlock.errors import OarlockError
+from oarlock.library.checked_machine import state_sums
 from oarlock.library.remote.messages import StatusUpdate
 from oarlock.library.shared.access import SharedLink
+from oarlock.machine.lock_table import LockTable
 from oarlock.node.rules import LossCause
 from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion
 from oarlock.server.processes import HOST
@@ -102,3 +105,57 @@ async def test_no_extension_is_sent_to_a_shared_member_of_0_1(
         if process := member_in(directory):
             os.kill(process, signal.SIGTERM)
             await eventually(partial(has_ended, directory))
+
+
+async def test_a_member_that_cannot_apply_still_changes_the_data_format(members: Members) -> None:
+    await members.start("abc", serve=None, auto_upgrade=False)
+    leader = members.running[members.running["c"].leader]
+    name = next(name for name, each in members.running.items() if each is not leader)
+
+    async def announced() -> bool:
+        return all(leader.status().machine.members.values())
+
+    async def marked() -> bool:
+        return DataDir.identity(members.directory / name).format_version == 3
+
+    await eventually(announced)
+    members.running[name]._access.running().halt(OarlockError("for this test"))
+    await leader.upgrade()
+    await eventually(marked)
+    assert not members.running[name]._adapter.extensions.enabled
+
+
+@pytest.mark.parametrize("damage", ["token", "ttl"])
+async def test_a_member_with_other_locks_or_ttls_is_repaired(
+    members: Members, damage: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oarlock.library.replica_check.INTERVAL", 0.05)
+    monkeypatch.setattr("oarlock.library.replica_check.STATE_INTERVAL", 0.05)
+    await members.start("abc")
+    leader = members.running[members.running["c"].leader]
+    follower = next(each for each in members.running.values() if each is not leader)
+    settings, adapter = follower.part(follower.machine.settings), follower._adapter
+    await settings.submit(Dict.set, "k", 1, ttl=3600)
+    right = state_sums(adapter)
+    if damage == "token":
+        adapter.extensions.locks.last_token += 1
+    else:
+        adapter.extensions.deadlines["settings."].by_key.clear()
+    assert state_sums(adapter) != right
+    await leader.part(leader.machine.settings).submit(Dict.pop, "absent", None)
+
+    async def repaired() -> bool:
+        return state_sums(adapter) == right
+
+    await eventually(repaired)
+
+
+async def test_an_operator_can_skip_fencing_tokens(members: Members) -> None:
+    await members.start()
+    client = members.connect()
+    for highest in (b"1000", b"5"):
+        await client._access.call_with_json("oarlock/locks.skip_tokens", [highest], {})
+    with pytest.raises(oarlock.CommandFailed, match="at most"):
+        await client._built_in_locks().submit(LockTable.skip_tokens, 2**63 - 1)
+    async with client.lock("door") as held:
+        assert held.token == 1001

@@ -20,6 +20,7 @@ from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.host.clock import monotonic
 from oarlock.library.backups import read_backup, write_backup
 from oarlock.library.checksum_files import DIRECTORY, ChecksumFiles, RecordedChecksums, read_checksums
+from oarlock.library.extension_checksums import extension_sums
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.bytes_adapter import BytesAdapter, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, first_conflict
@@ -62,6 +63,7 @@ class CheckedMachine:
         files: The checksum files, which are opened when the first entry is applied.
         halted: Returns why the state must not go into a snapshot, or None.
         on_extended: Called once when the extensions are enabled, before any later result is acknowledged.
+        extended: Whether `mark_extended` has called `on_extended`.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
@@ -72,7 +74,7 @@ class CheckedMachine:
         self.files: ChecksumFiles | None = None
         self.halted: Callable[[], OarlockError | None] = lambda: None
         self.on_extended: Callable[[], None] = lambda: None
-        self._extended = False
+        self.extended = False
         self.closing = False
         self.snapshot_problem = ""
         self._data_dir = data_dir
@@ -149,8 +151,8 @@ class CheckedMachine:
 
     def install(self, prepared: Any, applied_index: int) -> None:
         self.adapter.install(prepared, applied_index)
-        if self.adapter.extensions.enabled and not self._extended:
-            self._report_extended()
+        if self.adapter.extensions.enabled and not self.extended:
+            self.mark_extended()
         self._stops = {index: calls for index, calls in self._stops.items() if index > applied_index}
         self._equal_at, self.snapshot_problem = applied_index, ""
 
@@ -203,8 +205,8 @@ class CheckedMachine:
         adapter = self.adapter
         first = adapter.applied_index + 1
         results = adapter.apply(commands, applied_index)
-        if adapter.extensions.enabled and not self._extended:
-            self._report_extended()
+        if adapter.extensions.enabled and not self.extended:
+            self.mark_extended()
         if sums := adapter.fingerprints.between(first, applied_index):
             if self._recorded.results:
                 self._check_results(first, sums)
@@ -212,9 +214,9 @@ class CheckedMachine:
                 self.files.add_results(first, sums)
         return results
 
-    def _report_extended(self) -> None:
+    def mark_extended(self) -> None:
         self.on_extended()
-        self._extended = True
+        self.extended = True
 
     def _check_results(self, first: int, sums: bytes) -> None:
         recorded, end = self._recorded.results, first + len(sums) // SUM_BYTES
@@ -258,6 +260,7 @@ def state_sums(machine: MachineAdapter) -> StateSums:
     """Compute the checksums of the current state. This call blocks. Raises `CaptureFailed`."""
     sums: StateSums = {}
     if (capture := machine.capture_state()) is not None:
+        sums = extension_sums(machine)
         try:
             for _ in capture.add_checksums(sums):
                 pass

@@ -28,6 +28,7 @@ import msgspec
 
 from oarlock.host.clock import monotonic
 from oarlock.library.checked_machine import NAMES_MAX, CheckedMachine
+from oarlock.library.extension_checksums import extension_sums
 from oarlock.library.in_thread import in_thread
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.library.repair import Repair
@@ -112,7 +113,7 @@ class ReplicaCheck:
         """The latest index at which all running members had the same state."""
         self._wanted = 0
         """The index at which the state is to be captured, or 0."""
-        self._captured: asyncio.Queue[tuple[int, int, StateCapture]] = asyncio.Queue()
+        self._captured: asyncio.Queue[tuple[int, int, StateCapture, StateSums]] = asyncio.Queue()
         self._summing = False
         self._sums: tuple[int, StateSums] | None = None
         """The latest state checksums, with the state machine's `changed_at` when they were taken."""
@@ -254,14 +255,14 @@ class ReplicaCheck:
         with suppress(CaptureFailed):  # the next snapshot reports it
             if (capture := self._machine.capture_state()) is not None:
                 self._summing = True
-                self._captured.put_nowait((index, changed_at, capture))
+                self._captured.put_nowait((index, changed_at, capture, extension_sums(self._machine)))
         self._cost = time.thread_time() - began
 
     async def _sum_states(self) -> None:
         while True:
-            index, changed_at, capture = await self._captured.get()
+            index, changed_at, capture, built_in = await self._captured.get()
             try:
-                sums = await in_thread(self._sum, capture)
+                sums = await in_thread(self._sum, capture) | built_in
             except CaptureFailed:
                 continue
             finally:

@@ -19,6 +19,8 @@ OWNERS_MAX = 10_000
 """Limit on the permits of one semaphore, and on its waiters."""
 NAME_MAX = 1024
 """Limit on the characters in the name of a lock or an owner."""
+TOKEN_MAX = 1 << 62
+"""Limit for `skip_tokens`, so that later tokens still fit into a signed 64-bit integer."""
 WAITING = 0
 """The result of `turn` for an owner that has to keep waiting."""
 
@@ -94,6 +96,14 @@ class LockTable(StateMachine):
         self._current(name)
         return grant is not None and grant.until > now()
 
+    @command
+    @extension()
+    def skip_tokens(self, highest: int) -> None:
+        """Make all future fencing tokens greater than `highest`, for example after a restore."""
+        if highest > TOKEN_MAX:
+            raise UsageError(f"a fencing token can be at most {TOKEN_MAX}, not {highest}")
+        self.last_token = max(self.last_token, highest)
+
     @query
     def turn(self, name: str, owner: str) -> int | None:
         """Return the owner's fencing token, `WAITING`, or None if the owner should call `acquire` again."""
@@ -114,6 +124,9 @@ class LockTable(StateMachine):
         semaphore = self.semaphores.get(name)
         holders = {} if semaphore is None else semaphore.holders
         return {owner: grant for owner, grant in holders.items() if not has_passed(grant.until)}
+
+    def has_waiters(self, name: str) -> bool:
+        return name in self.semaphores and bool(self.semaphores[name].waiters)
 
     def next_in_line(self, name: str) -> list[str]:
         """Return the owners for which `turn` may have a new result after a command by another owner."""

@@ -1,0 +1,36 @@
+"""Checksums of the built-in locks and of the TTLs, which are not part of a state machine's `snapshot`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from zlib import crc32
+
+import msgspec
+
+from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine.extensions import BUILT_IN
+from oarlock.machine.parts import parts_of
+from oarlock.machine.snapshot import StateSums
+
+
+def extension_sums(adapter: MachineAdapter) -> StateSums:
+    """Return the checksums of the extensions: none until they are enabled, because 0.1 has none."""
+    extensions, encode = adapter.extensions, msgspec.msgpack.encode
+    if not extensions.enabled:
+        return {}
+    sums = {f"{BUILT_IN}locks": crc32(encode((extensions.locks.last_token, extensions.locks.semaphores)))}
+    for prefix in _expiring(adapter.machine, ""):
+        deadlines = extensions.deadlines.get(prefix)
+        times = {} if deadlines is None else deadlines.by_key
+        # Equal keys can differ in their order and encoding, so only the times count.
+        total = sum(map(crc32, map(encode, times.values())))
+        sums[f"{BUILT_IN}{prefix}ttls"] = crc32(b"%d %d" % (len(times), total))
+    return sums
+
+
+def _expiring(machine: StateMachine, prefix: str) -> Iterator[str]:
+    """Yield the prefix of each battery whose keys can expire."""
+    if hasattr(machine, "__oarlock_expire__"):
+        yield prefix
+    for name, part in parts_of(machine).items():
+        yield from _expiring(part, f"{prefix}{name}.")
