@@ -28,7 +28,7 @@ PROGRAMS = {
     ("lock", "oarlock"): """
 from oarlock.sync import connect
 from remote_members import Bench
-client = connect(Bench, endpoints, request_timeout=60)
+client = connect(Bench, endpoints)
 def step():
     with client.lock("door"):
         pass
@@ -45,7 +45,7 @@ def step():
     ("queue", "oarlock"): """
 from oarlock.sync import connect
 from remote_members import Bench, Queue
-client = connect(Bench, endpoints, request_timeout=60)
+client = connect(Bench, endpoints)
 queue = client.part(client.machine.items)
 def step():
     queue.submit(Queue.put, b"item")
@@ -124,6 +124,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=10)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--warm-up", type=float, default=20, help="seconds per load, for Java's compiler")
+    parser.add_argument("--loads", nargs="+", default=["lock", "queue"], choices=["lock", "queue"])
     parser.add_argument("--directory", help="for the data of both clusters")
     options = parser.parse_args()
     with (
@@ -133,7 +134,7 @@ def main() -> None:
         zookeeper(Path(directory), ports) as theirs,
     ):
         endpoints = {"oarlock": ",".join(ours), "kazoo": theirs}
-        for load in ("lock", "queue"):
+        for load in options.loads:
             rate(PROGRAMS[load, "kazoo"], theirs, options.workers, options.warm_up)
             rates: dict[str, list[float]] = {name: [] for name in endpoints}
             for _ in range(options.rounds):

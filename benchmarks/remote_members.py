@@ -39,7 +39,7 @@ def members(directory: Path, ports: PortReservation) -> Iterator[dict[str, subpr
 
 
 def usage(process: Any) -> tuple[float, dict[str, int]]:
-    """Return a member's CPU seconds and log entries by command since the last call. "" is a keepalive."""
+    """Return a member's CPU seconds and log entries by command since the last call. "": of a session."""
     print(file=process.stdin, flush=True)
     seconds, entries = json.loads(process.stdout.readline())
     return seconds, entries

@@ -26,12 +26,15 @@ from oarlock.server.processes import PortReservation
 
 SAMPLES = 20
 PAUSE_SECONDS = 0.03
+RENEWAL_SECONDS = {"lock": 10, "item": 20, "key": 2}
+"""The clients start over this period: the interval of their log entries, if they write any."""
 
 
-async def measure(kind: str, processes: dict[str, Any], count: int, seconds: float, spread: float) -> None:
+async def measure(kind: str, processes: dict[str, Any], count: int, seconds: float) -> None:
     def connect() -> oarlock.RemoteClient[Bench]:
-        return oarlock.connect(Bench, list(processes), request_timeout=60)
+        return oarlock.connect(Bench, list(processes))
 
+    spread = RENEWAL_SECONDS[kind]
     driver, clients = connect(), [connect() for _ in range(count)]
     keys, items = driver.part(driver.machine.keys), driver.part(driver.machine.items)
     woken: asyncio.Queue[tuple[float, oarlock.Lock | None]] = asyncio.Queue()
@@ -51,7 +54,7 @@ async def measure(kind: str, processes: dict[str, Any], count: int, seconds: flo
 
     lock: Any = await driver.lock("door").__aenter__() if kind == "lock" else None
     tasks = [asyncio.create_task(wait(*each)) for each in enumerate(clients)]
-    await asyncio.sleep(spread + 2)
+    await asyncio.sleep(spread * (2 if kind == "item" else 1) + 2)  # a session skips its first keepalive
     for process in processes.values():
         usage(process)
     await asyncio.sleep(seconds)
@@ -76,7 +79,7 @@ async def measure(kind: str, processes: dict[str, Any], count: int, seconds: flo
     commit, wake = statistics.median(commits), statistics.median(wakes)
     print(f"{count} clients wait for {'an' if kind == 'item' else 'a'} {kind}")
     print(f"  CPU of the members    {', '.join(f'{100 * each / seconds:.1f} %' for each, _ in used)}")
-    entries = ", ".join(f"{number} {name or 'keepalive'}" for name, number in used[0][1].items())
+    entries = ", ".join(f"{number} {name or 'session keepalives'}" for name, number in used[0][1].items())
     print(f"  log entries           {entries or 'none'}")
     print(f"  commit                {1000 * commit:.2f} ms")
     print(
@@ -104,9 +107,7 @@ def main() -> None:
         members(Path(directory), ports) as processes,
     ):
         for kind in options.kinds:
-            asyncio.run(
-                measure(kind, processes, options.clients, options.seconds, 10 if kind == "lock" else 2)
-            )
+            asyncio.run(measure(kind, processes, options.clients, options.seconds))
 
 
 if __name__ == "__main__":

@@ -31,6 +31,7 @@ from oarlock.library.methods import Methods
 from oarlock.library.safeguards import Safeguards
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
+from oarlock.machine.calls import decode_call
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.commands import CommandTable
 from oarlock.raft import Configuration, NodeId, Role
@@ -328,6 +329,8 @@ class LocalAccess(MemberAccess):
                 command = self.commands.admit(command, self._machine.version)
             except WrongVersion:
                 return self.send(command, timeout)
+        if self.frontend.waits.workers:
+            self.frontend.waits.anticipate(decode_call(command))
         # `Runtime.submit` would add a coroutine and a `partial`: four objects for the garbage collector.
         future = self._own_loop.create_future()
         runtime.propose(command, MethodType(settle, future), True, timeout)

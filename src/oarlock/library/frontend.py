@@ -17,6 +17,7 @@ from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, WrongVersion
 from oarlock.library.changes import StateChange, change_since
 from oarlock.library.members import disconnected_peers
 from oarlock.library.methods import Methods
+from oarlock.library.proposer import Proposer
 from oarlock.library.waits import Waits
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.machine.bytes_adapter import BytesAdapter
@@ -48,6 +49,7 @@ class Frontend:
         self.machine = machine
         self.methods = Methods(machine)
         self.waits = Waits(self)
+        self._proposer = Proposer(runtime, machine, self.waits)
         self._rollout = rollout
         self._trusted = trusted
         self._loop = asyncio.get_running_loop()
@@ -74,7 +76,7 @@ class Frontend:
                     raise
                 await self._await_version(rejection, timeout)
             else:
-                return await self.runtime.submit(command, True, timeout)
+                return await self._proposer.submit(command, timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
 
     async def enable_extensions(self, timeout: float, *, by_operator: bool = False) -> str:

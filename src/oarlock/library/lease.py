@@ -87,7 +87,9 @@ class Lease(ABC):
         self._ended = ""
         self._block = asyncio.timeout(None)
         await self._block.__aenter__()
-        self._renewing = self._loop.create_task(self._keep_alive())
+        # Most blocks end before their first renewal, and a timer is cheaper than a task.
+        self._renewing: asyncio.TimerHandle | asyncio.Task[None]
+        self._renewing = self._loop.call_at(self._renewed_at + RENEW_AFTER * self._ttl, self._start_renewing)
         return self
 
     async def __aexit__(
@@ -141,6 +143,9 @@ class Lease(ABC):
                     return await request()
                 except OUTAGE:
                     await asyncio.sleep(PAUSE_SECONDS)
+
+    def _start_renewing(self) -> None:
+        self._renewing = self._loop.create_task(self._keep_alive())
 
     async def _keep_alive(self) -> None:
         try:

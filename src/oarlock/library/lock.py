@@ -19,6 +19,7 @@ from oarlock.batteries.locks import Locks
 from oarlock.errors import OarlockError, RequestTimeout, UsageError
 from oarlock.library.leadership import is_interruption
 from oarlock.library.lease import ABANDON_SECONDS, RENEW_AFTER, Lease
+from oarlock.library.waits import EARLY
 from oarlock.library.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
 from oarlock.machine import encode_query
 from oarlock.machine.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
@@ -102,7 +103,7 @@ class Lock(Lease):
                 elif not self._is_fresh:
                     self._count_stale_grant(clock() - sent_at)
                 if token is None and waits:
-                    token = await self._await_turn(min(sent_at + RENEW_AFTER * self._ttl, deadline))
+                    token = await self._await_turn(deadline)
                 if token and self._is_fresh:  # a grant inherits the lease of the place in the wait queue
                     return int(token)
             if clock() >= deadline:
@@ -112,8 +113,11 @@ class Lock(Lease):
         """Wait for the lock. Return its fencing token, or a false value if `acquire` has to be retried."""
         table, turn = self._table, WAITING
         call = encode_query(table.machine, self._kind.turn, (self.name, self.owner), {}, prefix=table._prefix)
-        while turn == WAITING and (seconds := deadline - self._loop.time()) > 0:
-            turn = await wait_while_zero(table._access, call, seconds)
+        interval = RENEW_AFTER * self._ttl
+        due = self._renewed_at + interval
+        # If the member ends a wait early, renew now, together with the other waiters.
+        while turn == WAITING and (now := self._loop.time()) < min(due - EARLY * interval, deadline):
+            turn = await wait_while_zero(table._access, call, min(due, deadline) - now)
         return turn
 
     def _renew(self) -> Awaitable[bool]:

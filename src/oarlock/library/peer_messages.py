@@ -13,7 +13,7 @@ from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 
 
-def subscribe(runtime: Runtime, kinds: Any, receive: Callable[[NodeId, Any], None]) -> None:
+def subscribe(runtime: Runtime, kinds: Any, receive: Callable[[NodeId, Any], object]) -> None:
     """Pass each message of the given struct types to `receive`, if its sender is a member."""
     decode = msgpack_decoder(kinds).decode
 

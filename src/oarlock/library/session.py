@@ -50,6 +50,7 @@ P = ParamSpec("P")
 
 _RESUME = "resume the session with `resume_session` of a Replica that runs here"
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.05, 1.0
+_NO_TIMEOUT = contextlib.nullcontext()
 _ATTEMPT_SECONDS = 2.0
 """How long to wait for a response before retrying a command."""
 
@@ -159,7 +160,7 @@ class Session(Generic[M]):
             Refused: The command was not executed. The command can be retried with a new serial number.
         """
         try:
-            async with asyncio.timeout_at(deadline):
+            async with asyncio.timeout_at(deadline) if self._capacity.locked() else _NO_TIMEOUT:
                 await self._capacity.acquire()
         except TimeoutError:
             raise RequestTimeout(request_timeout, outcome_unknown=False) from None

@@ -4,6 +4,9 @@ A caller passes a query and a digest of the last result that it has seen. The me
 after each batch of commands that can affect it (`oarlock.batteries.topics`), and when a deadline on which the
 result depends has passed. Callers with the same query share one evaluation. Waiting writes nothing to the
 log.
+
+A queue worker needs a command of its own to claim an item. It is therefore woken as soon as a `put` is
+proposed, so that its `get` can join that commit (`oarlock.library.proposer`) or overlap it.
 """
 
 from __future__ import annotations
@@ -18,18 +21,26 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from oarlock.batteries.queue import Queue
 from oarlock.batteries.topics import affected_by
 from oarlock.errors import DECODE_ERRORS, Busy, RequestError, Stopped
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.peer_messages import send, subscribe
+from oarlock.machine.calls import Call, decode_call
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.extensions import LOCKS
+from oarlock.raft.types import COMMAND
+from oarlock.runtime.proposals import TAG_BYTES
 
 if TYPE_CHECKING:
     from oarlock.library.frontend import Frontend
 
 WAITERS_MAX = 100_000
 """Limit on the callers that wait on one member."""
+EARLY = 0.1
+"""A long wait may time out early by this fraction of its timeout."""
+_GRID_SECONDS = 0.5
+"""Long waits time out at multiples of this cluster time, so that their callers' renewals share commits."""
 _STOPPED = "this member has stopped"
 _CHECK_SECONDS = 0.25
 """How often to check whether the member has stopped or halted."""
@@ -39,6 +50,9 @@ _FOLLOWER_SECONDS = 0.5
 """How long a follower waits for the leader to expire keys before it triggers the expiry itself."""
 _RATION_SECONDS = 0.1
 """How long a woken caller may take to claim a queue item before the next caller is woken."""
+_UNAPPLIED_MAX = 16
+"""How many unapplied entries are searched for claims of queue items."""
+_ONE_ITEM = msgspec.msgpack.encode(1)
 _SLOW_SECONDS, _SLOW_FACTOR = 0.002, 4
 """After a slow round of query evaluations, the member pauses proportionally, so as not to starve commands."""
 _EXPEDITED_ENTRIES, _EXPEDITE_SECONDS = 1000, 1.0
@@ -49,9 +63,19 @@ class Waiting(msgspec.Struct, frozen=True, tag="waiting"):
     """Asks the leader to send commit index updates without delay, because callers wait on this follower."""
 
 
+class ItemProposed(msgspec.Struct, frozen=True, tag="item"):
+    """Asks a member to wake a worker of the queue with this prefix, because the sender has no idle worker."""
+
+    prefix: str
+
+
 def digest(encoded: bytes) -> bytes:
     """Return the digest of an encoded result, with which a caller identifies the last result it saw."""
     return blake2b(encoded, digest_size=16).digest()
+
+
+ZERO = digest(msgspec.msgpack.encode(0))
+"""The known result of a caller that waits for a lock or an item."""
 
 
 def time_out(future: asyncio.Future[Any]) -> None:
@@ -63,7 +87,7 @@ def time_out(future: asyncio.Future[Any]) -> None:
 class _Group:
     """The callers that wait on the same query, oldest first, each with the digest of its last result."""
 
-    __slots__ = ("prefix", "query", "rationed", "retry", "valid_until", "waiters")
+    __slots__ = ("prefix", "query", "rationed", "retry", "valid_until", "waiters", "woken")
 
     def __init__(self, query: PreparedQuery, prefix: str, rationed: bool) -> None:
         self.query = query
@@ -72,10 +96,16 @@ class _Group:
         self.waiters: dict[asyncio.Future[bytes | None], bytes] = {}
         self.valid_until = math.inf
         self.retry: asyncio.TimerHandle | None = None
+        self.woken = 0
+        """How many woken workers have yet to claim their item."""
 
 
 class Waits:
-    """The callers that wait on one member. Also proposes the log entries that expire keys and leases."""
+    """The callers that wait on one member. Also proposes the log entries that expire keys and leases.
+
+    Attributes:
+        workers: The callers that wait for an item, by the prefix of their queue.
+    """
 
     def __init__(self, frontend: Frontend) -> None:
         self._frontend = frontend
@@ -84,6 +114,9 @@ class Waits:
         machines = frontend.methods.machines.items()
         self._batteries = {name: each for name, each in machines if _is_ours(each)}
         """The built-in batteries, which are self-contained. Other methods may touch the whole state."""
+        self._queues = {f"{name}put": (name, each) for name, each in machines if isinstance(each, Queue)}
+        """The prefix and the battery of each queue, by the name of its `put` command."""
+        self.workers: dict[str, _Group] = {}
         self._groups: dict[tuple[bytes, bool], _Group] = {}
         self._index: dict[str, dict[Hashable | None, dict[_Group, None]]] = {}
         """The groups of waiting callers, indexed by the prefix of the queried part and by topic."""
@@ -102,6 +135,7 @@ class Waits:
         self._machine.extensions.on_deadline = self._set_alarm
         runtime = frontend.runtime
         subscribe(runtime, Waiting, lambda sender, _: runtime.raft.expedite(sender, _EXPEDITED_ENTRIES))
+        subscribe(runtime, ItemProposed, lambda _, message: self._wake_worker(message.prefix))
 
     def __len__(self) -> int:
         return self._count
@@ -120,6 +154,8 @@ class Waits:
         Args:
             known: The `digest` of the known result. b"": return the current result, linearizably.
             rationed: The query returns a number of available items, and only that many callers are woken.
+                The number may include an item that is not committed yet.
+            timeout: The timeout in seconds: see `EARLY`.
             after: A log index that the caller has seen, perhaps on another member. The query never reads a
                 state older than this index.
             drain: Waits until the caller can receive a result.
@@ -142,6 +178,8 @@ class Waits:
         group = self._groups.get((call, rationed)) or self._add(call, query, rationed)
         self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
         future: asyncio.Future[bytes | None] = self._loop.create_future()
+        if EARLY * timeout >= _GRID_SECONDS:
+            timeout -= (frontend.time + timeout) % _GRID_SECONDS
         timer = self._loop.call_later(timeout, time_out, future)
         group.waiters[future] = known
         self._count += 1
@@ -154,6 +192,24 @@ class Waits:
             del group.waiters[future]
             if not group.waiters:
                 self._remove(call, group)
+
+    def anticipate(self, call: Call) -> bool:
+        """Wake a worker if a command that is about to be proposed adds an item without a delay.
+
+        Returns:
+            Whether a worker of this member was woken.
+        """
+        if call.name not in self._queues:
+            return False
+        prefix, queue = self._queues[call.name]
+        found = self._machine.commands.by_name.get(call.name)
+        if found is None or len(call.arguments) > found.spec.plain_arguments:
+            return False
+        if self._wake_worker(prefix):
+            return True
+        if not len(queue):  # otherwise, the workers are probably busy
+            send(self._frontend.runtime, ItemProposed(prefix), self._frontend.runtime.others)
+        return False
 
     async def run(self) -> None:
         """Advance the cluster time at deadlines; fail waiters if the member stops. Runs until cancelled."""
@@ -188,11 +244,15 @@ class Waits:
         group = _Group(query, query.prefix if query.prefix in self._batteries else "", rationed)
         self._groups[call, rationed] = group
         self._index.setdefault(group.prefix, {}).setdefault(query.topic, {})[group] = None
+        if rationed:
+            self.workers[query.prefix] = group
         self._machine.on_change = self._on_change
         return group
 
     def _remove(self, call: bytes, group: _Group) -> None:
         del self._groups[call, group.rationed]
+        if self.workers.get(group.query.prefix) is group:
+            del self.workers[group.query.prefix]
         if group.retry is not None:
             group.retry.cancel()
         topics = self._index[group.prefix]
@@ -216,6 +276,8 @@ class Waits:
         """Mark the queries that a command may have affected. Called while a batch is being applied."""
         part, dot, command = name.rpartition(".")
         prefix = part + dot
+        if command == "get" and (workers := self.workers.get(prefix)) is not None:
+            workers.woken = max(workers.woken - 1, 0)
         if not name or prefix not in self._batteries:
             self._dirty_prefixes.update((each, None) for each in self._index if each != LOCKS or not name)
         else:
@@ -258,7 +320,7 @@ class Waits:
         if (seconds := self._loop.time() - began) > _SLOW_SECONDS:
             self._not_before = began + seconds + min(_SLOW_FACTOR * seconds, _CHECK_SECONDS)
 
-    def _evaluate(self, group: _Group) -> None:
+    def _evaluate(self, group: _Group, overdue: bool = False) -> None:
         if not group.waiters:
             return
         try:
@@ -268,20 +330,51 @@ class Waits:
             self._fail([group], error)
             return
         self._set_validity(group, clock.valid_until)
-        current, limit = digest(result), None
-        if group.rationed:
-            limit = _available(result)
-            if limit != 0 and group.retry is None:
-                group.retry = self._loop.call_later(_RATION_SECONDS, self._retry, group)
+        limit = _available(result) if group.rationed else None
+        if limit:
+            self._retry_later(group)
+            if not overdue:
+                limit = max(limit - max(group.woken, self._unapplied_claims(group.query.prefix)), 0)
+        self._wake(group, result, limit)
+
+    def _wake(self, group: _Group, result: bytes, limit: int | None) -> int:
+        """Pass a result to at most `limit` callers that do not know it yet, and return their number."""
+        current = digest(result)
         outdated = (
             future for future, known in group.waiters.items() if known != current and not future.done()
         )
-        for future in islice(outdated, limit):
+        woken = list(islice(outdated, limit))
+        for future in woken:
             future.set_result(result)
+        group.woken += len(woken)
+        return len(woken)
+
+    # ---- Queue workers
+
+    def _wake_worker(self, prefix: str) -> bool:
+        """Wake a worker for an item that is being committed. Return whether a worker was waiting."""
+        if (group := self.workers.get(prefix)) is None:
+            return False
+        self._retry_later(group)
+        return bool(self._wake(group, _ONE_ITEM, 1))
+
+    def _unapplied_claims(self, prefix: str) -> int:
+        """Count the `get` commands of a queue that are in the log, but not applied yet."""
+        log, count = self._frontend.runtime.raft.log, 0
+        first = max(self._machine.applied_index + 1, log.first_index, log.last_index + 1 - _UNAPPLIED_MAX)
+        for entry in map(log.entry, range(first, log.last_index + 1)):
+            with suppress(*DECODE_ERRORS):
+                count += entry.kind is COMMAND and decode_call(entry.data[TAG_BYTES:]).name == f"{prefix}get"
+        return count
+
+    def _retry_later(self, group: _Group) -> None:
+        if group.retry is None:
+            group.retry = self._loop.call_later(_RATION_SECONDS, self._retry, group)
 
     def _retry(self, group: _Group) -> None:
-        group.retry = None
-        self._evaluate(group)
+        """Wake workers for the items that are still available, in case their claims have failed."""
+        group.retry, group.woken = None, 0
+        self._evaluate(group, overdue=True)
 
     # ---- Deadlines
 

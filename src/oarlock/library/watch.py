@@ -11,11 +11,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Generic, TypeVar
 
-import msgspec
-
 from oarlock.errors import Busy, OutcomeUnknown, RequestTimeout
 from oarlock.library.access import Access
-from oarlock.library.waits import digest
+from oarlock.library.waits import ZERO, digest
 
 R = TypeVar("R")
 
@@ -25,7 +23,6 @@ PAUSE_SECONDS = 0.05
 """Delay before retrying after a transient error."""
 WAIT_SECONDS = 60.0
 """How long one request waits on a member before it is renewed."""
-_ZERO = digest(msgspec.msgpack.encode(0))
 
 
 class Watch(Generic[R]):
@@ -72,7 +69,7 @@ class Watch(Generic[R]):
 async def wait_while_zero(access: Access, call: bytes, seconds: float, *, rationed: bool = False) -> Any:
     """Wait up to `seconds` for a query to return something other than 0, and return its result."""
     try:
-        encoded = await access.wait(call, _ZERO, rationed, min(max(seconds, 0.001), WAIT_SECONDS))
+        encoded = await access.wait(call, ZERO, rationed, min(max(seconds, 0.001), WAIT_SECONDS))
     except OUTAGE:
         await asyncio.sleep(PAUSE_SECONDS)
         return 0
