@@ -15,7 +15,6 @@ from oarlock.node.history import write_history
 from oarlock.node.rules import LossCause, State
 from oarlock.node.suspect_data import (
     PEERS,
-    PeersFileContent,
     SuspectData,
     SuspectDataError,
     store_suspicion,
@@ -23,7 +22,7 @@ from oarlock.node.suspect_data import (
 )
 from oarlock.raft.types import Snapshot
 from oarlock.storage import DataDir, RealFiles
-from oarlock.storage.datadir import write_file
+from oarlock.storage.datadir import PeersFileContent, write_file
 from oarlock.wire.handshake import History
 from tests.node.parts import NOWHERE, node_in
 from tests.node.test_force_new_cluster import THREE, make, suspect
@@ -131,11 +130,21 @@ async def test_a_member_with_a_wrong_state_stays_out_of_service(tmp_path, monkey
     assert states == [State.STARTING, State.SUSPECT]
 
 
-async def test_a_member_that_knows_the_others_has_had_a_log(tmp_path):
+@pytest.mark.parametrize("writer", ["", "3"])
+async def test_a_member_that_knows_the_others_has_had_a_log(tmp_path, writer):
     """The log may be on a volume of its own, which is replaced by an empty one."""
     await make(tmp_path)
-    write_file(RealFiles(), tmp_path, PEERS, PeersFileContent(NOWHERE))
+    write_file(RealFiles(), tmp_path, PEERS, PeersFileContent(NOWHERE, writer))
     shutil.rmtree(tmp_path / "wal")
     (tmp_path / "wal" / "lost+found").mkdir(parents=True)
     with pytest.raises(DataLost, match="the log is missing"):
         DataDir.open(tmp_path, cluster_id=7, member_id=3)
+
+
+def test_a_replacement_that_could_not_create_its_log_keeps_its_id(tmp_path):
+    """Otherwise a member with a full disk would use up a member ID at every start."""
+    write_file(RealFiles(), tmp_path, PEERS, PeersFileContent(NOWHERE, "3"))
+    for created in (True, False):
+        directory = DataDir.open(tmp_path, cluster_id=7, member_id=4)
+        assert directory.created is created
+        directory.close(clean=False)

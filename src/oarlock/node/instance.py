@@ -33,7 +33,7 @@ from oarlock.node.history import (
 )
 from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, NodeTransport
 from oarlock.node.replacement import JoinHandler
-from oarlock.node.suspect_data import PEERS, PeersFileContent, remembered_peers
+from oarlock.node.suspect_data import PEERS, stored_peers
 from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime import LogStorage, Runtime, SnapshotStorage
@@ -48,7 +48,7 @@ from oarlock.storage import (
     MemoryStorage,
     RealFiles,
 )
-from oarlock.storage.datadir import unusable
+from oarlock.storage.datadir import PeersFileContent, unusable
 from oarlock.storage.files import DirectoryReplaced
 from oarlock.wire.handshake import History, JoinResponse, Origin
 
@@ -293,15 +293,18 @@ class MemberInstance:
 
     def _store_peers(self, path: Path) -> None:
         """Store the addresses of the other members, now and whenever they change."""
-        stored = remembered_peers(path, self._files)
+        stored = stored_peers(path, self._files)
 
         def store(configuration: Configuration) -> None:
             nonlocal stored
             others = [member for member in configuration.members if member.id != self.runtime.node_id]
             urls = tuple(sorted(url for member in others for url in member.peer_urls))
-            if urls and urls != stored:
-                stored = urls
-                self._background.write(PEERS, PeersFileContent(urls))
+            if not configuration.members and stored is not None:  # a replacement whose log is still empty
+                urls = stored.peer_urls
+            content = PeersFileContent(urls, f"{self.runtime.node_id:x}")
+            if urls and content != stored:
+                stored = content
+                self._background.write(PEERS, content)
 
         self.runtime.configuration_observers.append(store)
         store(self.runtime.configuration)

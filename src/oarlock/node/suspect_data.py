@@ -16,7 +16,15 @@ import msgspec
 from oarlock.errors import DataDirError, DataLost
 from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.rules import LossCause
-from oarlock.storage.datadir import FORMAT_VERSION, GUARDED_VERSION, DataDir, read_file, unusable, write_file
+from oarlock.storage.datadir import (
+    FORMAT_VERSION,
+    GUARDED_VERSION,
+    DataDir,
+    PeersFileContent,
+    read_file,
+    unusable,
+    write_file,
+)
 from oarlock.storage.files import Files, RealFiles
 
 LOST, PEERS = "LOST", "PEERS"
@@ -48,12 +56,6 @@ class SuspectDataError(DataLost):
     def __init__(self, suspicion: SuspectData) -> None:
         super().__init__(suspicion.reason, suspicion.peer_urls)
         self.suspicion = suspicion
-
-
-class PeersFileContent(msgspec.Struct, frozen=True):
-    """The content of the file PEERS: the peer URLs of the other members."""
-
-    peer_urls: tuple[str, ...]
 
 
 def suspicion_of(error: BaseException) -> SuspectData:
@@ -111,10 +113,15 @@ def stored_suspicion(directory: Path, files: Files | None = None) -> SuspectData
     return found
 
 
+def stored_peers(directory: Path, files: Files) -> PeersFileContent | None:
+    """Return the content of the file PEERS; None if it is missing or unreadable."""
+    try:
+        return read_file(files, directory / PEERS, PeersFileContent)
+    except (DataLost, OSError):
+        return None
+
+
 def remembered_peers(directory: Path, files: Files | None = None) -> tuple[str, ...]:
     """Return the addresses in the file PEERS; empty if it is missing or unreadable."""
-    try:
-        found = read_file(files or RealFiles(), directory / PEERS, PeersFileContent)
-    except (DataLost, OSError):
-        return ()
+    found = stored_peers(directory, files or RealFiles())
     return () if found is None else found.peer_urls

@@ -112,6 +112,14 @@ class LastUse(msgspec.Struct, frozen=True):
     """Whether the directory was closed cleanly."""
 
 
+class PeersFileContent(msgspec.Struct, frozen=True):
+    """The content of the file PEERS: the peer URLs of the other members."""
+
+    peer_urls: tuple[str, ...]
+    member_id: str = ""
+    """The ID of the member that wrote the file, because a replacement inherits it. 0.1 wrote no ID."""
+
+
 class DataDir:
     """An open and locked data directory. Use `open` to get one, and `close` to unlock it.
 
@@ -320,9 +328,15 @@ class DataDir:
                     f"{self.path}: belongs to {what} {its}, not to {ours}: use another data directory, or "
                     "the settings with which it was created"
                 )
-        # These files are written after the log, which may be on a separate volume.
-        if {"PEERS", "LANDMARKS"} & {*self._files.list_dir(self.path)} and not self.has_log():
+        if not self.has_log() and self._had_log(found.member_id):  # the log may be on a separate volume
             raise DataLost(f"{self.path}: the log is missing: is the volume of {self.wal_dir} mounted?")
+
+    def _had_log(self, member_id: str) -> bool:
+        """Return whether this member has written a file that is only written after the log."""
+        if "LANDMARKS" in self._files.list_dir(self.path):
+            return True
+        peers = read_file(self._files, self.path / "PEERS", PeersFileContent)
+        return peers is not None and peers.member_id in ("", member_id)
 
     def has_log(self) -> bool:
         """Return whether the directory has a log."""
