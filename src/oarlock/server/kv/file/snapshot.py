@@ -77,8 +77,10 @@ class StoreCapture:
     Args:
         file: LMDB's data file.
         pin: a new read transaction, used only for this copy. While the transaction is open, the copied state
-            does not change. size: how many bytes of the file to copy. page_size: the size of LMDB's pages, in
-            bytes. filled: roughly how much disk space the copy will take, in bytes.
+            does not change.
+        size: how many bytes of the file to copy.
+        page_size: the size of LMDB's pages, in bytes.
+        filled: roughly how much disk space the copy will take, in bytes.
     """
 
     def __init__(
