@@ -128,6 +128,7 @@ class Visitor:
         self.where = ""
         self.page = page = browser.new_page(reduced_motion="reduce")
         page.set_default_timeout(300_000)  # Mermaid loads slowly on a busy machine
+        page.add_init_script("localStorage.clear()")  # the theme remembers the color scheme
         page.context.on("request", self.check_request)
         page.context.on("response", lambda got: got.status < 400 or self.report(f"{got.status}: {got.url}"))
         page.on("console", lambda message: message.type != "error" or self.report(message.text))
@@ -153,6 +154,10 @@ class Visitor:
             yield page
         except AssertionError as error:
             self.report(str(error).partition("\n")[0])
+        if page.evaluate("document.body.dataset.mdColorScheme") == (
+            "default" if scheme == "dark" else "slate"
+        ):
+            self.report("the page has the wrong color scheme")
         if page.evaluate("document.documentElement.scrollWidth > innerWidth"):
             self.report("the page is wider than the screen")
         for violation in self.axe.run(page).response["violations"] if audit else ():
@@ -162,7 +167,6 @@ class Visitor:
         if audit and self.screenshots:
             name = "-".join(filter(None, [*address.split("/"), label, screen, scheme]))
             page.screenshot(path=self.screenshots / f"{name}.png")
-        page.evaluate("localStorage.clear()")  # the theme remembers the color scheme
 
     def check_page(self, address: str, screen: str, scheme: str, audit: bool) -> None:
         diagrams = (SITE / address / "index.html").read_text().count('<pre class="mermaid"')

@@ -46,6 +46,8 @@ OVERLAPS = """() => {
   for (const each of document.querySelectorAll(".logs .entry")) {
     if (each.scrollWidth > each.clientWidth + 1) found.push(`the entry ${each.textContent} is cut off`);
   }
+  const controls = document.querySelector(".play");
+  if (controls.scrollWidth > controls.clientWidth) found.push("the timeline's controls do not fit");
   if (document.getElementById("lesson-step").offsetHeight > innerHeight / 2) {
     found.push("the caption covers half of the screen");
   }
@@ -119,26 +121,31 @@ class Checks:
         expect(page.get_by_role("progressbar")).to_be_hidden()
         page.context.close()
 
-    def check_lessons(self) -> None:
-        for screen in SCREENS:
-            page = self._open(python=False, screen=screen, reduced_motion="reduce")
-            page.goto(self._url)
-            for number, lesson in enumerate(LESSONS, 1):
-                steps = [step for scene in lesson.scenes for step in scene.steps]
-                wordiest = max(steps, key=lambda step: len(step.text + step.aside + "".join(step.choices)))
-                for position, step in enumerate(steps, 1):
-                    expect(page.locator("#caption")).to_have_text(step.text.replace("*", ""))
-                    if step.code:
-                        page.locator("#show-code").dispatch_event("click")
-                        expect(page.locator("#code h2")).to_contain_text(step.code)
-                    name = f"{number:02}-{lesson.name}-{position:02}"
-                    self._inspect(page, name, screen, thorough=step is wordiest)
-                    turn(page, step)
-                expect(page.locator("#remember li")).to_have_text(list(lesson.remember))
-                self._inspect(page, f"the summary of {lesson.name}", screen, thorough=False)
-                if lesson is not LESSONS[-1]:
-                    turn(page, None)
-            page.context.close()
+    def check_desktop(self) -> None:
+        self._play_lessons("desktop")
+
+    def check_phone(self) -> None:
+        self._play_lessons("phone")
+
+    def _play_lessons(self, screen: str) -> None:
+        page = self._open(python=False, screen=screen, reduced_motion="reduce")
+        page.goto(self._url)
+        for number, lesson in enumerate(LESSONS, 1):
+            steps = [step for scene in lesson.scenes for step in scene.steps]
+            wordiest = max(steps, key=lambda step: len(step.text + step.aside + "".join(step.choices)))
+            for position, step in enumerate(steps, 1):
+                expect(page.locator("#caption")).to_have_text(step.text.replace("*", ""))
+                if step.code:
+                    page.locator("#show-code").dispatch_event("click")
+                    expect(page.locator("#code h2")).to_contain_text(step.code)
+                name = f"{number:02}-{lesson.name}-{position:02}"
+                self._inspect(page, name, screen, thorough=step is wordiest)
+                turn(page, step)
+            expect(page.locator("#remember li")).to_have_text(list(lesson.remember))
+            self._inspect(page, f"the summary of {lesson.name}", screen, thorough=False)
+            if lesson is not LESSONS[-1]:
+                turn(page, None)
+        page.context.close()
 
     def check_python(self) -> None:
         page = self._open(python=True, reduced_motion="reduce")
@@ -158,7 +165,8 @@ class Checks:
         for fragment, shown in RELEASED["links"].items():  # compat: 0.1
             page.goto(self._url + fragment)
             expect(page.locator("#clock")).to_have_text(f"{fragment.rpartition('=')[2]} s")
-            self._expect("; ".join(members(page)) == shown, f"{fragment} shows another moment than in 0.1")
+            drawn = "; ".join(members(page)).replace(", not in the cluster", "")
+            self._expect(drawn == shown, f"{fragment} shows another moment than in 0.1")
         runs = [(scene.commands, scene.until, scene.seed) for each in LESSONS for scene in each.scenes]
         runs += [((*each.commands, (0, f"without {name}")), each.until, 1) for name, each in EXAMPLES.items()]
         runs += [(storm(seed, 10), 10, seed) for seed in range(5)]  # after the rules have been restored

@@ -27,7 +27,7 @@ def main() -> None:
         for number, lesson in enumerate(CHAPTERS["The basics"], 1):
             steps = [step for scene in lesson.scenes for step in scene.steps]
             for position, step in enumerate([*steps, None], 1):
-                expect(page.locator("#step")).to_contain_text(f"step {position} of")
+                expect(page.locator("#step")).to_have_text(f"{position} of {len(steps) + 1}")
                 name = f"{number}-{lesson.name}-{position:02}.png"
                 page.screenshot(path=folder / name, full_page=True)
                 text.write(f"==== {name}: {lesson.title}\n{page.evaluate(TEXT)}\n\n")

@@ -1,11 +1,5 @@
 // Accessibility fixes for elements that the theme creates in the browser.
 
-for (const diagram of document.querySelectorAll("pre.mermaid")) {
-  const frame = Object.assign(document.createElement("div"), { className: "diagram", tabIndex: 0 });
-  diagram.replaceWith(frame);
-  frame.append(diagram);
-}
-
 // A level of the table of contents is not a landmark, and its label need not be unique.
 for (const level of document.querySelectorAll(".md-nav--secondary nav")) {
   level.removeAttribute("aria-label");

@@ -17,7 +17,7 @@ from oarlock.lab.lessons import Step
 
 TEXT = """() => {
   const hints = [...document.querySelectorAll("main :is([title], [aria-label])")]
-    .filter((each) => each.checkVisibility())
+    .filter((each) => each.checkVisibility() && !each.disabled)
     .flatMap((each) => [each.getAttribute("title"), each.getAttribute("aria-label")]);
   const lines = [...document.querySelectorAll("header nav, main")]
     .flatMap((each) => each.innerText.split("\\n"));

@@ -58,7 +58,7 @@ def test_a_prediction_is_judged_and_the_code_is_shown(lab: str, open_page: Pages
     expect(page.locator("#code mark", has_text="up_to_date").first).to_be_visible()
     page.get_by_role("button", name="restart").click()
     page.get_by_role("button", name="Back to the lesson").click()
-    expect(page.locator("#step")).to_contain_text("step 4 of")
+    expect(page.locator("#step")).to_contain_text("4 of")
 
 
 def test_links_and_runs_of_0_1_open(lab: str, open_page: Pages, tmp_path: Path) -> None:

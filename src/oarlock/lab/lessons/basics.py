@@ -163,6 +163,7 @@ _ELECTION = Scene(
             "no leader, it can become a *candidate* and ask for votes. The winner is the leader (★, thick "
             "outline).",
             reveals="roles",
+            aside="From here on, the circles no longer show the stored data.",
         ),
         Step(
             0,
@@ -288,6 +289,7 @@ _REPLICATION = Scene(
             "term that created it. An entry's position is its *index*. A solid outline means that the "
             "entry is on the member's disk.",
             reveals="logs",
+            aside="These three members have already elected n1.",
         ),
         Step(
             1.3,
@@ -402,7 +404,7 @@ REPLICATION = Lesson(
             Step(
                 4.515,
                 "Only the leader decides the order of entries, so n2 *forwards* the command to n1 (the "
-                "outlined box).",
+                "box marked “pass”).",
                 "n1 n2",
                 reveals="forwards",
             ),
@@ -580,9 +582,9 @@ PARTITION = Lesson(
                 action="Restore the links",
             ),
             Step(
-                5.07,
-                "The other side *rejects* n1's heartbeats (boxes marked “no”), because n1's term is out of "
-                "date.",
+                5.062,
+                "The other side *rejects* n1's heartbeats (boxes marked “reject”), because n1's term is out "
+                "of date.",
                 "n1",
                 reveals="rejections",
             ),

@@ -7,7 +7,7 @@ import { memberPicture, messagePicture } from "./ring.js";
 
 const KEYS = [
   ["space", "play or pause"],
-  ["← →", "one event back or forward"],
+  ["← →", "one moment back or forward"],
   ["shift ← →", "one step of the lesson"],
   ["home end", "the start or end of the run"],
   ["1 … 9", "select a member"],
@@ -89,4 +89,5 @@ function open(dialog, title, ...content) {
   const close = html("button", { type: "button", onclick: () => dialog.close() }, "close");
   dialog.replaceChildren(html("h2", { id: "dialog-title" }, title), ...content, close);
   dialog.showModal();
+  dialog.scrollTop = 0; // focusing the close button has scrolled to the end
 }

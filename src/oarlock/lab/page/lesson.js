@@ -52,7 +52,7 @@ export class LessonCard {
     this.verdict(lesson.steps[position - 1], lesson.predictions.get(position - 1));
     each($("remember"), step.summary ? lesson.remember : [], () => html("li"), say);
     $("aside").replaceChildren(...withTerms(step.aside));
-    say($("step"), `step ${position + 1} of ${lesson.steps.length}`);
+    say($("step"), `${position + 1} of ${lesson.steps.length}`);
     say($("next"), moving ? "Skip ›" : step.summary ? onward : `${step.action || "Next"} ›`);
     set($("back"), "disabled", position === 0);
     each($("choices"), step.choices, () => html("button", { type: "button" }), (button, choice, number) => {

@@ -14,7 +14,9 @@ const CLIENT = [WIDTH / 2, 466];
 const CROWD = 6; // members above which they are drawn smaller, and cut links fainter
 const LOSS_SHOWN = 0.25; // minimum fraction of its path that a lost message travels
 const GAP = 24; // between a member and a message that leaves or arrives
+const HEAD_START = 0.25; // fraction of its path at which a message appears, so that a broadcast does not pile up
 const LANE = 11; // sideways offset of messages, which separates the two directions
+const LABEL = 40; // approximate width of a message with a label
 
 export class Ring {
   constructor(parent, requests, { choose, tapMessage }) {
@@ -52,6 +54,7 @@ export class Ring {
         this.dots.delete(id);
       }
     }
+    this.labelled = []; // the messages with a label that this frame has drawn so far
     for (const message of state.flying.values()) {
       if (view.parts.has(looks(message, view.parts).part)) this.drawMessage(message, time, view);
     }
@@ -146,9 +149,16 @@ export class Ring {
     const part = message.lost ? Math.max(LOSS_SHOWN, way(message.lost.time)) : way(time);
     const [dx, dy] = [to[0] - from[0], to[1] - from[1]];
     const length = Math.hypot(dx, dy);
-    const at = (this.radius + GAP + part * (length - 2 * (this.radius + GAP))) / length;
-    const x = from[0] + dx * at - (dy / length) * LANE;
-    const y = from[1] + dy * at + (dx / length) * LANE;
+    const at = (this.radius + GAP + (HEAD_START + part * (1 - HEAD_START)) * (length - 2 * (this.radius + GAP))) / length;
+    let lane = LANE;
+    if (looks(message, view.parts).label) {
+      // A label that would cover an earlier one on the same way moves to an outer lane.
+      const close = (other) => other.from === from && other.to === to && Math.abs(other.at - at) * length < LABEL;
+      if (this.labelled.some((other) => close(other) && other.lane === lane)) lane += LABEL;
+      this.labelled.push({ from, to, at, lane });
+    }
+    const x = from[0] + dx * at - (dy / length) * lane;
+    const y = from[1] + dy * at + (dx / length) * lane;
     dot.setAttribute("transform", `translate(${x.toFixed(1)} ${y.toFixed(1)})`);
     // During playback, a message is gone before the tab key could reach it.
     set(dot, "tabindex", view.playing ? -1 : 0);
@@ -235,7 +245,7 @@ function looks({ type, fields }, parts) {
       return texts.length && parts.has("contents") ? { part: "entries", label, square: true } : { part: "heartbeats" };
     }
     case "AppendEntriesReply":
-      return fields.success === false ? { part: "rejections", label: "no", square: true } : { part: "heartbeats", hollow: true };
+      return fields.success === false ? { part: "rejections", label: "reject", square: true } : { part: "heartbeats", hollow: true };
     case "PreVote":
       return { part: "pre-votes", label: "pre?", hollow: true };
     case "PreVoteReply":
@@ -245,7 +255,7 @@ function looks({ type, fields }, parts) {
     case "RequestVoteReply":
       return { part: "votes", label: answer };
     case "Propose":
-      return { part: "forwards", label: entriesLabel(fields.commands ?? []), hollow: true, square: true };
+      return { part: "forwards", label: `pass ${entriesLabel(fields.commands ?? [])}`, square: true };
     case "InstallSnapshot":
     case "Snapshot":
       return { part: "tools", label: "snapshot", square: true };
