@@ -281,6 +281,7 @@ async def test_invalid_metadata_is_refused_at_once() -> None:
         with pytest.raises(UsageError):
             await channel.unary("/t.T/Echo", b"", metadata=[("Not Allowed", "x")])
         assert await channel.unary("/t.T/Echo", b"x") == b"x"
+        assert not channel._connection.streams
         await channel.close()
 
 

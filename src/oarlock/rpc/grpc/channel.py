@@ -202,6 +202,8 @@ class Channel:
             and not self._waiting
             and len(connection.streams) < connection.open_limit
         ):
+            if metadata:
+                self._headers.check(call.method, call.metadata)
             connection.open(call)
             call.start(self._headers)
         else:

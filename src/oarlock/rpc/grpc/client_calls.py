@@ -163,7 +163,7 @@ class ClientCall(OutgoingCall):
             return
         if self._message is None and self._reader is None and len(data) >= PREFIX_SIZE:
             flags, size = PREFIX.unpack_from(data)
-            if not flags and size == len(data) - PREFIX_SIZE:
+            if not flags and size == len(data) - PREFIX_SIZE and size <= self._max_message_bytes:
                 self._message = data[PREFIX_SIZE:]
                 return
         self._gather(data)

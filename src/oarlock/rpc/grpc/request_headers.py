@@ -9,7 +9,7 @@ from oarlock.rpc.grpc.metadata import encode_metadata, format_timeout
 from oarlock.rpc.http2.frames import DEFAULT_FRAME_SIZE, FrameTemplate
 from oarlock.rpc.http2.hpack import Encoder, encode_stateless
 
-USER_AGENT: Final = b"grpc-python-oarlock/0.1"
+USER_AGENT: Final = b"grpc-python-oarlock/0.2"
 MAX_TEMPLATES: Final = 1024
 """Maximum number of header blocks cached per connection, in case every call has different metadata."""
 
@@ -28,6 +28,11 @@ class RequestHeaders:
         self._authority = authority
         self._templates: dict[str | tuple[str, CallMetadata], FrameTemplate] = {}
         self._version = -1
+
+    def check(self, method: str, metadata: CallMetadata) -> None:
+        """Raise `UsageError` if the metadata is invalid. The HPACK table is not changed."""
+        if (method, metadata) not in self._templates:
+            encode_metadata(metadata)
 
     def template(self, method: str, metadata: CallMetadata) -> FrameTemplate:
         """Return the frame template for a request. Raises `UsageError` if the metadata is invalid."""
