@@ -214,3 +214,24 @@ def test_a_server_may_hold_a_request_back_for_as_long_as_its_client_waits() -> N
     for now in range(1000):
         connection.tick(now)
     assert stream.end is None
+
+
+PROBE = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+"""The payload with which grpc-go estimates the bandwidth."""
+
+
+def test_a_bandwidth_probe_is_acknowledged_with_the_next_response() -> None:
+    server, clock = started()
+    assert server.feed(frames.ping(PROBE) + WHOLE) == b""
+    server.connection.output.message(server.accepted[0], OK, b"", b"body")
+    said = parse(everything(server.connection))
+    assert said[0] == (frames.PING, frames.ACK, 0, PROBE)
+    assert [kind for kind, *_ in said[1:]] == [frames.HEADERS, frames.DATA, frames.HEADERS]
+    assert clock.run(1) == b""
+
+
+def test_every_bandwidth_probe_is_acknowledged_by_the_next_tick() -> None:
+    server, clock = started()
+    assert server.feed(frames.ping(PROBE)) == b""
+    assert clock.run(1) == frames.ping(PROBE, ack=True)
+    assert server.feed(3 * frames.ping(PROBE)) == 3 * frames.ping(PROBE, ack=True)

@@ -31,6 +31,13 @@ from oarlock.rpc.http2.stream import CONNECTION_LOST, Stream
 _STREAMS_PER_STRIKE: Final = 16  # visiting this many streams costs as much as one useless frame
 _STREAM_BYTES: Final = 4096  # memory of an open stream, including the task that serves it
 _SIMPLE_HEADERS: Final = frames.END_HEADERS | frames.PADDED | frames.HAS_PRIORITY
+_BANDWIDTH_PROBE: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+"""The payload of the PING with which grpc-go estimates the bandwidth, after nearly every response.
+
+The acknowledgement waits for the next response, which saves both sides a system call and a wakeup. A late
+acknowledgement only keeps the client from enlarging its window, which an idle connection does not need.
+"""
+_BANDWIDTH_PROBE_ACK: Final = frames.ping(_BANDWIDTH_PROBE, ack=True)
 
 
 class Connection:
@@ -361,6 +368,8 @@ class Connection:
         self.strike()
         if flags & frames.ACK:
             self.ping_acked(payload)
+        elif payload == _BANDWIDTH_PROBE and not self.output.queued:
+            self.output.defer(_BANDWIDTH_PROBE_ACK)
         else:
             self.output.write(frames.ping(payload, ack=True))
 
@@ -529,6 +538,7 @@ class Connection:
         """
         if self.closed:
             return
+        self.output.write_deferred()
         elapsed = self.keepalive.advance(now)
         self._settled, self._newest = self._newest, self.last_peer_stream
         self._strikes.forgive(elapsed)

@@ -61,6 +61,7 @@ class FrameSender:
         self.paused = False
         self.scheduled = False
         self._ready: dict[int, Stream] = {}
+        self._deferred = b""
 
     # ---- Sending
 
@@ -70,6 +71,19 @@ class FrameSender:
         if not self.scheduled:
             self.scheduled = True
             self.wake()
+
+    def defer(self, frame: bytes) -> None:
+        """Send a frame with the next socket write, or at `write_deferred`. At most one frame is held back."""
+        if self._deferred:
+            self.write(frame)
+        else:
+            self._deferred = frame
+
+    def write_deferred(self) -> None:
+        """Send the frame that `defer` has held back, if there is one."""
+        if self._deferred:
+            self.write(self._deferred)
+            self._deferred = b""
 
     def message(self, stream: Stream, template: FrameTemplate, lead: bytes, body: bytes) -> None:
         """Send a complete message and half-close the stream.
@@ -351,6 +365,9 @@ class FrameSender:
         self.scheduled = True  # frames that are sent now are part of this batch, so no flush is needed
         if self._ready and self.batch_space > 0:
             self.drain()
+        if self._deferred and self.parts:
+            self.parts.insert(0, self._deferred)
+            self._deferred = b""
         data = b"".join(self.parts)
         self.parts.clear()
         self.scheduled = False

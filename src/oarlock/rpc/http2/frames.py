@@ -102,8 +102,8 @@ def window_update(stream_id: int, increment: int) -> bytes:
 def headers(stream_id: int, block: bytes, *, end_stream: bool) -> bytes:
     """Build a HEADERS frame with an encoded block, and as many CONTINUATION frames as it needs."""
     flags, max_frame = END_STREAM if end_stream else 0, DEFAULT_FRAME_SIZE
-    if len(block) <= max_frame:
-        return frame(HEADERS, flags | END_HEADERS, stream_id, block)
+    if (size := len(block)) <= max_frame:
+        return HEAD.pack(size >> 8, size & 0xFF, HEADERS, flags | END_HEADERS, stream_id) + block
     parts = [frame(HEADERS, flags, stream_id, block[:max_frame])]
     for start in range(max_frame, len(block), max_frame):
         last = END_HEADERS if start + max_frame >= len(block) else 0
