@@ -164,6 +164,18 @@ async def test_a_client_that_ends_the_call_before_the_answer_needs_the_handler(s
     await eventually(handled)
 
 
+async def test_a_call_that_is_cancelled_right_after_its_end_counts_as_successful(served: Served) -> None:
+    repeater, server, channel = served
+    stream = channel.stream(METHOD)
+    await stream.send(b"one")
+    assert await stream.receive() == b"one"
+    stream.send_data(b"", end=True)
+    stream.cancel()
+    await eventually(lambda: _is_true(not server.early))
+    counter = server.count()[METHOD]
+    assert (counter.in_flight, sum(counter.failed.values()), repeater.handled) == (0, 0, [])
+
+
 async def test_a_cancelled_call_is_freed_at_once(served: Served) -> None:
     repeater, server, channel = served
     gc.disable()

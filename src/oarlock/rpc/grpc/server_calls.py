@@ -275,20 +275,22 @@ class StreamingCall(StreamBase, GrpcCall):
     """
 
     long_lived = True
+    # `start` creates these two, because a call on the fast path needs neither.
+    _reader: MessageReader
+    _inbox: deque[tuple[bytes, int]]
+    """Unread messages, each with the flow-control credit to return when it is read."""
 
     def __init__(self, connection: Connection, stream_id: int, block: HeaderBlock) -> None:
-        super().__init__(connection, stream_id, block)
-        self._reader = MessageReader(self.host.max_message_bytes, self.route.encoding)
-        self._inbox: deque[tuple[bytes, int]] = deque()
-        """Unread messages, each with the flow-control credit to return when it is read."""
+        GrpcCall.__init__(self, connection, stream_id, block)
         self._task: asyncio.Task[None] | None = None
         """The handler's task, or None until it starts."""
         self._response_pending = False
         """Whether the fast path (`EarlyHandler`) has accepted a message and not yet responded."""
-        if self.route.early is None or self.host.closing:
+        route = self.route
+        if route.early is None or route.host.closing:
             self.start()
         else:
-            self.host.early[self] = None
+            route.host.early[self] = None
 
     @property
     def host(self) -> CallContext:
@@ -309,17 +311,21 @@ class StreamingCall(StreamBase, GrpcCall):
     def start(self) -> None:
         if self._task is None and not self.over:
             self.host.early.pop(self, None)
+            self._reader = MessageReader(self.host.max_message_bytes, self.route.encoding)
+            self._inbox = deque()
             self._task = self.host.serve(self, self.route.handler)
 
     def release(self) -> None:
-        super().release()
-        self.host.early.pop(self, None)
+        GrpcCall.release(self)
+        self.route.host.early.pop(self, None)
         self.begun = None  # break the reference cycle
         if self in self.connection.output.waiting:
             del self.connection.output.waiting[self]
             self.on_writable()  # wakes the senders, which then see that the call has ended
 
     def finish(self) -> None:
+        if self.closed:
+            return self.release()
         if not self._headers_sent:
             self._send_initial_headers()
         self.release()
@@ -353,13 +359,18 @@ class StreamingCall(StreamBase, GrpcCall):
                     self.consume(len(data))
                     return
                 self._response_pending = False
+        elif idle and end and not data and self._headers_sent:
+            # etcd's client cancels the call right after this frame, which makes the trailers unnecessary.
+            route.host.loop.call_soon(self.finish)
+            return
         self._gather(data, end)
 
     def _gather(self, data: bytes, end: bool) -> None:
-        """Queue messages for the handler, and start its task unless the call is already complete."""
-        if self.local_closed:
+        """Start the handler's task if necessary, and queue the messages in ``data`` for it."""
+        if self.over:
             self.consume(len(data))
             return
+        self.start()
         before = self._reader.held
         try:
             messages = self.read(self._reader, data)
@@ -370,11 +381,6 @@ class StreamingCall(StreamBase, GrpcCall):
             self._cancel()
             return
         self.route.counter.received += len(messages)
-        if self._task is None:
-            if end and self._headers_sent and not messages and not self._response_pending:
-                self.finish()
-                return
-            self.start()
         kept = self._reader.held - before + sum(map(len, messages)) + _MESSAGE_OVERHEAD * len(messages)
         unfinished = self._reader.held if messages else len(data)
         for message in messages:
@@ -409,6 +415,8 @@ class StreamingCall(StreamBase, GrpcCall):
     # ---- Closing
 
     def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
+        if self._task is None and self.remote_closed:  # only the trailers were missing: not a failure
+            return self.release()
         super().on_closed(code, reason, processed=processed)
         self._cancel()
         self.on_writable()  # wakes the senders, which then see that the call has ended

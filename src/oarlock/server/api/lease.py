@@ -12,6 +12,7 @@ import logging
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from typing import Any, TypeVar
 
 import msgspec
@@ -45,7 +46,6 @@ from oarlock.server.kv import (
     LeaseResult,
 )
 from oarlock.server.kv.lease_table import Leases
-from oarlock.server.kv.protobuf import UINT64, varint
 from oarlock.server.kv.store import Store
 
 _log = logging.getLogger("oarlock.etcd")
@@ -55,7 +55,7 @@ TTL_MAX = 9_000_000_000
 IN_FLIGHT_MAX = 10_000
 """Maximum keepalives in flight per stream. At the limit, the server stops reading from the stream."""
 BATCH_SECONDS = 0.005
-"""The batching window for renewals, which is too short for clients to notice."""
+"""Minimum interval between two batches of renewals. A renewal after a longer pause does not wait."""
 TIMEOUT_SECONDS = 2.5
 """Timeout of a renewal.
 
@@ -66,6 +66,8 @@ election usually finishes within the timeout.
 _REQUEST_BYTES = 11
 """Maximum encoded size of a keepalive request that contains only a lease ID."""
 
+_KeepAliveRequest = rpc_pb2.LeaseKeepAliveRequest.FromString
+_KeepAliveResponse = rpc_pb2.LeaseKeepAliveResponse
 Result = TypeVar("Result")
 OnRenewed = Callable[[int, int, LeaseResult | BaseException], None]
 """The callback for a renewal.
@@ -144,7 +146,7 @@ class LeaseService(Service):
         client: _KeepAliveStream = stream.begun or _KeepAliveStream(stream, self._headers)
         if message != client.request:
             try:
-                client.requested_id = rpc_pb2.LeaseKeepAliveRequest.FromString(message).ID
+                client.requested_id = _KeepAliveRequest(message).ID
             except DecodeError:
                 return False
             client.request = message if len(message) <= _REQUEST_BYTES else None
@@ -227,12 +229,14 @@ class RenewalBatcher:
         self._replica = replica
         self._unlogged = unlogged
         self._waiting: list[tuple[int, OnRenewed]] = []
+        self._next_send = -inf
 
     def add(self, lease_id: int, on_done: OnRenewed) -> None:
         waiting = self._waiting
         waiting.append((lease_id, on_done))
         if len(waiting) == 1:
-            asyncio.get_running_loop().call_later(BATCH_SECONDS, self._send, waiting)
+            loop = asyncio.get_running_loop()
+            loop.call_later(min(max(self._next_send - loop.time(), 0), BATCH_SECONDS), self._send, waiting)
         elif len(waiting) == BATCH_MAX:
             self._send(waiting)
 
@@ -240,6 +244,7 @@ class RenewalBatcher:
         if waiting is not self._waiting:
             return  # the batch filled up and was already sent
         self._waiting = []
+        self._next_send = asyncio.get_running_loop().time() + BATCH_SECONDS
         if self._unlogged is None:
             self._log(waiting)
         else:
@@ -303,8 +308,7 @@ class _KeepAliveStream:
         if isinstance(outcome, LeaseResult):
             if lease_id != self._lease_id or ttl != self._ttl:
                 self._lease_id, self._ttl = lease_id, ttl
-                self._fields = b"\x10" + varint(lease_id & UINT64) if lease_id else b""
-                self._fields += b"\x18" + varint(ttl) if ttl else b""
+                self._fields = _KeepAliveResponse(ID=lease_id, TTL=ttl).SerializeToString()
             self._stream.write(self._headers.encode(outcome.revision) + self._fields)
         elif self.problem is None:
             self.problem = outcome
