@@ -32,6 +32,7 @@ from oarlock.server.api.scheduling.read_scheduler import ReadScheduler
 from oarlock.server.api.service_base import Service, ServiceContext
 from oarlock.server.kv import DELETE_RANGE, PUT, TXN, KvError, TooManyKeys
 from oarlock.server.kv.apply.txn_validation import decode_txn
+from oarlock.server.kv.apply.write_cost import is_trivial
 from oarlock.server.kv.apply.writer import check_put
 from oarlock.server.kv.auth.permissions import AccessChecker
 from oarlock.server.kv.protobuf import field
@@ -217,6 +218,10 @@ class KvService(Service):
             return call.fail(*MALFORMED)
         except KvError as error:
             return call.fail(*status_of(error))
+        if not request.success and is_trivial(request):
+            return self._replica.read_barrier(
+                partial(self._serve_compares, call, request), self._limits.timeout
+            )
         kinds = request.kinds()
         if kinds <= _READS:
             chosen = [*request.success, *request.failure]
@@ -248,6 +253,16 @@ class KvService(Service):
                 found = field(b"\x0a", encode_get(inner_head(store.revision), pair))
                 return call.reply(self._headers.encode(store.revision) + SUCCEEDED + field(b"\x1a", found))
         self._serve_txn(call, Transaction((), [rpc_pb2.RangeRequest(key=key)], ()), error)
+
+    def _serve_compares(self, call: Call, request: Transaction, error: BaseException | None) -> None:
+        """Serve a transaction that only compares a few revisions, and is too cheap to need scheduling."""
+        if error is not None or self._store.auth is not None:
+            return self._serve_txn(call, request, error)
+        reply_with(call, self._compared, request)
+
+    def _compared(self, request: Transaction) -> bytes:
+        result = self._store.read_txn(request)
+        return encode_txn(self._headers.encode(result.revision), result)
 
     def _serve_txn(self, call: Call, request: Transaction, error: BaseException | None) -> None:
         """Serve a read-only transaction."""
