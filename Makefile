@@ -55,7 +55,7 @@ check: lint ## Lint, types, layering.
 package: $(READY) ## Build the package, install it elsewhere, and try it.
 	$(BIN)/python scripts/check_package.py
 
-bench: $(READY) ## Compare with real etcd, same load generator, same machine.
+bench: $(READY) ## Compare with the newest available etcd, under etcd's own load generator.
 	$(BIN)/python benchmarks/against_etcd.py
 
 sim: $(READY) ## Simulate for two minutes: new seeds, every fault; failures are stored in sim-failures.

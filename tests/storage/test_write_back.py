@@ -1,4 +1,4 @@
-"""The thread writes a store's changed pages, rests while the store is busy, and reports lost pages."""
+"""The thread writes a store's changed pages, bounds the backlog of a busy store, and reports lost pages."""
 
 import ctypes
 import errno
@@ -97,6 +97,25 @@ def test_the_thread_rests_while_the_store_changes_too_much(tmp_path, change_all,
 
     with closing(WriteBack(tmp_path / "data", applied_index, print)):
         assert written_at.get(timeout=PATIENCE) > 11
+
+
+def test_a_busy_store_is_flushed_once_its_backlog_is_full(tmp_path, change_all, steps, monkeypatch):
+    monkeypatch.setattr(write_back, "BACKLOG_BYTES", SIZE // 2)
+    indexes = itertools.count(step=1_000_000)
+    with closing(WriteBack(tmp_path / "data", lambda: next(indexes), print)):
+        step = write_back.CATCH_UP_STEP_BYTES
+        expected = list(range(step, SIZE + 1, step))
+        assert [steps.get(timeout=PATIENCE) for _ in expected] == expected
+        assert changed_by(change_all) >= SIZE
+        wait_for_pass(steps)
+
+
+def test_large_values_are_flushed_although_they_are_few(tmp_path, change_all, steps):
+    with closing(Store.open(tmp_path / "kv")) as store:
+        store.apply([Command(1, 1, PUT + field(b"\x0a", b"key") + field(b"\x12", bytes(SIZE)))], 1)
+        with closing(WriteBack(tmp_path / "data", lambda: 1, print, lambda: store.applied_bytes)):
+            wait_for_pass(steps)
+    assert changed_by(change_all) >= SIZE
 
 
 @pytest.mark.parametrize(

@@ -231,7 +231,9 @@ class Server(Application):
         await self._serve_clients(store, runtime, parts)
         if not settings.unsafe_no_fsync:  # not earlier: repairing the store needs the services
             lost = partial(_lost_pages, directory, store)
-            write_back = WriteBack(directory.kv_dir / STORE_FILE, lambda: store.applied_index, lost)
+            write_back = WriteBack(
+                directory.kv_dir / STORE_FILE, lambda: store.applied_index, lost, lambda: store.applied_bytes
+            )
             parts.callback(write_back.close)
         _log.info(
             "member %s (%x) of cluster %x is serving after %.2f s: clients %s, peers %s, data in %s",
