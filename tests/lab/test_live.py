@@ -20,6 +20,7 @@ from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.lab.test_site import ask
 from tests.polling import PATIENCE, comes_below, comes_true
+from tests.slow_writes import outweigh_slow_writes
 
 pytestmark = pytest.mark.processes
 
@@ -38,6 +39,7 @@ def no_disk_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 async def three(tmp_path: Path) -> AsyncIterator[ProcessCluster]:
     async with ProcessCluster(tmp_path, flags=UNSYNCED) as cluster:
+        await outweigh_slow_writes(cluster)
         yield cluster
 
 

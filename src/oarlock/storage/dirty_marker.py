@@ -70,8 +70,9 @@ class DirtyMarkerFile:
         facts = _fingerprint(directory, boot_id)
         for place in _marker_dirs() if facts else ():
             path = place / _name(directory)
-            with suppress(OSError):
+            with suppress(OSError):  # another member may be deleting a marker
                 _evict_oldest(place)
+            with suppress(OSError):
                 self._fd = os.open(
                     path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o600
                 )

@@ -168,7 +168,7 @@ def _records(files: list[Path]) -> Iterator[tuple[int, _Fields]]:
     checksum = None
     for file in files:
         log = file.read_bytes()
-        used, at = len(log.rstrip(b"\0")), 0
+        used, at = _used_bytes(log), 0
         while at < used:
             head = int.from_bytes(log[at : at + _HEAD_BYTES], "little")
             begin, size = at + _HEAD_BYTES, head & _SIZE
@@ -194,6 +194,14 @@ def _records(files: list[Path]) -> Iterator[tuple[int, _Fields]]:
             raise StorageError(f"{file}: is empty")
         if file == files[-1] and at >= _FILE_BYTES:
             raise StorageError(f"{file}: is full, but the next file is missing")
+
+
+def _used_bytes(log: bytes) -> int:
+    """Return the offset of the trailing zeros. `rstrip` alone takes most of a second for etcd's 64 MB."""
+    end, zeros = len(log), bytes(1 << 16)
+    while log.endswith(zeros, 0, end):
+        end -= len(zeros)
+    return len(log[:end].rstrip(b"\0"))
 
 
 def _size_of(log: bytes, begin: int) -> int:
