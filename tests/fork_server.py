@@ -18,7 +18,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -161,9 +161,9 @@ def install_for_commands(servers: ForkServers, patch: pytest.MonkeyPatch) -> Non
     """Make `subprocess.run` fork `oarlock` commands that have no input and whose output is captured."""
     execute = subprocess.run
 
-    def run(command: Sequence[Any], **options: Any) -> subprocess.CompletedProcess[Any]:
+    def run(command: Any, **options: Any) -> subprocess.CompletedProcess[Any]:
         given = {name for name, value in options.items() if value} - {"cwd", "env", "timeout"}
-        words = list(map(str, command))
+        words = list(map(str, command)) if isinstance(command, list | tuple) else []
         if words[:3] != [sys.executable, "-m", "oarlock.cli"] or given != {"capture_output", "text"}:
             return execute(command, **options)
         variables = dict(options.get("env") or os.environ)

@@ -17,7 +17,6 @@ from oarlock import OarlockError
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import space
 from oarlock.sync import Replica
-from tests.fork_server import SEGMENT_BYTES
 from tests.polling import PATIENCE
 
 NAMES = "abc"
@@ -29,9 +28,9 @@ class Refusal(Exception):
     """An exception in a member's process, as its class and text."""
 
 
-def _serve(pipe: Connection, make: Callable[[], Any], options: dict[str, Any]) -> None:
+def _serve(pipe: Connection, make: Callable[[], Any], options: dict[str, Any], segment_bytes: int) -> None:
     logging.basicConfig(filename=f"{options['data_dir']}.log", level=logging.INFO, force=True)
-    space.SEGMENT_BYTES = SEGMENT_BYTES
+    space.SEGMENT_BYTES = segment_bytes  # as in the test's process
     replica = Replica(make(), **options)
     while True:
         method, arguments = pipe.recv()
@@ -70,7 +69,8 @@ class Deployment:
         for name in names:
             ours, theirs = _context.Pipe()
             options = {"name": name, "data_dir": self.directory / name, **self.options}
-            process = _context.Process(target=_serve, args=(theirs, make, options), daemon=True)
+            arguments = theirs, make, options, space.SEGMENT_BYTES
+            process = _context.Process(target=_serve, args=arguments, daemon=True)
             process.start()
             theirs.close()
             self._running[name] = process, ours
