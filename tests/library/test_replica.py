@@ -738,8 +738,8 @@ async def test_a_session_repeats_a_command_whose_answer_was_lost(
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a")
     async with await member.session() as session:
-        runtime = member._access.started()
-        submit = runtime.submit
+        proposer = member._access.frontend._proposer
+        submit = proposer.submit
         lost: list[type[Exception]] = [oarlock.OutcomeUnknown, oarlock.Busy]
 
         async def lose(*arguments: Any, **named: Any) -> Any:
@@ -748,7 +748,7 @@ async def test_a_session_repeats_a_command_whose_answer_was_lost(
                 raise lost.pop()
             return result
 
-        monkeypatch.setattr(runtime, "submit", lose)
+        monkeypatch.setattr(proposer, "submit", lose)
         assert await session.submit(Counter.add, 5) == 5
         assert not lost
         assert member.peek(Counter.read) == 5
