@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from oarlock.errors import UsageError
+from oarlock.errors import ChangeReason, ChangeRefused, UsageError
 from oarlock.node import replacement
 from oarlock.node.replacement import JoinHandler, retry_join
 from oarlock.raft.membership import after_joint, planned
@@ -28,6 +28,11 @@ class Answering:
 
     def __init__(self, old: Configuration, new: Configuration, running: int = 0) -> None:
         self.committed_configuration, self._new, self._running = old, new, running
+        self._index = 1 if old == new else 2
+
+    @property
+    def committed_configuration_index(self) -> int:
+        return self._index if self.committed_configuration == self._new else 1
 
     def is_connected(self, member: int) -> bool:
         return member == self._running
@@ -36,6 +41,9 @@ class Answering:
         self.committed_configuration = self._new
 
     async def change_membership(self, change: Change) -> None:
+        if change.expected_index not in (0, self._index):
+            await self.barrier()
+            raise ChangeRefused(ChangeReason.OUTDATED, "the configuration has changed")
         self.committed_configuration = planned(self._new, change, lambda learner: True)
 
 
@@ -123,3 +131,10 @@ def test_a_member_returns_although_another_one_has_its_name() -> None:
     step = complete_replacement(added, 4)
     assert step is not None
     assert after_joint(planned(added, step, lambda learner: True)).voters == (1, 2, 4)
+
+
+async def test_a_voter_keeps_its_slot_if_a_lagging_member_replaces_it_as_a_learner() -> None:
+    old = Configuration(voters=(1, 2), learners=(3,), members=ALL)
+    member = Answering(old, Configuration(voters=(1, 2, 3), members=ALL))
+    assert (await join_cluster(asking(JoinHandler(7, member)), lost=True)).member_id == 99
+    assert member.committed_configuration.voters == (1, 2, 3)

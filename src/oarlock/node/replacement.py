@@ -76,6 +76,9 @@ class MembershipPort(Protocol):
     @property
     def committed_configuration(self) -> Configuration: ...
 
+    @property
+    def committed_configuration_index(self) -> int: ...
+
     def is_connected(self, member: NodeId) -> bool:
         """Return whether there is a connection to this member."""
 
@@ -195,6 +198,8 @@ class JoinHandler:
         if self._replacing:
             return  # one at a time
         change = add_replacement(configuration, lost, join.successor, join.name)
+        if change.remove:  # a learner is removed immediately, unless it has become a voter in the meantime
+            change = replace(change, expected_index=self._member.committed_configuration_index)
         task = asyncio.get_running_loop().create_task(self._replace(lost, change))
         self._replacing[lost.id] = task
         task.add_done_callback(lambda _: self._replacing.pop(lost.id))

@@ -714,3 +714,8 @@ class Runtime:
     def committed_configuration(self) -> Configuration:
         """The last committed configuration."""
         return self.raft.committed_configuration
+
+    @property
+    def committed_configuration_index(self) -> int:
+        """Log index of the last committed configuration."""
+        return self.raft.configurations.at(self.raft.commit_index)[0]
