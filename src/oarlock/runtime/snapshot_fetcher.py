@@ -244,12 +244,13 @@ class SnapshotFetcher:
         """
         call = asyncio.ensure_future(self.host.in_thread(function, *args))
         try:
-            return await asyncio.shield(call)
+            await asyncio.wait([call])  # since Python 3.14, `shield` logs an error after a cancellation
         except asyncio.CancelledError:
             await _wait_uncancellably(call)
             if not call.cancelled():
                 call.exception()  # mark it as retrieved
             raise
+        return call.result()
 
 
 async def _wait_uncancellably(other: asyncio.Future[Any]) -> None:
