@@ -129,9 +129,7 @@ def test_the_cache_is_bounded() -> None:
     assert counts.before(b"b", b"z", 1) == (b"a", 7)
 
 
-def test_keys_only_reads_the_records_of_leased_and_long_keys_only(
-    kv: Feeder, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_keys_only_returns_every_field_but_the_value(kv: Feeder) -> None:
     fill(kv, 300)
     kv.grant(-5, 60)
     kv.put(b"k leased", bytes(20_000), lease=-5)
@@ -140,10 +138,7 @@ def test_keys_only_reads_the_records_of_leased_and_long_keys_only(
     expected = pairs(kv.range(b"k", b"l"))
     for pair in expected:
         pair.value = b""
-    read, record = [], Index.record
-    monkeypatch.setattr(Index, "record", lambda index, entry: read.append(entry) or record(index, entry))
     assert kv.range(b"k", b"l", keys_only=True).kvs == [pair.SerializeToString() for pair in expected]
-    assert len(set(read)) == 2
     with pytest.raises(TooManyKeys):
         kv.store.range(Range(key=b"k", range_end=b"l", keys_only=True), bytes_max=20_000)
 

@@ -12,7 +12,7 @@ revisions before it consults the cache.
 from __future__ import annotations
 
 PAGES_MAX = 256
-"""Maximum number of cached key counts. Each list in progress needs at least one."""
+"""Maximum number of cached key counts. Every page adds one, and a list that finds none counts again."""
 KEY_BYTES_MAX = 4 << 10
 """A count is not cached if the two bounds of its range together exceed this size."""
 

@@ -2,8 +2,8 @@
 
 `count` is the number of keys in the range, before filters and limit. Keys are counted in the index, without
 reading their records, and only once per paginated list (`oarlock.server.kv.list_counts`). If a request asks
-for key order and has no filters, only the records that it returns are read, and a keys-only request is served
-from the index. With filters or another sort order, all records of the range are read, filtered and sorted
+for key order and has no filters, only the records that it returns are read.
+With filters or another sort order, all records of the range are read, filtered and sorted
 before the limit applies.
 """
 
@@ -14,9 +14,7 @@ from typing import Any
 
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv.errors import InvalidSortOption, KeyNotProvided
-from oarlock.server.kv.protobuf import varint
 from oarlock.server.kv.read_budget import ReadBudget
-from oarlock.server.kv.records import LEASED, MAIN_TOP, SHORT_KEY, unpack_entry
 from oarlock.server.kv.results import RangeResult
 from oarlock.server.kv.scan import Index, TooManyKeys
 
@@ -140,19 +138,14 @@ def _without_values(
 ) -> list[bytes]:
     """Encode key-value pairs without their values. Raises `TooManyKeys` as `read` does.
 
-    The fields come from the index. A record is only read if its key is long or has a lease.
+    The index is not enough: in a store imported from etcd, it does not mark keys whose lease was revoked.
     """
     kvs: list[bytes] = []
     read_bytes = response_bytes = 0
-    for stored, entry in live:
-        main, _, created, version = unpack_entry(entry)
-        if created < LEASED and len(stored) <= SHORT_KEY:
-            fields = varint(len(stored)), stored, varint(created), varint(MAIN_TOP - main), varint(version)
-            record = encoded = b"\x0a%b%b\x10%b\x18%b\x20%b" % fields
-        else:
-            pair = _decode(record := index.record(entry))
-            pair.value = b""
-            encoded = pair.SerializeToString()
+    for _, entry in live:
+        pair = _decode(record := index.record(entry))
+        pair.value = b""
+        encoded = pair.SerializeToString()
         read_bytes += len(record)
         response_bytes += len(encoded)
         if 0 < bytes_max < read_bytes or 0 < response_max < response_bytes:
