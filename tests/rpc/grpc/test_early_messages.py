@@ -176,6 +176,22 @@ async def test_a_call_that_is_cancelled_right_after_its_end_counts_as_successful
     assert (counter.in_flight, sum(counter.failed.values()), repeater.handled) == (0, 0, [])
 
 
+async def test_calls_that_are_cancelled_after_their_end_are_no_flood_of_resets() -> None:
+    repeater, server = Repeater(), Server(limits=Limits(max_resets=10))
+    server.add_stream(METHOD, repeater.handle, repeater.early)
+    _, port = await server.listen("127.0.0.1", 0)
+    channel = Channel("127.0.0.1", port)
+    await channel.connect()
+    for _ in range(50):
+        stream = channel.stream(METHOD)
+        await stream.send(b"one")
+        assert await stream.receive() == b"one"
+        stream.send_data(b"", end=True)
+        stream.cancel()
+    await channel.close()
+    await server.close(0)
+
+
 async def test_a_cancelled_call_is_freed_at_once(served: Served) -> None:
     repeater, server, channel = served
     gc.disable()

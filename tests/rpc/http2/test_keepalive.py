@@ -225,8 +225,8 @@ def test_a_bandwidth_probe_is_acknowledged_with_the_next_response() -> None:
     assert server.feed(frames.ping(PROBE) + WHOLE) == b""
     server.connection.output.message(server.accepted[0], OK, b"", b"body")
     said = parse(everything(server.connection))
-    assert said[0] == (frames.PING, frames.ACK, 0, PROBE)
-    assert [kind for kind, *_ in said[1:]] == [frames.HEADERS, frames.DATA, frames.HEADERS]
+    assert said[-1] == (frames.PING, frames.ACK, 0, PROBE)
+    assert [kind for kind, *_ in said[:-1]] == [frames.HEADERS, frames.DATA, frames.HEADERS]
     assert clock.run(1) == b""
 
 

@@ -416,6 +416,7 @@ class StreamingCall(StreamBase, GrpcCall):
 
     def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
         if self._task is None and self.remote_closed:  # only the trailers were missing: not a failure
+            self.connection.output.whole_messages += 1  # completed work, for the limit on stream resets
             return self.release()
         super().on_closed(code, reason, processed=processed)
         self._cancel()

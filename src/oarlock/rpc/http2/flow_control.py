@@ -366,7 +366,7 @@ class FrameSender:
         if self._ready and self.batch_space > 0:
             self.drain()
         if self._deferred and self.parts:
-            self.parts.insert(0, self._deferred)
+            self.parts.append(self._deferred)
             self._deferred = b""
         data = b"".join(self.parts)
         self.parts.clear()
