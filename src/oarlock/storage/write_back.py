@@ -124,7 +124,7 @@ class WriteBack:
                 backlog = min(changed_bytes(self._writer_thread) - written, end)
             if behind := backlog > BACKLOG_BYTES:
                 # Under load, a step's duration is mostly the wait for the GIL, so it cannot set the size.
-                size = end * CATCH_UP_STEP_BYTES // backlog
+                size = min(end * CATCH_UP_STEP_BYTES // backlog, STEP_BYTES_MAX)
             began = time.monotonic()
             write_range(self._file, offset, size)
             taken = time.monotonic() - began
