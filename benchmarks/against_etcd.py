@@ -66,7 +66,9 @@ class Comparison:
     async def _run_cluster(self, system: System, loads: Sequence[Load]) -> None:
         """Run `loads` on a new cluster. A failure skips the remaining loads on that cluster."""
         step = "start"
-        with tempfile.TemporaryDirectory(prefix="oarlock-bench-", dir=self.directory) as directory:
+        with tempfile.TemporaryDirectory(
+            prefix="oarlock-bench-", dir=self.directory or peers.data_directory()
+        ) as directory:
             try:
                 async with running(system, Path(directory), loads[0].secure) as target:
                     if self.generator and not loads[0].rows:
@@ -77,7 +79,7 @@ class Comparison:
                         self.results[load.name][system.name].append(figures)
                         shown = "  ".join(f"{name} {value:,.1f}" for name, value in figures.items())
                         print(f"  {load.name:13}{system.name:9} {shown}", file=sys.stderr)
-            except OarlockError as error:
+            except (OarlockError, OSError) as error:
                 self.failures.append(f"{system.name}, {step}: {error}")
                 print(f"  FAILED: {self.failures[-1]}", file=sys.stderr)
 
@@ -139,7 +141,7 @@ def parse_arguments() -> argparse.Namespace:
     add(
         "--directory",
         type=lambda text: Path(text).absolute(),
-        help="directory for the data (default: the temporary directory)",
+        help="directory for the data (default: ~/.cache/oarlock-bench)",
     )
     add("--json", type=Path, help="also write every round's unrounded figures to this file")
     options = parser.parse_args()
@@ -178,7 +180,7 @@ def main() -> int:
             comparison.failures.append(str(error))
             loads = [load for load in loads if not isinstance(load.work, Requests)]
     uvloop.run(comparison.run(loads, options.rounds))
-    print(f"\n{setup}; rounds: {options.rounds}, scale: {options.scale:g}")
+    print(f"\n{setup}; rounds for the rates: {options.rounds}, scale: {options.scale:g}")
     show(comparison, loads)
     for failure in comparison.failures:
         print(f"\nFAILED: {failure}")

@@ -46,7 +46,9 @@ class Result(NamedTuple):
 async def measure(program: Sequence[str], loads: Sequence[int], seconds: float) -> dict[int, Result]:
     """Start a new cluster, and return its result for each number of callers in `loads`."""
     async with AsyncExitStack() as stack:
-        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-"))
+        directory = stack.enter_context(
+            tempfile.TemporaryDirectory(prefix="oarlock-bench-", dir=peers.data_directory())
+        )
         # PySyncObj binds all addresses, so the ports cannot stay reserved.
         with closing(PortReservation()) as ports:
             addresses = [f"{HOST}:{ports.take()}" for _ in range(3)]

@@ -23,6 +23,12 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache").absolut
 RAFT_MEMBER = Path(__file__).parent.parent / "library_member.go"
 
 
+def data_directory() -> Path:
+    """Return a directory for the members' data. Unlike /tmp, it is unlikely to be a tmpfs."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    return CACHE
+
+
 def _cached(name: str, suites: Sequence[str], make: Callable[[Archive], Path]) -> Path:
     """Return the cached program `name`, after calling `make` if the cache lacks it."""
     program = CACHE / name

@@ -37,6 +37,8 @@ def print_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
 
 
 def machine() -> str:
+    if sys.platform != "linux":
+        sys.exit("the benchmarks need Linux, because they read CPU times from /proc")
     return f"{len(os.sched_getaffinity(0))} cores ({platform.machine()}), Python {platform.python_version()}"
 
 
