@@ -738,7 +738,7 @@ async def test_a_session_repeats_a_command_whose_answer_was_lost(
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a")
     async with await member.session() as session:
-        proposer = member._access.frontend._proposer
+        proposer = member._access.frontend.proposer
         submit = proposer.submit
         lost: list[type[Exception]] = [oarlock.OutcomeUnknown, oarlock.Busy]
 

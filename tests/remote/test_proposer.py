@@ -28,7 +28,7 @@ def no_timers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def until_deferred(member: Any, count: int) -> None:
     async def reached() -> bool:
-        return len(member._access.frontend._proposer._batch) == count
+        return len(member._access.frontend.proposer.batch) == count
 
     await eventually(reached)
 
@@ -97,14 +97,23 @@ async def test_deferred_commands_precede_the_next_command(members: Members) -> N
 
 
 async def test_a_request_for_a_lock_is_not_deferred_when_it_is_next_in_line(members: Members) -> None:
-    member, client = await members.start(), members.connect()
-    table = member._built_in_locks()
+    member, client = await members.start("bca"), members.connect()
+    table, elsewhere = member._built_in_locks(), members.running["b"]._built_in_locks()
     for owner in ("holder", "first"):
         await table.submit(LockTable.acquire, "door", owner, LONG, True, 1)
     remote = client._built_in_locks()
     second = asyncio.create_task(remote.submit(LockTable.acquire, "door", "second", LONG, True, 1))
     await until_deferred(member, 1)
-    await table.submit(LockTable.release, "door", "holder")  # a local command bypasses the proposer
+    await elsewhere.submit(LockTable.release, "door", "holder")
     await until_deferred(member, 0)
     await table.submit(LockTable.release, "door", "first")
     assert await second == 3
+
+
+async def test_the_get_of_a_local_worker_follows_the_deferred_put(members: Members) -> None:
+    member, client = await members.start(), members.connect()
+    worker = asyncio.create_task(take(member))
+    await members.until_waiting(1)
+    await client.part(client.machine.jobs).submit(Queue.put, "x")
+    assert await worker == "x"
+    assert member._adapter.fingerprints._names.count("jobs.get") == 1

@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import threading
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -17,7 +18,7 @@ from oarlock.batteries import Counter, Dict, Locks, PriorityQueue, Queue
 from oarlock.library import waits
 from oarlock.machine.lock_table import LockTable
 from oarlock.server.processes import HOST
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE, eventually, insist
 from tests.remote.office import Members, Office
 from tests.shared_member import has_ended, member_in
 
@@ -396,3 +397,88 @@ async def test_a_ttl_below_the_latency_is_reported(members: Members) -> None:
     replica = await members.start()
     with pytest.raises(oarlock.RequestTimeout, match="ttl=1e-06 is too short"):
         await replica.lock("door", ttl=1e-6, timeout=PATIENCE).__aenter__()
+
+
+@pytest.mark.parametrize(
+    ("kind", "attempt"), [(SystemExit, 2), (asyncio.CancelledError, 2), (KeyboardInterrupt, 1)]
+)
+async def test_an_exception_of_the_handler_uses_up_an_attempt_except_for_ctrl_c(
+    members: Members, kind: type[BaseException], attempt: int
+) -> None:
+    replica = await members.start()
+    jobs = replica.part(replica.machine.jobs)
+    await jobs.submit(Queue.put, "x")
+    with pytest.raises(kind):
+        async with jobs.take(retry_delay=0):
+            raise kind
+    async with jobs.take(timeout=0) as job:
+        assert job.attempt == attempt
+
+
+@pytest.mark.parametrize("error", [oarlock.RequestTimeout, asyncio.CancelledError])
+async def test_a_stale_grant_does_not_use_up_an_attempt(members: Members, error: type[BaseException]) -> None:
+    replica = await members.start()
+    jobs = replica.part(replica.machine.jobs)
+    await jobs.submit(Queue.put, "x")
+    stale = jobs.take(ttl=1e-6, attempts=1, timeout=0)
+    if error is asyncio.CancelledError:
+        stale._renew = lambda: entering.cancel() and asyncio.Event().wait()
+    entering = asyncio.create_task(stale.__aenter__())
+    with pytest.raises(error):
+        await entering
+    async with jobs.take(attempts=1, timeout=0) as job:
+        assert job.attempt == 1
+
+
+def miss_renewals(held: Any) -> None:
+    """Make a synchronous holder consider its lease lost, while the cluster still considers it valid."""
+    lease = held._lease
+    lease._renewed_at -= LONG
+    lease._loop.call_soon_threadsafe(lease._start_renewing)
+    insist(lambda: assert_lost(held))
+
+
+def assert_lost(held: Any) -> None:
+    assert held._lost is not None
+
+
+async def test_a_lost_lock_is_reported_immediately_and_released_after_the_block(members: Members) -> None:
+    await members.start()
+    lost = threading.Event()
+
+    def lose(client: Any) -> None:
+        with client.lock("door", ttl=LONG, on_lost=lost.set) as held:
+            miss_renewals(held)
+            assert lost.wait(PATIENCE)
+            with pytest.raises(oarlock.RequestTimeout):
+                client.lock("door", timeout=0).__enter__()
+
+    def use() -> None:
+        with sync.connect(Office, members.urls["a"], request_timeout=PATIENCE) as client:
+            with pytest.raises(oarlock.LockLost):
+                lose(client)
+            with client.lock("door", timeout=0):
+                pass
+
+    await asyncio.to_thread(use)
+
+
+@pytest.mark.parametrize("notice", [None, "on_lost", "check"])
+async def test_a_job_that_outlasts_an_outage_is_acknowledged_unless_its_handler_was_notified(
+    members: Members, notice: str | None
+) -> None:
+    replica = await members.start()
+    await replica.part(replica.machine.jobs).submit(Queue.put, "x")
+
+    def use() -> None:
+        with sync.connect(Office, members.urls["a"], request_timeout=PATIENCE) as client:
+            jobs = client.part(client.machine.jobs)
+            job = jobs.take(ttl=LONG, on_lost=threading.Event().set if notice == "on_lost" else None)
+            with pytest.raises(oarlock.LockLost) if notice else nullcontext(), job:
+                miss_renewals(job)
+                if notice == "check":
+                    with suppress(oarlock.LockLost):
+                        job.check()
+            assert jobs.query(Queue.size) == (1 if notice else 0)
+
+    await asyncio.to_thread(use)

@@ -329,6 +329,8 @@ class LocalAccess(MemberAccess):
                 command = self.commands.admit(command, self._machine.version)
             except WrongVersion:
                 return self.send(command, timeout)
+        if self.frontend.proposer.batch:  # a deferred `put` has to precede the `get` of the worker it woke
+            self.frontend.proposer.flush()
         if self.frontend.waits.workers:
             self.frontend.waits.anticipate(decode_call(command))
         # `Runtime.submit` would add a coroutine and a `partial`: four objects for the garbage collector.

@@ -49,7 +49,7 @@ class Frontend:
         self.machine = machine
         self.methods = Methods(machine)
         self.waits = Waits(self)
-        self._proposer = Proposer(runtime, machine, self.waits)
+        self.proposer = Proposer(runtime, machine, self.waits)
         self._rollout = rollout
         self._trusted = trusted
         self._loop = asyncio.get_running_loop()
@@ -76,7 +76,7 @@ class Frontend:
                     raise
                 await self._await_version(rejection, timeout)
             else:
-                return await self._proposer.submit(command, timeout)
+                return await self.proposer.submit(command, timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
 
     async def enable_extensions(self, timeout: float, *, by_operator: bool = False) -> str:

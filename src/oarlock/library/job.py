@@ -126,9 +126,13 @@ class Job(Lease, Generic[T]):
             if task is not None:
                 self.token, self.item, self.attempt = task.token, task.item, task.attempt
                 latency = clock() - self._renewed_at
-                if self._is_fresh or await self._refresh():
-                    return
-                self.token = 0
+                try:
+                    if self._is_fresh or await self._refresh():
+                        return
+                except asyncio.CancelledError:
+                    await self._refund()
+                    raise
+                await self._refund()
                 self._count_stale_grant(latency)
 
     async def _get(self, deadline: float) -> Task[T] | None:
@@ -153,6 +157,13 @@ class Job(Lease, Generic[T]):
                 self._renewed_at = self._sent_at
         return self._is_fresh
 
+    async def _refund(self) -> None:
+        """Give back an item that no handler has seen, without counting the attempt."""
+        token, self.token = self.token, 0
+        with suppress(TimeoutError, OarlockError):  # the task then expires
+            async with asyncio.timeout(ABANDON_SECONDS):
+                await self._queue.submit(Queue.give_back, token, None, True)
+
     def _renew(self) -> Awaitable[bool]:
         return self._queue.submit(Queue.extend, self.token, self._ttl)
 
@@ -160,7 +171,7 @@ class Job(Lease, Generic[T]):
         if kind is None:
             return await self._acknowledge()
         submit: Any = self._queue.submit
-        if not issubclass(kind, Exception):  # the worker was cancelled, which is not the item's fault
+        if _is_worker_stopping(kind):  # which is not the item's fault
             request = partial(submit, Queue.give_back, self.token, None, True)
         elif self._attempts is not None and self.attempt >= self._attempts:
             request = partial(submit, Queue.bury, self.token)
@@ -197,3 +208,11 @@ class Job(Lease, Generic[T]):
             raise OutcomeUnknown(
                 "the job could not be acknowledged in time, so its item may be handed out again"
             )
+
+
+def _is_worker_stopping(kind: type[BaseException]) -> bool:
+    """Return whether an exception comes from outside the handler: Ctrl-C, or the task's cancellation."""
+    if issubclass(kind, asyncio.CancelledError):  # a handler also gets one by awaiting a cancelled future
+        task = asyncio.current_task()
+        return task is not None and task.cancelling() > 0
+    return issubclass(kind, KeyboardInterrupt)

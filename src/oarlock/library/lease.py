@@ -74,10 +74,11 @@ class Lease(ABC):
 
         The block is cancelled automatically, but only at an `await`, so call this after a long computation.
         """
-        if not self._ended and self._loop.time() >= self._expires:
-            raise LockLost(f"{self._what} is lost: it could not be renewed in time")
-        if self._ended:
-            raise LockLost(f"{self._what} is lost: {self._ended}")
+        if self._ended or self._loop.time() >= self._expires:
+            raise self._loss()
+
+    def _loss(self) -> LockLost:
+        return LockLost(f"{self._what} is lost: {self._ended or 'it could not be renewed in time'}")
 
     async def __aenter__(self) -> Self:
         if self._used:

@@ -47,7 +47,7 @@ class Proposer:
         self._table = machine.extensions.locks
         self._decode_acquire = machine.commands.find(_ACQUIRE).spec.check
         self._loop = asyncio.get_running_loop()
-        self._batch: list[tuple[bytes, asyncio.Future[Any], float]] = []
+        self.batch: list[tuple[bytes, asyncio.Future[Any], float]] = []
         """The deferred commands, each with the future for its result and its timeout."""
         self._timer: asyncio.TimerHandle | None = None
 
@@ -68,14 +68,14 @@ class Proposer:
         table, longest = self._table, _SHARE * min(ttl, timeout)
         if not (queues and longest > 0):
             return await self._propose(command, timeout, 0.0)
-        batch, delay = self._batch, min(_ACQUIRE_SECONDS, longest) if table.has_waiters(name) else 0.0
+        batch, delay = self.batch, min(_ACQUIRE_SECONDS, longest) if table.has_waiters(name) else 0.0
         result = self._propose(command, timeout, delay)
         try:
             if delay:
                 with suppress(Stopped):  # the result says whether the command was sent
-                    await self._runtime.until(lambda: batch is not self._batch or not table.has_waiters(name))
-                if batch is self._batch:
-                    self._flush()
+                    await self._runtime.until(lambda: batch is not self.batch or not table.has_waiters(name))
+                if batch is self.batch:
+                    self.flush()
             token = await result
         finally:
             if not result.cancel() and not result.cancelled():
@@ -90,18 +90,19 @@ class Proposer:
     def _propose(self, command: bytes, timeout: float, delay: float) -> asyncio.Future[Any]:
         """Propose a command after at most `delay` seconds."""
         result: asyncio.Future[Any] = self._loop.create_future()
-        self._batch.append((command, result, timeout))
+        self.batch.append((command, result, timeout))
         if not delay:
-            self._flush()
+            self.flush()
         elif self._timer is None or self._loop.time() + delay < self._timer.when():
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer = self._loop.call_later(delay, self._flush)
+            self._timer = self._loop.call_later(delay, self.flush)
         return result
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """Propose the deferred commands."""
         if self._timer is not None:
             self._timer.cancel()
-        batch, self._batch, self._timer = self._batch, [], None
+        batch, self.batch, self._timer = self.batch, [], None
         for command, result, timeout in batch:
             self._runtime.propose(command, partial(settle, result), True, timeout)

@@ -125,12 +125,12 @@ class Held(ABC):
             raise UsageError(
                 f"this {type(self).__name__} was used before: each `with` block needs another one"
             )
-        self._process = os.getpid()
+        self._process, self._notify = os.getpid(), notify
         self._left = left
         if method is not None:
             _poll_exit(method, left)
         entered = asyncio.get_running_loop().create_future()
-        self._task = hold(self._hold(entered, notify))
+        self._task = hold(self._hold(entered))
         try:
             await asyncio.wait([entered], timeout=self._timeout)
         finally:
@@ -145,7 +145,7 @@ class Held(ABC):
         self._left.set()
         await asyncio.wait([self._task])
 
-    async def _hold(self, entered: asyncio.Future[None], notify: Messenger) -> None:
+    async def _hold(self, entered: asyncio.Future[None]) -> None:
         """Hold the resource in a separate task, which is cancelled when the resource is lost."""
         try:
             async with self._holding():
@@ -155,9 +155,13 @@ class Held(ABC):
             if not entered.done():
                 entered.set_exception(error)
                 return
-            self._lost = error
-            if self._on_lost is not None:
-                notify(partial(_report, self._on_lost))
+            self._lose(error)
+
+    def _lose(self, error: Exception) -> None:
+        """Record the loss of the resource, and call `on_lost` the first time."""
+        first, self._lost = self._lost is None, error
+        if first and self._on_lost is not None:
+            self._notify(partial(_report, self._on_lost))
 
 
 def _poll_exit(method: weakref.ref[MethodType], left: asyncio.Event) -> None:

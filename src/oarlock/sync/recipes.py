@@ -38,6 +38,7 @@ class _HeldLease(Held, Generic[L]):
     def __init__(self, lease: L, on_lost: OnLost | None) -> None:
         super().__init__(timeout=None, on_lost=on_lost)  # the lease has the timeout
         self._lease = lease
+        self._check_failed = False
 
     @property
     def token(self) -> int:
@@ -49,18 +50,35 @@ class _HeldLease(Held, Generic[L]):
 
         The lease can still be lost a moment later. Use the fencing token to guard against that race.
         """
-        super().check()
-        self._lease.check()
+        try:
+            super().check()
+            self._lease.check()
+        except LockLost:
+            self._check_failed = True
+            raise
 
     @asynccontextmanager
     async def _holding(self) -> AsyncIterator[None]:
-        await self._lease.__aenter__()
+        lease = await self._lease.__aenter__()
         try:
-            yield
+            try:
+                yield
+            except asyncio.CancelledError:
+                if not lease._block.expired():  # the program is exiting
+                    raise
+                self._lose(lease._loss())
+                await self._left.wait()  # a release would admit the next holder while the block still runs
         except BaseException as error:
-            await self._lease.__aexit__(type(error), error, None)
+            await lease.__aexit__(type(error), error, None)
             raise
-        await self._lease.__aexit__(self._raised, None, None)
+        if self._check_failed or (self._lost is not None and self._on_lost is not None):
+            # A block that knows of the loss may have returned early, so its job is not acknowledged.
+            self._lose(lease._loss())
+            await lease.__aexit__(LockLost, None, None)
+        else:
+            await lease.__aexit__(self._raised, None, None)
+            if self._raised is None:
+                self._lost = None  # a job that was acknowledged is not lost
 
 
 class ReplicaLock(_HeldLease[AsyncLock]):
