@@ -125,7 +125,7 @@ async def test_a_member_that_cannot_apply_still_changes_the_data_format(members:
     assert not members.running[name]._adapter.extensions.enabled
 
 
-@pytest.mark.parametrize("damage", ["token", "ttl"])
+@pytest.mark.parametrize("damage", ["token", "ttl", "enabled"])
 async def test_a_member_with_other_locks_or_ttls_is_repaired(
     members: Members, damage: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,6 +139,8 @@ async def test_a_member_with_other_locks_or_ttls_is_repaired(
     right = state_sums(adapter)
     if damage == "token":
         adapter.extensions.locks.last_token += 1
+    elif damage == "enabled":
+        adapter.extensions.enabled = False
     else:
         adapter.extensions.deadlines["settings."].by_key.clear()
     assert state_sums(adapter) != right

@@ -11,6 +11,11 @@ from oarlock.machine import MachineAdapter, StateMachine
 from oarlock.machine.extensions import BUILT_IN
 from oarlock.machine.parts import parts_of
 from oarlock.machine.snapshot import StateSums
+from oarlock.raft import NodeId
+
+_LOCKS = f"{BUILT_IN}locks"
+_DISABLED = -1
+"""Stands for the checksum of the locks while they are disabled. No CRC is negative."""
 
 
 def extension_sums(adapter: MachineAdapter) -> StateSums:
@@ -18,7 +23,7 @@ def extension_sums(adapter: MachineAdapter) -> StateSums:
     extensions, encode = adapter.extensions, msgspec.msgpack.encode
     if not extensions.enabled:
         return {}
-    sums = {f"{BUILT_IN}locks": crc32(encode((extensions.locks.last_token, extensions.locks.semaphores)))}
+    sums = {_LOCKS: crc32(encode((extensions.locks.last_token, extensions.locks.semaphores)))}
     for prefix in _expiring(adapter.machine, ""):
         deadlines = extensions.deadlines.get(prefix)
         times = {} if deadlines is None else deadlines.by_key
@@ -26,6 +31,16 @@ def extension_sums(adapter: MachineAdapter) -> StateSums:
         total = sum(map(crc32, map(encode, times.values())))
         sums[f"{BUILT_IN}{prefix}ttls"] = crc32(b"%d %d" % (len(times), total))
     return sums
+
+
+def mark_disabled(stated: dict[NodeId, StateSums]) -> dict[NodeId, StateSums]:
+    """Make members differ in a checksum if only some have enabled the extensions at the same index.
+
+    Disabled members cannot send a constant instead: members that run 0.1 would never confirm it.
+    """
+    if not any(_LOCKS in sums for sums in stated.values()):
+        return stated
+    return {member: {_LOCKS: _DISABLED} | sums for member, sums in stated.items()}
 
 
 def _expiring(machine: StateMachine, prefix: str) -> Iterator[str]:

@@ -28,7 +28,7 @@ import msgspec
 
 from oarlock.host.clock import monotonic
 from oarlock.library.checked_machine import NAMES_MAX, CheckedMachine
-from oarlock.library.extension_checksums import extension_sums
+from oarlock.library.extension_checksums import extension_sums, mark_disabled
 from oarlock.library.in_thread import in_thread
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.library.repair import Repair
@@ -297,6 +297,7 @@ class ReplicaCheck:
         again = member in self._states.get(index, ())
         stated = self._states[index] = {**self._states.get(index, {}), member: state.sums}
         self._states = dict(sorted(self._states.items())[-_KEPT:])
+        stated = mark_disabled(stated)
         own = stated.get(runtime.node_id)
         if own is None or index < self._machine.replaced_at or runtime.halted is not None:
             return
