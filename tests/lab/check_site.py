@@ -21,7 +21,7 @@ from oarlock.lab.advance import advance
 from oarlock.lab.examples import EXAMPLES
 from oarlock.lab.lessons import LESSONS
 from oarlock.lab.rules import RULES
-from tests.lab.browser.reader import launch, link, members, turn, violations
+from tests.lab.browser.reader import OVERLAPS, launch, link, members, turn, violations
 from tests.lab.storms import storm
 from tests.lab.test_release_0_1 import RELEASED
 
@@ -29,31 +29,6 @@ PREFIX = "/some/sub-path/lab/"
 DESKTOP, PHONE = {"width": 1280, "height": 900}, {"width": 390, "height": 844}
 SCREENS = {"desktop": (DESKTOP, "light", "dark"), "phone": (PHONE, "dark", "light")}
 """Each screen's size, the colour scheme in which it is checked, and the one that only gets screenshots."""
-
-OVERLAPS = """() => {
-  const boxes = (selector) => [...document.querySelectorAll(selector)]
-    .filter((each) => each.textContent && each.checkVisibility({ visibilityProperty: true }))
-    .map((each) => [each.textContent, each.getBoundingClientRect()]);
-  const labels = "#ring :is(.role, .title, .term, .client, .request), #logs small, header :is(h1, button)";
-  const all = boxes(labels);
-  const found = all.flatMap(([text, a], place) => all.slice(place + 1)
-    .filter(([, b]) => Math.min(a.right, b.right) - Math.max(a.left, b.left) > 2
-                    && Math.min(a.bottom, b.bottom) - Math.max(a.top, b.top) > 4)
-    .map(([other]) => `${text} overlaps ${other}`));
-  for (const [text, box] of boxes(`${labels}, #lesson-step *`)) {
-    if (box.left < 0 || box.right > innerWidth) found.push(`${text} is cut off`);
-  }
-  for (const each of document.querySelectorAll(".logs .entry")) {
-    if (each.scrollWidth > each.clientWidth + 1) found.push(`the entry ${each.textContent} is cut off`);
-  }
-  const controls = document.querySelector(".play");
-  if (controls.scrollWidth > controls.clientWidth) found.push("the timeline's controls do not fit");
-  if (document.getElementById("lesson-step").offsetHeight > innerHeight / 2) {
-    found.push("the caption covers half of the screen");
-  }
-  if (document.documentElement.scrollWidth > innerWidth) found.push("the page scrolls sideways");
-  return found;
-}"""
 
 
 class _Files(SimpleHTTPRequestHandler):
@@ -183,7 +158,7 @@ class Checks:
             expect(page.locator("#rules")).to_contain_text(rule.sentence)
             page.get_by_role("button", name="to the end").click()
             expect(page.locator("#violation")).to_contain_text("Violated")
-        page.get_by_label("name=value to write").fill("<b>=1")
+        page.get_by_label("name=value").fill("<b>=1")
         page.get_by_role("button", name="write", exact=True).click()
         expect(page.get_by_role("alert")).to_contain_text("'<b>' is not a name")
         page.context.close()

@@ -111,11 +111,12 @@ def not_committed(raft: Raft, index: Index) -> Sentence:
     held = {peer: progress.match_index >= index for peer, progress in raft.progress.items()}
     held[raft.id] = raft.log.stored_index >= index
     voters = [voter for voter in raft.configuration.ids if raft.configuration.is_voter(voter)]
-    holders = " ".join(name(voter) for voter in voters if held.get(voter)) or "no voter"
+    *others, last = [name(voter) for voter in voters if held.get(voter)] or ["no voter"]
+    holders = f"{', '.join(others)} and {last}" if others else last
     if vote_result(raft.configuration, held) is VoteResult.WON:
         term = raft.log.term_at(index)
         return (
-            f"Entry {index} is on a majority, {holders}, but not committed: it is from term {term}, "
+            f"Entry {index} is on a majority ({holders}), but not committed: it is from term {term}, "
             f"and {name(raft.id)} leads term {raft.term}. It commits with the next entry of that term."
         ), "3.6.2"
     if raft.configuration.joint:

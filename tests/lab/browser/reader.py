@@ -26,6 +26,33 @@ TEXT = """() => {
 }"""
 """A script that returns the visible text of the page, except the menu of lessons."""
 
+OVERLAPS = """() => {
+  const boxes = (selector) => [...document.querySelectorAll(selector)]
+    .filter((each) => each.textContent || each.matches("rect, circle"))
+    .filter((each) => each.checkVisibility({ visibilityProperty: true }))
+    .map((each) => [each.textContent || each.parentNode.ariaLabel, each.getBoundingClientRect()]);
+  const labels = "#ring :is(.role, .title, .term, .client, .request), #logs small, header :is(h1, button)";
+  const all = boxes(`${labels}, .link text, #ring .message > :is(rect, circle):not(.reach)`);
+  const found = all.flatMap(([text, a], place) => all.slice(place + 1)
+    .filter(([, b]) => Math.min(a.right, b.right) - Math.max(a.left, b.left) > 2
+                    && Math.min(a.bottom, b.bottom) - Math.max(a.top, b.top) > 4)
+    .map(([other]) => `${text} overlaps ${other}`));
+  for (const [text, box] of boxes(`${labels}, #lesson-step *`)) {
+    if (box.left < 0 || box.right > innerWidth) found.push(`${text} is cut off`);
+  }
+  for (const each of document.querySelectorAll(".logs .entry")) {
+    if (each.scrollWidth > each.clientWidth + 1) found.push(`the entry ${each.textContent} is cut off`);
+  }
+  const controls = document.querySelector(".play");
+  if (controls.scrollWidth > controls.clientWidth) found.push("the timeline's controls do not fit");
+  if (document.getElementById("lesson-step").offsetHeight > innerHeight / 2) {
+    found.push("the caption covers half of the screen");
+  }
+  if (document.documentElement.scrollWidth > innerWidth) found.push("the page scrolls sideways");
+  return found;
+}"""
+"""A script that lists the labels and messages that overlap or are cut off."""
+
 
 def launch(playwright: Playwright) -> Browser:
     """Start Chromium without its emulated GPU, which costs more CPU time than it saves."""

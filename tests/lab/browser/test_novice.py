@@ -11,14 +11,14 @@ from playwright.sync_api import expect
 from oarlock.lab.lessons import CHAPTERS, Step
 from oarlock.lab.run import Run
 from tests.lab.browser.conftest import Pages
-from tests.lab.browser.reader import TEXT, turn
+from tests.lab.browser.reader import OVERLAPS, TEXT, turn
 
 TERMS = """
     acknowledg append appendentries appl campaign candidate client cluster command commit compact
     configuration consensus cut disk durable election entr event figure follower forward free heartbeat index
     leader learner lease linearizable link log majority match_index member message next_index no-op node
     partition pre-candidate pre-vote quorum raft read replica requestvote server snapshot split state
-    term timeline timeout timer truncat voter write
+    term timeline timeout timer truncat uncommitted voter write
 """
 """Beginnings of words that may only appear once a caption has put them in *asterisks*."""
 
@@ -84,6 +84,7 @@ def novelties(run: Run, start: float, end: float) -> list[float]:
 def test_every_term_and_symbol_is_explained_before_it_is_shown(lab: str, open_page: Pages) -> None:
     page = open_page(lab)
     explained, seen, early = "", set(), {}
+    overlaps: list[str] = []
 
     def look(where: str, title: str, moments: list[float | None]) -> None:
         defined = " ".join(explained.lower().split("*")[1::2])
@@ -106,9 +107,11 @@ def test_every_term_and_symbol_is_explained_before_it_is_shown(lab: str, open_pa
                 expect(page.locator("#caption")).to_have_text(step.text.replace("*", ""))
                 explained += f" {step.text} {step.aside}"
                 on_the_way = novelties(data["run"], step.time, following.time) if following else []
+                overlaps += [f"{lesson.name} at {step.time} s: {each}" for each in page.evaluate(OVERLAPS)]
                 look(f"{lesson.name} at {step.time} s", lesson.title, [None, *on_the_way])
                 turn(page, step)
         look(f"the summary of {lesson.name}", lesson.title, [None])
         turn(page, None)
     assert not early, f"shown before they are explained: {early}"
+    assert not overlaps, "\n".join(overlaps)
     assert seen == {symbol for symbol, words in SYMBOLS.items() if words}, "a selector is out of date"

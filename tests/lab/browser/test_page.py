@@ -150,7 +150,7 @@ def test_axe_finds_nothing_on_any_tab(lab: str, open_page: Pages, scheme: Any, w
 def test_a_request_that_cannot_be_fulfilled_is_explained(lab: str, open_page: Pages) -> None:
     page = open_page(link(lab, [(0, "cluster 3")], 3))
     for text, wrong in (("<b>=1", "<b>"), ("x", '""'), ("=1", '""'), ("x=1=2", "1=2")):
-        page.get_by_label("name=value to write").fill(text)
+        page.get_by_label("name=value").fill(text)
         page.get_by_role("button", name="write", exact=True).click()
         expect(page.get_by_role("alert")).to_contain_text(f"'{wrong}' is not a name of up to 12 letters")
     open_page.errors.clear()  # the browser reports the refusal too

@@ -122,15 +122,16 @@ _A_MAJORITY = Scene(
         ),
         Step(
             3.8,
-            "A read needs a majority too. n3 cannot reach one, so it refuses rather than risk a wrong "
-            "answer. Any two majorities share a member, so a read cannot miss a write that is done.",
+            "Before a member answers a read, a majority has to confirm that it is still in touch, so that "
+            "its copy is not out of date. n3 cannot reach a majority, so it refuses rather than risk a "
+            "wrong answer.",
             "n3",
             action="Restore the links",
         ),
         Step(
             4.5,
-            "n3 catches up by itself. To the client, the cluster behaves like a single server that "
-            "survives failures.",
+            "n3 catches up by itself. Any two majorities share a member, so no majority can miss a write "
+            "that is done. To the client, the cluster behaves like a single server that survives failures.",
             "n3",
         ),
         Step(
@@ -168,7 +169,8 @@ _ELECTION = Scene(
         Step(
             0,
             "Raft counts elections in *terms*: each election starts a new term, with the next number. "
-            "Members and messages have the colour of their term. All members start in term 1 (blue).",
+            "Members and messages have the colour of their term. In Oarlock, this implementation of Raft, "
+            "all start in term 1 (blue).",
             reveals="terms",
         ),
         Step(
@@ -191,6 +193,8 @@ _ELECTION = Scene(
             "answered by “yes” or “no”.",
             "n1",
             reveals="pre-votes",
+            aside="Pre-vote is an optional extension of Raft. It keeps a member that cannot win from "
+            "disrupting a working leader.",
         ),
         Step(
             0.244,
@@ -217,9 +221,9 @@ _ELECTION = Scene(
         ),
         Step(
             0.755,
-            "A leader needs no election timer. It sends *heartbeats* (small dots) every 0.2 seconds to "
-            "show that it is alive. Each one restarts a follower's timer, and the follower replies with an "
-            "*acknowledgement* (a small ring).",
+            "A leader does not campaign, so it has no arc. It sends *heartbeats* (small dots) every 0.2 "
+            "seconds to show that it is alive. Each one restarts a follower's timer, and the follower "
+            "replies with an *acknowledgement* (a small ring).",
             "n1",
             reveals="heartbeats",
         ),
@@ -232,7 +236,8 @@ _ELECTION = Scene(
         ),
         Step(
             2.5,
-            "The heartbeats have stopped, and the timers are running down. Who will lead next?",
+            "The heartbeats have stopped, and the timers are running down. All four followers are equally "
+            "up to date. Who will lead next?",
             choices=("n2, the next in line", "Whoever's timer expires first", "Nobody, until n1 returns"),
             correct=1,
         ),
@@ -241,6 +246,8 @@ _ELECTION = Scene(
             "n3's timer expired first, and n3 has won term 3 (green). The cluster replaced its leader in "
             "under two seconds, with no outside help.",
             "n3",
+            aside="Being first is not always enough: a member votes only for a candidate that is at least "
+            "as up to date as itself.",
         ),
     ),
 )
@@ -298,18 +305,21 @@ _REPLICATION = Scene(
             "1 2",
             reveals="contents",
             action="Write x=1",
+            aside="The write will stay on the client's blue line, as “write x=1”, for as long as it waits "
+            "for its reply.",
         ),
         Step(
             1.505,
             "The leader *appends* the command to the end of its log, as entry 3. A dashed outline means "
-            "that the entry is not yet on disk.",
+            "that the entry is not yet on disk. The orange “x=1” boxes are messages that carry copies of "
+            "the entry to the followers.",
             "n1 3",
             reveals="volatile",
         ),
         Step(
             1.52,
-            "The leader replicates the entry in *AppendEntries* messages: boxes that show the entry, or "
-            "the number of entries if there are several. A heartbeat is an AppendEntries without entries.",
+            "These messages are called *AppendEntries*. Each box shows its entry, or the number of entries "
+            "if there are several. A heartbeat is an AppendEntries without entries.",
             "n1 3",
             reveals="entries",
         ),
@@ -323,9 +333,9 @@ _REPLICATION = Scene(
         ),
         Step(
             1.585,
-            "n1 now knows that two of three have the entry, counting itself. The entry is *committed*: it "
-            "will never be lost. A member's box is filled once that member knows that the entry is "
-            "committed.",
+            "n1 now knows that two of three have the entry, counting itself. The entry was *uncommitted*, "
+            "and is now *committed*: it will never be lost. A member's box is filled once that member knows "
+            "that the entry is committed.",
             "n1 3",
             reveals="commit",
         ),
@@ -335,6 +345,8 @@ _REPLICATION = Scene(
             "committed. For n1 that is entry 3, but for the followers it is still entry 2.",
             "3",
             reveals="commit-index",
+            aside="Counting copies commits only entries of the leader's own term. Earlier entries are "
+            "committed along with them, which is why a new leader adds a no-op.",
         ),
         Step(
             1.585,
@@ -357,6 +369,8 @@ _REPLICATION = Scene(
             "to it.",
             "n1",
             reveals="progress",
+            aside="A new leader has no match_index for a follower until that follower acknowledges. From "
+            "then on, next_index advances as soon as an entry is sent.",
         ),
         Step(
             1.66,
@@ -384,7 +398,12 @@ _REPLICATION = Scene(
             "4",
             code="n1 advances",
         ),
-        Step(3.95, "Once the entry is on its own disk too, n1 applies the entry and replies.", "n1 4"),
+        Step(
+            3.95,
+            "In Oarlock, a member applies an entry only once it is on its own disk. That has now happened, "
+            "so n1 applies entry 4 and replies.",
+            "n1 4",
+        ),
     ),
 )
 REPLICATION = Lesson(
@@ -403,10 +422,11 @@ REPLICATION = Lesson(
             ),
             Step(
                 4.515,
-                "Only the leader decides the order of entries, so n2 *forwards* the command to n1 (the "
-                "box marked “pass”).",
+                "Only the leader decides the order of entries. In Oarlock, n2 therefore *forwards* the "
+                "command to n1 (the box marked “pass”).",
                 "n1 n2",
                 reveals="forwards",
+                aside="In the original Raft, n2 would tell the client to ask n1 instead.",
             ),
             Step(
                 4.8,
@@ -419,7 +439,8 @@ REPLICATION = Lesson(
     ),
     remember=(
         "Replicated: the entry is in a member's log.",
-        "Committed: the leader knows that a majority has the entry on disk.",
+        "Committed: a majority has the entry on disk, and it is from the leader's own term. "
+        "All earlier entries are then committed too.",
         "Applied: the command has changed a member's state machine. Only then does the client get its reply.",
     ),
 )
@@ -452,14 +473,14 @@ _SPLIT_VOTE = Scene(
         Step(
             0.19,
             "n3 denies n2 its vote (“no”), because it has only one vote per term. Likewise, n4 has already "
-            "voted for n2.",
+            "voted for n2. An outlined “yes” is just a late reply to a pre-vote, and no longer matters.",
             "n3 n4",
             code="n3 denies",
         ),
         Step(
             0.33,
-            "With two votes each, both candidates have lost and are followers again. Term 2 has no leader. "
-            "What breaks the tie?",
+            "With two votes each, both candidates have lost. In Oarlock, they become followers again "
+            "immediately. Term 2 has no leader. What breaks the tie?",
             choices=("The lower number wins", "Random timeouts", "The client chooses"),
             correct=1,
         ),
@@ -469,6 +490,7 @@ _SPLIT_VOTE = Scene(
             "won term 3 unopposed.",
             "n3",
             code="n3 is elected",
+            aside="No follower has acknowledged n3's no-op yet, so there is a next_index but no match_index.",
         ),
         Step(
             1.74,
@@ -527,15 +549,23 @@ _PARTITION = Scene(
             "Entry 3 reaches only two of five. It stays uncommitted, no state machine changes, and the "
             "write gets no reply yet.",
             "n1 3",
+            aside="n1 has sent entry 3 to everyone, so next_index is 4 even where the message was lost.",
         ),
         Step(
             2.62,
-            "After an election timeout without replies from a majority, n1 *steps down*: it becomes a "
-            "follower again. Meanwhile, n3's timer has expired.",
+            "In Oarlock, a leader *steps down* (becomes a follower) after an election timeout without "
+            "replies from a majority, as n1 just has. Meanwhile, the lesson has made n3's timer expire "
+            "early, which leaves a red line in the timeline.",
             "n1",
             code="no majority responded",
         ),
-        Step(2.9, "The other side is a majority, and elects n3 in term 3.", "n3", action="Write x=2 to n3"),
+        Step(
+            2.9,
+            "The other side is a majority, and elects n3 in term 3.",
+            "n3",
+            action="Write x=2 to n3",
+            aside="As a new leader, n3 has a match_index only for the followers that have acknowledged.",
+        ),
         Step(
             3.45,
             "n3 commits x=2. The two sides now differ at index 3: n1 has x=1, and n3 has the no-op that it "
@@ -596,9 +626,9 @@ PARTITION = Lesson(
             ),
             Step(
                 5.4,
-                "Your turn: select a member (blue outline). The panel below the logs describes it. The "
-                "buttons there stop it, cut it off, expire its timer, or send it a write or a read. Each "
-                "link button cuts, slows or restores one link.",
+                "Your turn: select a member (blue outline). The panel below the logs describes it. Its "
+                "buttons stop it, cut it off, expire its timer, or write or read what you type next to "
+                "“name=value”. Each link button cuts, slows or restores one link.",
                 reveals="actions",
                 aside="The cluster carries on from your change, and you can return to the lesson at any "
                 "time.",
@@ -615,7 +645,7 @@ PARTITION = Lesson(
     ),
     remember=(
         "Only the side with a majority can commit.",
-        "A later term always overrides an earlier one.",
+        "A leader steps down as soon as it sees a later term.",
         "Uncommitted entries can be overwritten. Committed entries never are.",
     ),
 )

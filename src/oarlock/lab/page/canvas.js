@@ -26,8 +26,11 @@ function prepare(canvas) {
   return { context, width, height, ink: colour("--ink"), quiet: colour("--quiet"), line: colour("--line"), alarm: colour("--alarm") };
 }
 
-/** Draw a lane per member up to `horizon`: coloured by term, thick while the member leads, empty while it is stopped. */
-export function drawTimeLine(canvas, run, horizon) {
+/**
+ * Draw a lane per member up to `horizon`: coloured by term, thick while the member leads, empty while it is stopped.
+ * Commands from `start` on are marked with a line.
+ */
+export function drawTimeLine(canvas, run, start, horizon) {
   const { context, width, height, quiet, alarm } = prepare(canvas);
   const x = (when) => NAMES + (when / (run.end || 1)) * (width - NAMES - 8);
   const ids = [...new Set(run.turns.map(([, id]) => id))].sort((one, other) => one - other);
@@ -55,7 +58,7 @@ export function drawTimeLine(canvas, run, horizon) {
   context.fillStyle = alarm;
   context.globalAlpha = 0.4;
   for (const [when] of run.data.commands) {
-    if (when && when <= horizon) context.fillRect(x(when) - 0.5, 2, 1, height - 24);
+    if (when && start <= when && when <= horizon) context.fillRect(x(when) - 0.5, 2, 1, height - 24);
   }
   context.globalAlpha = 1;
 }

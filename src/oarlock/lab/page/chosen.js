@@ -16,10 +16,10 @@ export class Chosen {
     this.text = html("p");
     this.acts = html("div", { class: "acts" });
     this.links = html("div", { class: "acts links", role: "group", "aria-label": "Links" });
-    this.put = html("input", { value: "x=1", size: 8, maxlength: 40, "aria-label": "name=value to write", spellcheck: "false" });
+    this.put = html("input", { value: "x=1", size: 8, maxlength: 40, spellcheck: "false" });
     this.form = html(
       "form", { class: "acts", onsubmit: (event) => this.submit(event) },
-      this.put,
+      html("label", { class: "quiet" }, "name=value ", this.put),
       html("button", { type: "submit", value: "put" }, "write"),
       html("button", { type: "submit", value: "read" }, "read"),
       html("button", { type: "submit", value: "local", title: "Read without contacting a majority", "data-part": "reads" }, "local read"),

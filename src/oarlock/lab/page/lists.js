@@ -44,10 +44,22 @@ export class Story {
       set(button, "tabindex", current ? 0 : -1);
       button.onclick = () => this.select(run.positions.get(event));
     });
+    this.list.style.paddingBottom = "";
     // Keep the current line in view, but do not move a line that is visible already.
     const line = this.list.children[focus];
     const top = line?.offsetTop - this.parent.scrollTop;
     if (top < 0 || top + line?.offsetHeight > this.parent.clientHeight) this.parent.scrollTop = line.offsetTop - this.parent.clientHeight / 2;
+    this.alignTop();
+  }
+
+  /** Scroll on to the next whole line, and pad the end of the list if that takes more space. */
+  alignTop() {
+    const { parent, list } = this;
+    const top = [...list.children].find((line) => line.offsetTop >= parent.scrollTop - 1)?.offsetTop;
+    if (!parent.scrollTop || !top) return;
+    const last = list.lastElementChild;
+    list.style.paddingBottom = `${Math.max(0, top + parent.clientHeight - last.offsetTop - last.offsetHeight)}px`;
+    parent.scrollTop = top;
   }
 }
 

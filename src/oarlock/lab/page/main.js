@@ -428,7 +428,9 @@ class Lab {
       this.drawControls(run, state);
       this.logs.draw(state, view);
     }
-    if (!onlyTime || step || run.end !== this.ended) drawTimeLine($("time").querySelector("canvas"), run, view.horizon);
+    if (!onlyTime || step || run.end !== this.ended) {
+      drawTimeLine($("time").querySelector("canvas"), run, this.lesson?.start ?? 0, view.horizon);
+    }
     if (this.tab === "events") this.story.draw(run, time, view);
     if (this.tab === "messages") this.messages.draw(run, state, time, view.canChange);
     if (this.tab === "space-time") drawSpaceTime($("space-time").firstElementChild, run, state, time);
@@ -446,7 +448,7 @@ class Lab {
     } else {
       this.card.drawText(run.data.title ?? (view.canChange ? "Free play: select a member, and break something." : "A saved run."), false);
     }
-    set(document.body, "class", this.step && !this.step.summary ? "in-lesson" : null);
+    set(document.body, "class", this.step ? `in-lesson${this.step.summary ? " summary" : ""}` : null);
     $("lesson").value = lesson?.name ?? run.data.commands[0]?.[1].split(" ", 2).join(" ");
     set($("everything"), "hidden", !lesson);
     set($("everything"), "aria-pressed", String(this.everything));

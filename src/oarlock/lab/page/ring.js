@@ -16,7 +16,8 @@ const LOSS_SHOWN = 0.25; // minimum fraction of its path that a lost message tra
 const GAP = 24; // between a member and a message that leaves or arrives
 const HEAD_START = 0.25; // fraction of its path at which a message appears, so that a broadcast does not pile up
 const LANE = 11; // sideways offset of messages, which separates the two directions
-const LABEL = 40; // approximate width of a message with a label
+const LANES = [LANE, 0, -LANE, 2 * LANE, 3 * LANE, 4 * LANE]; // where a paused message may go, best first
+const MARGIN = [6, 2]; // beside a paused message, and above and below it
 
 export class Ring {
   constructor(parent, requests, { choose, tapMessage }) {
@@ -54,10 +55,41 @@ export class Ring {
         this.dots.delete(id);
       }
     }
-    this.labelled = []; // the messages with a label that this frame has drawn so far
-    for (const message of state.flying.values()) {
-      if (view.parts.has(looks(message, view.parts).part)) this.drawMessage(message, time, view);
+    const messages = [...state.flying.values()].filter((message) => view.parts.has(looks(message, view.parts).part));
+    if (!view.playing) {
+      this.taken = this.labelBoxes();
+      const size = (message) => looks(message, view.parts).label?.length ?? 0;
+      messages.sort((one, other) => size(other) - size(one)); // small messages fit into the remaining gaps
     }
+    for (const message of messages) this.drawMessage(message, time, view);
+  }
+
+  /** Return the centre and half the size of each label that messages must not cover. */
+  labelBoxes() {
+    const scale = this.picture.getScreenCTM();
+    return [...this.picture.querySelectorAll(".link text, .role, .client, .request:not([visibility])")]
+      .map((label) => label.getBoundingClientRect())
+      .filter(({ width }) => width)
+      .map(({ x, y, width, height }) => [
+        (x + width / 2 - scale.e) / scale.a, (y + height / 2 - scale.f) / scale.d, width / 2 / scale.a, height / 2 / scale.d,
+      ]);
+  }
+
+  /** Reserve and return the free point of a link that is nearest to `along`, or that point itself if none is free. */
+  freePlace(label, lost, point, along, length) {
+    const [w, h] = (label ? [labelWidth(label) / 2, lost ? 12 : 10] : lost ? [9, 12] : [6, 6]).map((half, axis) => half + MARGIN[axis]);
+    const gap = (x, y, [otherX, otherY]) => [Math.abs(x - otherX) - w, Math.abs(y - otherY) - h];
+    const free = ([x, y]) =>
+      this.taken.every((box) => gap(x, y, box).some((distance, axis) => distance >= box[2 + axis])) &&
+      [...this.places.values()].every((place) => Math.hypot(...gap(x, y, place).map((each) => Math.max(0, each))) >= this.radius + 10);
+    const spots = [along];
+    for (let shift = 3; shift < length; shift += 3) spots.push(along + shift, along - shift);
+    const onLink = spots.filter((spot) => spot > 0 && spot < length);
+    let place;
+    for (const lane of LANES) place ??= onLink.map((spot) => point(spot, lane)).find(free);
+    place ??= point(along, LANE);
+    this.taken.push([...place, w, h]);
+    return place;
   }
 
   /** Lay out the members on the ring, and draw a link between each pair. */
@@ -149,16 +181,9 @@ export class Ring {
     const part = message.lost ? Math.max(LOSS_SHOWN, way(message.lost.time)) : way(time);
     const [dx, dy] = [to[0] - from[0], to[1] - from[1]];
     const length = Math.hypot(dx, dy);
-    const at = (this.radius + GAP + (HEAD_START + part * (1 - HEAD_START)) * (length - 2 * (this.radius + GAP))) / length;
-    let lane = LANE;
-    if (looks(message, view.parts).label) {
-      // A label that would cover an earlier one on the same way moves to an outer lane.
-      const close = (other) => other.from === from && other.to === to && Math.abs(other.at - at) * length < LABEL;
-      if (this.labelled.some((other) => close(other) && other.lane === lane)) lane += LABEL;
-      this.labelled.push({ from, to, at, lane });
-    }
-    const x = from[0] + dx * at - (dy / length) * lane;
-    const y = from[1] + dy * at + (dx / length) * lane;
+    const point = (along, lane) => [from[0] + (dx * along - dy * lane) / length, from[1] + (dy * along + dx * lane) / length];
+    const along = this.radius + GAP + (HEAD_START + part * (1 - HEAD_START)) * (length - 2 * (this.radius + GAP));
+    const [x, y] = view.playing ? point(along, LANE) : this.freePlace(looks(message, view.parts).label, message.lost, point, along, length);
     dot.setAttribute("transform", `translate(${x.toFixed(1)} ${y.toFixed(1)})`);
     // During playback, a message is gone before the tab key could reach it.
     set(dot, "tabindex", view.playing ? -1 : 0);
@@ -215,13 +240,17 @@ export function memberPicture(role, term, left = 0) {
 export function messagePicture(message, parts) {
   const { label = "", hollow, square } = looks(message, parts);
   const term = parts.has("terms") ? (message.fields.term ?? 0) : 1;
-  const width = 7.4 * label.length + 12;
+  const width = labelWidth(label);
   const colours = { fill: hollow ? null : colourOf(term), stroke: colourOf(term) };
   return [
     svg("circle", { r: 14, class: "reach" }),
     label ? svg("rect", { x: -width / 2, y: -10, width, height: 20, rx: square ? 2 : 10, ...colours }) : svg("circle", { r: 5, ...colours }),
     svg("text", { y: 4.5, fill: hollow ? null : inkOn(term) }, label),
   ];
+}
+
+function labelWidth(label) {
+  return 7.4 * label.length + 12;
 }
 
 /** Return a message as a lesson presents it: a no-op passes for a heartbeat until entries have been introduced. */
