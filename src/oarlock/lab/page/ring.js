@@ -76,17 +76,18 @@ export class Ring {
   }
 
   /** Reserve and return the free point of a link that is nearest to `along`, or that point itself if none is free. */
-  freePlace(label, lost, point, along, length) {
-    const [w, h] = (label ? [labelWidth(label) / 2, lost ? 12 : 10] : lost ? [9, 12] : [6, 6]).map((half, axis) => half + MARGIN[axis]);
+  freePlace(label, lost, point, along, length, margin = MARGIN) {
+    const [w, h] = (label ? [labelWidth(label) / 2, lost ? 12 : 10] : lost ? [9, 12] : [6, 6]).map((half, axis) => half + margin[axis]);
     const gap = (x, y, [otherX, otherY]) => [Math.abs(x - otherX) - w, Math.abs(y - otherY) - h];
     const free = ([x, y]) =>
       this.taken.every((box) => gap(x, y, box).some((distance, axis) => distance >= box[2 + axis])) &&
-      [...this.places.values()].every((place) => Math.hypot(...gap(x, y, place).map((each) => Math.max(0, each))) >= this.radius + 10);
+      [...this.places.values()].every((place) => Math.hypot(...gap(x, y, place).map((each) => Math.max(0, each))) >= this.radius + 7 + margin[0] / 2);
     const spots = [along];
     for (let shift = 3; shift < length; shift += 3) spots.push(along + shift, along - shift);
     const onLink = spots.filter((spot) => spot > 0 && spot < length);
     let place;
     for (const lane of LANES) place ??= onLink.map((spot) => point(spot, lane)).find(free);
+    if (!place && margin === MARGIN) return this.freePlace(label, lost, point, along, length, [0, 0]);
     place ??= point(along, LANE);
     this.taken.push([...place, w, h]);
     return place;
