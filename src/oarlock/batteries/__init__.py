@@ -1,9 +1,9 @@
 """Batteries: ready-made replicated collections, queues and locks.
 
-Each battery is a `StateMachine`. A program can replicate a single battery, or combine several batteries in a
-state machine of its own: see `oarlock.machine.parts`. Reading order of the modules: `battery` (the base
-class), `dictionary` (the simplest battery), `sets`, `lists`, `counter`, `queue`, `priority_queue`, `locks`,
-and `topics` (which watchers a command wakes).
+Each of these data structures is a `StateMachine`. A program can replicate a single data structure, or combine
+several in a state machine of its own: see `oarlock.machine.parts`. Reading order of the modules: `battery`
+(the base class), `dictionary` (the simplest battery), `sets`, `lists`, `counter`, `queue`, `priority_queue`,
+`locks`, and `topics` (which watchers a command wakes).
 """
 
 from oarlock.batteries.battery import Battery, Full

@@ -75,8 +75,8 @@ class Battery(GenericMachine, StateMachine):
     def _exact(self, method: Callable[..., Any], *values: Any) -> list[Any]:
         """Return copies of a method's arguments, as they would be decoded from the log or a snapshot.
 
-        The copies are needed because a command of the enclosing state machine can pass any object to a
-        battery, and mutate that object later.
+        The copies are needed because a command of the enclosing state machine can pass any object to this
+        collection, and mutate that object later.
 
         Raises:
             UsageError: A value does not match its type, or would be altered by serialization.

@@ -33,8 +33,8 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
     def add(self, key: T, amount: int = 1, ttl: float | None = None) -> int:
         """Increase or decrease the count of a key. Return the new number.
 
-        With `ttl`, the key expires after that many seconds, unless it already has a TTL: later additions do
-        not extend it. Raises `Full`, or `OverflowError` if the count does not fit in 64 bits.
+        With `ttl`, the key expires after that many seconds. Later additions do not extend an existing TTL.
+        Raises `Full`, or `OverflowError` if the count does not fit in 64 bits.
         """
         key, amount = self._exact(Counter.add, key, amount)
         expire = None if ttl is None else prepare_expiry(self, ttl)

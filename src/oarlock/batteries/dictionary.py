@@ -35,7 +35,7 @@ class _FrozenItems(Generic[K, V]):
 class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
     """A replicated dictionary that preserves insertion order: ``Dict[str, int]()``.
 
-    A state machine can have a `Dict` as a part, and use it like a `dict`: ``self.stock["oar"] = 5``.
+    A state machine can have a `Dict` as an attribute, and use it like a `dict`: ``self.stock["oar"] = 5``.
     Writing a key without a `ttl` removes the TTL that it had.
     """
 
@@ -43,7 +43,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         super().__init__()
         self._items: dict[K, V] = {}
         self._replaced_values: list[tuple[list[bool], dict[K, V]]] = []
-        """For each snapshot in progress: its entry in `_readers`, and the old values of modified keys."""
+        """For each snapshot in progress: its reader, and the old values of the keys modified meanwhile."""
         self._copied: dict[K, None] = {}
         """The keys whose values are not shared with any snapshot, and so can be modified in place."""
 

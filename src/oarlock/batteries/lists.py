@@ -16,7 +16,7 @@ T = TypeVar("T")
 class List(Battery, CopyOnWriteMachine, Generic[T]):
     """A replicated list: ``List[str]()``.
 
-    A state machine can have a `List` as a part, and use it like a `list`: ``self.log[0] = "started"``.
+    A state machine can have a `List` as an attribute, and use it like a `list`: ``self.log[0] = "started"``.
     """
 
     def __init__(self) -> None:

@@ -63,7 +63,8 @@ class Locks(Battery):
     process holds the lock.
 
     Fencing tokens keep such a former owner from corrupting data. Each new owner gets a higher token, and
-    sends it with its requests to the protected resource, which rejects tokens below the highest it has seen.
+    sends the token with its requests to the protected resource. The resource rejects any token below the
+    highest that it has seen.
     """
 
     def __init__(self) -> None:
@@ -78,8 +79,8 @@ class Locks(Battery):
         Args:
             seconds: The time after which the lock expires, at most a day.
             wait: How long the owner keeps its place in the wait queue. The first waiter gets the lock when it
-                is released. If a waiter calls `acquire` again, the call returns the fencing token if the lock
-                has been granted, and otherwise renews the waiter's place in the queue.
+                is released. A waiter calls `acquire` again to renew its place in the queue. Once the lock has
+                been granted, that call returns the fencing token.
 
         Raises:
             Full: There are too many locks, or too many owners wait for this one.
@@ -130,8 +131,8 @@ class Locks(Battery):
     def holder(self, name: str) -> Holder | None:
         """Return the holder of a lock, or None if it is free or has expired.
 
-        When a command calls this method, the result can be an expired holder, as in Oarlock 0.1. The command
-        has to compare the holder's `until` with `now()`.
+        Inside a command, this method can return a holder whose lock has expired, as it did in Oarlock 0.1.
+        The command has to compare the holder's `until` with `now()`.
         """
         lock = self._locks.get(name)
         return None if lock is None or has_passed(lock.holder.until) else lock.holder
@@ -139,7 +140,7 @@ class Locks(Battery):
     @query
     @extension()
     def turn(self, name: str, owner: str) -> int | None:
-        """Return the owner's fencing token, 0 while it has to wait, or None if it should call `acquire`."""
+        """Return the owner's fencing token, 0 if the owner is waiting, or None if it must call `acquire`."""
         lock = self._locks.get(name)
         if lock is not None and lock.holder.owner == owner:
             return lock.holder.token
@@ -149,7 +150,7 @@ class Locks(Battery):
         return None if first == owner and has_passed(lock.holder.until) else WAITING
 
     def next_in_line(self, name: str) -> list[str]:
-        """Return the owners for which `turn` may have a new result after a command by another owner."""
+        """Return the holder and the first waiter, whose status another owner's command can change."""
         lock = self._locks.get(name)
         return [] if lock is None else [lock.holder.owner, *islice(lock.waiters, 1)]
 

@@ -20,16 +20,16 @@ from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 T = TypeVar("T")
 
 _OBSOLETE_MAX = 100
-"""The heap `Queue._deadlines` tolerates at least this many obsolete entries before it is rebuilt."""
+"""Minimum number of obsolete entries in the heap `Queue._deadlines` before the heap is rebuilt."""
 _DEAD = -1
-"""The `Entry.token` of a dead letter."""
+"""The value of `Entry.token` that marks an item as a dead letter."""
 
 
 class Task(msgspec.Struct, Generic[T], frozen=True):
     """An item that a replicated queue has handed to a worker."""
 
     token: int
-    """Identifies the task. The token increases with each task, so it is also a fencing token."""
+    """Identifies the task. The token increases with each delivery, so it is also a fencing token."""
     item: T
     attempt: int
     """The item's delivery count, starting at 1. A high count may mean that the item makes workers fail."""
@@ -83,7 +83,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         self._tasks: dict[int, Entry[T]] = {}
         """The items in progress, by token."""
         self._deadlines: list[tuple[float, int]] = []
-        """A heap with a pair for each task: a lower bound on its deadline, and its token."""
+        """A heap of the items in progress, as pairs of (lower bound on the deadline, token)."""
         self._copied: set[int] = set()
         """The IDs of the entries that are not shared with any snapshot, and can be modified in place."""
         # Mangled names, because existing subclasses may use any other.
@@ -108,8 +108,8 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
         Args:
             seconds: The time in which the worker has to call `done` or `extend`, at most a day.
-            attempts: The maximum number of deliveries. An item that has reached this number becomes a dead
-                letter instead of being handed out again.
+            attempts: The maximum number of deliveries. An item that has been delivered `attempts` times
+                becomes a dead letter instead of being handed out again.
         """
         until = deadline(seconds)
         if attempts is not None:
@@ -137,7 +137,10 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def done(self, token: int) -> bool:
-        """Remove the item of a task. Return False if the task was reassigned or is already done."""
+        """Acknowledge a task, and remove its item from the queue.
+
+        Return False if the task was reassigned or is already done.
+        """
         entry = self._tasks.pop(token, None)
         if entry is None:
             return False
@@ -149,7 +152,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def extend(self, token: int, seconds: float = 60.0) -> bool:
-        """Extend a task to `seconds` from now. Return False if the worker has lost the task."""
+        """Move a task's deadline to `seconds` from now. Return False if the worker has lost the task."""
         until = deadline(seconds)
         entry = self._tasks.get(token)
         if entry is not None:
@@ -162,9 +165,9 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         """Return a task's item to the queue. Return False if the worker has lost the task.
 
         Args:
-            delay: Seconds after which the item is available again, behind the items that are queued now. With
-                None, the item immediately regains its old position.
-            refund: Whether this attempt does not count.
+            delay: Seconds after which the item is available again, behind the items that are queued now. If
+                `delay` is None, the item immediately regains its old position.
+            refund: If True, this delivery is not counted as an attempt.
         """
         due = 0.0 if delay is None else _due(delay)
         if token not in self._tasks:
@@ -182,7 +185,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     @command
     @extension()
     def bury(self, token: int) -> bool:
-        """Dead-letter the item of a task. Return False if the worker has lost the task."""
+        """Move a task's item to the dead letters. Return False if the worker has lost the task."""
         require_extensions()
         if token not in self._tasks:
             return False

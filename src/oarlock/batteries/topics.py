@@ -1,7 +1,8 @@
-"""Determines which queries of a battery a command can affect, so that only those are re-evaluated.
+"""Determines which watched queries of a built-in collection must be re-evaluated after a command.
 
-A topic is a key, or a tuple that identifies a lock and an owner. The topic None stands for the whole battery.
-Subclasses of batteries have no topics, because their methods may read or write any key.
+A topic is a key, or a tuple that identifies a lock and an owner. The topic None stands for the whole
+collection. Subclasses of the built-in collections are not tracked by key, because their methods may read or
+write any key.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _LOCK_COMMANDS = frozenset({"acquire", "renew", "release"})
 
 
 def topic_of(battery: object, query: str, arguments: Sequence[Any]) -> Hashable | None:
-    """Return the only topic on which the result of a query depends, or None."""
+    """Return the single key or (lock, owner) pair on which a query's result depends, or None."""
     if type(battery) in (Locks, LockTable):
         return tuple(arguments) if query in ("holder", "holders", "turn") else None
     keyed = query in _KEYED.get(type(battery), ())
@@ -33,7 +34,7 @@ def topic_of(battery: object, query: str, arguments: Sequence[Any]) -> Hashable 
 
 
 def affected_by(battery: Any, command: str, arguments: Sequence[Any]) -> list[Hashable] | None:
-    """Return the topics that an applied command has affected, or None if it may have affected all."""
+    """Return the keys or (lock, owner) pairs that an applied command affected; None means possibly all."""
     if type(battery) in (Locks, LockTable) and command in _LOCK_COMMANDS:
         name, owner = arguments[:2]
         return [(name,), *((name, each) for each in (owner, *battery.next_in_line(name)))]

@@ -64,9 +64,9 @@ class QueryCall(msgspec.Struct, frozen=True):
     """A call of a query: its method, such as `Counter.read`, and its arguments."""
 
     machine: object
-    """The object that has the method: the state machine, or one of its parts."""
+    """The object that has the method: the top-level state machine, or a nested one."""
     prefix: str
-    """The name of the part followed by a dot, or "" for a method of the top-level state machine."""
+    """The nested state machine's name followed by a dot, or "" for the top-level state machine."""
     method: Callable[..., Any]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
@@ -79,7 +79,7 @@ class Access(ABC):
 
     Attributes:
         commands: The commands of the state machine.
-        methods: Its commands and queries, for decoding results.
+        methods: The state machine's commands and queries, for decoding results.
     """
 
     commands: CommandTable
@@ -91,7 +91,7 @@ class Access(ABC):
 
     @abstractmethod
     def refuse(self) -> None:
-        """Reject all further requests. Idempotent. Raises `UsageError` on another event loop."""
+        """Reject all further requests. Idempotent. Raises `UsageError` if called from another event loop."""
 
     @abstractmethod
     async def close(self) -> None:
@@ -102,12 +102,12 @@ class Access(ABC):
         """Replicate an encoded command that belongs to no session, and return its result."""
 
     def submit_extension(self, command: bytes, timeout: float) -> Awaitable[Any]:
-        """Like `submit`, for a command that may need `oarlock.machine.extensions`."""
+        """Like `submit`, for a command that may need features added after 0.1, such as TTLs."""
         return self.submit(command, timeout)
 
     @abstractmethod
     async def send(self, command: bytes, timeout: float) -> Any:
-        """Replicate an encoded command that belongs to a session or opens one, and return its result."""
+        """Replicate an encoded command that opens or uses a client session, and return its result."""
 
     @abstractmethod
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
@@ -147,7 +147,7 @@ class Access(ABC):
 
     @abstractmethod
     async def upgrade(self, timeout: float) -> int:
-        """Switch the cluster to the version of the member's code, and return the cluster's version."""
+        """Upgrade the cluster to this member's state machine version, and return the active version."""
 
     @abstractmethod
     async def snapshot(self, backup: Path | None, timeout: float) -> int:
@@ -163,7 +163,7 @@ class Access(ABC):
 
 
 class MemberAccess(Access):
-    """The `Access` of a `Replica`, which always uses the same member."""
+    """The interface between a `Replica` and its own member, with no failover to other members."""
 
     @property
     @abstractmethod
@@ -289,14 +289,14 @@ class LocalAccess(MemberAccess):
     # ---- Runtime accessors
 
     def started(self) -> Runtime:
-        """Return the runtime, even if it has stopped. Raises `Stopped` before startup."""
+        """Return the member's runtime, even if the member has stopped. Raises `Stopped` before startup."""
         if self._runtime is None:
             raise Stopped(NOT_STARTED)
         self._own_loop.check_process()
         return self._runtime
 
     def working(self) -> Runtime:
-        """Return the runtime to a caller in any thread. Raises `Stopped` unless the member is running."""
+        """Return the member's runtime. Thread-safe. Raises `Stopped` unless the member is running."""
         return self._unless_stopped(self.started())
 
     def _unless_stopped(self, runtime: Runtime) -> Runtime:

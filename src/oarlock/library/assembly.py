@@ -34,7 +34,7 @@ _RETRY_SECONDS = 0.1
 
 
 class Assembly(msgspec.Struct, frozen=True, kw_only=True):
-    """Creates and starts the parts of one `Replica` from its settings.
+    """Creates and starts the components of one `Replica` from its settings.
 
     Raises:
         UsageError: An address is an https URL, but there is no certificate.
@@ -49,7 +49,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     """The listen address for the monitoring pages."""
     certificates: Certificates
     config: Config
-    """The core's settings. Their `id` field is ignored, because the member's ID is determined later."""
+    """The core's settings. The `id` field is ignored, because the member's ID is determined later."""
     own: MemberAttributes
     policy: SnapshotPolicy | None
     limits: RuntimeLimits

@@ -76,8 +76,8 @@ def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:
     """Return the metadata and the data of a backup or snapshot file. Blocks are verified as they are read.
 
     Raises:
-        StorageError: The file cannot be read, or is not a backup. The returned iterator can also raise this
-            error.
+        StorageError: The file cannot be read, or is not a backup. The returned iterator can also raise
+            `StorageError`.
     """
     try:
         file = ReadOnlyFiles().open(path)

@@ -6,8 +6,8 @@
         if "set" in change.commands or change.replaced:
             print(replica.peek(Dict.copy))
 
-Changes are not queued. Each event covers everything since the previous one, so a slow reader gets fewer
-events, uses no memory, and never delays the member.
+Changes are not queued. Each event covers all changes since the previous event. A slow reader therefore gets
+fewer events, builds up no backlog, and never delays the member.
 """
 
 from __future__ import annotations
@@ -26,10 +26,11 @@ class StateChange(msgspec.Struct, frozen=True):
     index: int
     """The member's applied index, which increases with each event."""
     commands: frozenset[str]
-    """The names of the commands that ran, such as `add`, or `stock.set` for a part. The expiry of
-    keys counts as the command `expire`."""
+    """The names of the commands that ran, such as `add`, or `stock.set` for a nested state machine.
+
+    The expiry of keys counts as the command `expire`."""
     replaced: bool
-    """Whether a snapshot replaced the whole state. If so, `commands` omits what the snapshot covers."""
+    """Whether a snapshot replaced the whole state. `commands` omits the commands in that snapshot."""
 
 
 class StateChanges:

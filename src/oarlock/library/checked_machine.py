@@ -1,10 +1,10 @@
 """`CheckedMachine`: checks that replaying the log reproduces the results that were acknowledged.
 
 On startup, a member replays the log since its last snapshot with the current code. If the code has changed,
-old commands may have a different effect, and acknowledged writes would vanish on all members alike. The
-member therefore records a checksum of each result, and periodically of the state, and compares the replay
-with these checksums. On a mismatch, the member halts, so that it cannot overwrite the acknowledged state with
-an incorrect snapshot.
+old commands may have a different effect, and acknowledged writes would silently be lost on every member. The
+member therefore records a checksum of each command's result, and periodically a checksum of the state. The
+replay is verified against these checksums. On a mismatch, the member halts, so that it cannot overwrite the
+acknowledged state with an incorrect snapshot.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.datadir import DataDir, unusable
 
 _STATES_MAX = 16
-"""Maximum number of state checksums verified during replay. More of them locate a mismatch more precisely."""
+"""Maximum number of state checksums verified during replay. More checksums narrow down a mismatch better."""
 _STATE_SECONDS = 1.0
 """Time budget for verifying state checksums during replay. The last checksum is always verified."""
 _INITIAL = "INITIAL"
 """The file with the initial state of a `Machine`."""
 _BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
-"""Placeholder metadata for the file `INITIAL`. It is never read."""
+"""Placeholder snapshot metadata for the file that stores the initial state. It is never read."""
 NAMES_MAX = 5
 """Maximum number of commands that the report of a state mismatch lists."""
 
@@ -54,7 +54,7 @@ class ReplayDiffers(IncompatibleCode):
 
 
 class CheckedMachine:
-    """The state machine as the runtime sees it: a `MachineAdapter` whose results are recorded and checked.
+    """A state machine wrapper that records checksums of command results, and verifies them on replay.
 
     Args:
         data_dir: The data directory, which is read when the first entry is applied. None: nothing is stored.
@@ -62,7 +62,8 @@ class CheckedMachine:
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
         halted: Returns why the state must not go into a snapshot, or None.
-        on_extended: Called once when the extensions are enabled, before any later result is acknowledged.
+        on_extended: Called once when the features added after 0.1 (the extensions) are enabled, before any
+            later command is acknowledged.
         extended: Whether `mark_extended` has called `on_extended`.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
@@ -97,7 +98,7 @@ class CheckedMachine:
         return self.adapter.can_snapshot
 
     def at(self, index: int, call: Callable[[], None]) -> None:
-        """Schedule a callback for when `index` is applied. It does not run if a snapshot skips `index`."""
+        """Schedule a callback for when `index` is applied. The callback is dropped if a snapshot skips it."""
         self._stops.setdefault(index, []).append(call)
 
     def expect(self, recorded: RecordedChecksums) -> None:

@@ -1,9 +1,9 @@
 """`ChecksumFiles`: stores the checksums of what a member has applied, so that a replay can be checked.
 
-The directory contains files of about a megabyte, each named after the first index that it may contain. A
-record is written before its commands are acknowledged, but fsync runs only every few seconds. Records
-therefore survive a process crash, while a power failure loses the latest ones. A command without a stored
-checksum is not verified on replay.
+The directory contains files of about a megabyte, each named after the first log index that the file may
+contain. A record is written before its commands are acknowledged, but fsync runs only every few seconds.
+Records therefore survive a process crash, but a power failure can lose the latest records. A command without
+a stored checksum is not verified on replay.
 """
 
 from __future__ import annotations

@@ -15,11 +15,11 @@ from oarlock.raft import NodeId
 
 _LOCKS = f"{BUILT_IN}locks"
 _DISABLED = -1
-"""Stands for the checksum of the locks while they are disabled. No CRC is negative."""
+"""Placeholder checksum for a member on which the built-in locks are disabled. No CRC is negative."""
 
 
 def extension_sums(adapter: MachineAdapter) -> StateSums:
-    """Return the checksums of the extensions: none until they are enabled, because 0.1 has none."""
+    """Return the checksums of the built-in locks and TTLs, or nothing until these features are enabled."""
     extensions, encode = adapter.extensions, msgspec.msgpack.encode
     if not extensions.enabled:
         return {}
@@ -34,9 +34,10 @@ def extension_sums(adapter: MachineAdapter) -> StateSums:
 
 
 def mark_disabled(stated: dict[NodeId, StateSums]) -> dict[NodeId, StateSums]:
-    """Make members differ in a checksum if only some have enabled the extensions at the same index.
+    """Add placeholder checksums, so that members mismatch if only some have enabled the built-in locks.
 
-    Disabled members cannot send a constant instead: members that run 0.1 would never confirm it.
+    The receiver adds the placeholder. If members sent it themselves, members that run 0.1 would never report
+    a matching checksum.
     """
     if not any(_LOCKS in sums for sums in stated.values()):
         return stated
@@ -44,7 +45,7 @@ def mark_disabled(stated: dict[NodeId, StateSums]) -> dict[NodeId, StateSums]:
 
 
 def _expiring(machine: StateMachine, prefix: str) -> Iterator[str]:
-    """Yield the prefix of each battery whose keys can expire."""
+    """Yield the attribute path of each replicated collection whose keys can expire."""
     if hasattr(machine, "__oarlock_expire__"):
         yield prefix
     for name, part in parts_of(machine).items():

@@ -1,8 +1,8 @@
 """`Frontend`: executes commands, queries and waits on a running member, for local and remote callers.
 
-Queries see the cluster time of the last applied command, never a local clock, so an expiry is as linearizable
-as a write. If a deadline that affects a query has passed since the last applied command, the member first
-proposes a *tick*: a log entry that only advances the cluster time.
+Queries read the time from the last applied command (the cluster time), never from a local clock. The expiry
+of a key or lease is therefore linearizable, like a write. If a deadline that affects a query has passed since
+the last applied command, the member first proposes a *tick*: a log entry that only advances the cluster time.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Frontend:
             timeout = max(deadline - self._loop.time(), 0.001)
 
     async def enable_extensions(self, timeout: float, *, by_operator: bool = False) -> str:
-        """Enable `oarlock.machine.extensions` if all members support them. Return why not, or ""."""
+        """Enable the features added after 0.1 if all members support them. Return the obstacle, or ""."""
         if self.machine.extensions.enabled or isinstance(self.machine, BytesAdapter):  # which has none
             return ""
         # compat: 0.1. Every member that announces a version has the extensions.
@@ -92,7 +92,7 @@ class Frontend:
         return ""
 
     async def await_extensions(self, timeout: float, *, by_operator: bool = False) -> str:
-        """Like `enable_extensions`, but wait briefly for the members' announcements."""
+        """Like `enable_extensions`, but first wait briefly for the members to announce their support."""
         await self.runtime.barrier(timeout)
         deadline = self._loop.time() + min(timeout, _SWITCH_SECONDS)
         while obstacle := await self.enable_extensions(timeout, by_operator=by_operator):
@@ -117,7 +117,7 @@ class Frontend:
             raise WrongVersion(f"{rejection}: {obstacle}", needed)
 
     async def tick(self, timeout: float | None = None) -> None:
-        """Advance the time that queries see. Concurrent callers share one log entry."""
+        """Advance the cluster time, which queries read. Concurrent callers share one log entry."""
         if self._ticking is None or self._ticking.done():
             self._ticking = done = self._loop.create_future()
             self.runtime.propose(_TICK, lambda _, error: done.set_result(error))
@@ -132,7 +132,7 @@ class Frontend:
     # ---- Queries
 
     async def barrier(self, timeout: float, max_staleness: float = 0.0) -> None:
-        """Wait until the state is recent enough and is not awaiting verification."""
+        """Wait until the state is recent enough to read, and no consistency check is blocking reads."""
         await self.runtime.barrier(timeout, max_staleness)
         if not self._trusted.is_set():
             with suppress(TimeoutError):

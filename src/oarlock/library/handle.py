@@ -20,7 +20,7 @@ M = TypeVar("M", bound=StateMachine | Machine)
 _CHANGE_SECONDS = 300.0
 """The timeout of a membership change: long enough to start new members and let them catch up."""
 _in_use: WeakValueDictionary[int, StateMachine | Machine] = WeakValueDictionary()
-"""The state machines in use, by `id`. Sharing one between replicas would apply every command twice."""
+"""The state machines in use, by `id`. If two replicas shared one, each command would be applied twice."""
 
 
 def check_unused(machine: StateMachine | Machine) -> None:
@@ -50,15 +50,15 @@ class ClusterHandle(Requests[M]):
     async def wait_for_leader(self, timeout: float | None = None) -> None:
         """Wait until there is a leader and this member has caught up with it.
 
-        Use this as a readiness check. There is no need to call this method before a request, because requests
-        wait for a leader themselves.
+        Use this method as a readiness check. There is no need to call this method before a request, because
+        requests wait for a leader themselves.
 
         Args:
             timeout: The timeout in seconds, which defaults to `request_timeout`.
 
         Raises:
-            RequestTimeout: No majority could be reached in time. The message names the disconnected members
-                and the reasons.
+            RequestTimeout: No majority could be reached in time. The error message lists the disconnected
+                members, and why each is disconnected.
             Stopped: This member has stopped.
         """
         await self._access.wait_for_leader(self._timeout if timeout is None else timeout)
@@ -104,12 +104,12 @@ class ClusterHandle(Requests[M]):
 
         Args:
             after: The `index` of an earlier event, possibly from another run or member, to resume from. With
-                0, the first event arrives immediately, unless no command has run. With None, only changes
-                after this call are reported. If the member runs in another process, changes from up to a
-                second before the call may be reported as well.
+                ``after=0``, the first event arrives immediately if any command has ever been applied. With
+                ``after=None``, only changes after this call are reported. If the member runs in another
+                process, changes from up to a second before the call may be reported as well.
 
         Raises:
-            Stopped: This member has stopped. The iterator can also raise this error.
+            Stopped: This member has stopped. The iterator can also raise `Stopped`.
 
         Example::
 
@@ -133,10 +133,10 @@ class ClusterHandle(Requests[M]):
         return await self._access.snapshot(None, timeout)
 
     async def upgrade(self) -> int:
-        """Switch the cluster to the `version` of this member's class, and return the cluster's version.
+        """Upgrade the cluster to the `version` of this member's state machine; return the active version.
 
         Calling this method is only necessary with ``auto_upgrade=False``. After the upgrade, members with an
-        older version of the class refuse to start.
+        older version of the state machine refuse to start.
 
         Raises:
             WrongVersion: A member does not have that version, or is down. The message names it.
@@ -153,7 +153,7 @@ class ClusterHandle(Requests[M]):
         Args:
             name: The name of the new member, which must be unique.
             peer_url: The URL at which the others will reach the new member.
-            learner: Whether it stays a learner until `promote` is called.
+            learner: Whether the new member stays a learner until `promote` is called.
 
         Returns:
             The ID of the new member.
@@ -175,7 +175,7 @@ class ClusterHandle(Requests[M]):
     async def remove(self, who: str | int) -> None:
         """Remove a member, given by name or ID, permanently. For the exceptions, see `add_member`.
 
-        This member and the leader can be removed, too.
+        Any member can be removed, including this member and the leader.
         """
         await self._access.change_membership(Change(remove=(await self._id_of(who),)), self._timeout)
 
@@ -191,8 +191,9 @@ class ClusterHandle(Requests[M]):
     ) -> None:
         """Change several members in one step, for example replace all three (joint consensus, section 4.3).
 
-        New members are first added as learners, and should be started at that point. When the new members
-        have caught up, all changes take effect together. The cluster accepts commands throughout.
+        New members are first added as learners, and should be started as soon as they have been added. When
+        the new members have caught up, all changes take effect together. The cluster accepts commands
+        throughout.
 
         Args:
             add: The names and peer URLs of new voters.

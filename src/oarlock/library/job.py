@@ -70,7 +70,8 @@ class Job(Lease, Generic[T]):
     async def run(self, handle: Callable[[Job[T]], Awaitable[object]]) -> None:
         """Process items sequentially. An exception in `handle` is logged as a failed attempt.
 
-        Returns when no item has arrived within the `timeout`; without a timeout, runs until cancelled.
+        This method returns when no item has arrived within the `timeout`. Without a timeout, it runs until it
+        is cancelled.
         """
         while True:
             job = self._another()
@@ -136,7 +137,7 @@ class Job(Lease, Generic[T]):
                 self._count_stale_grant(latency)
 
     async def _get(self, deadline: float) -> Task[T] | None:
-        """Call `Queue.get`. If the caller is cancelled meanwhile, try to give the item back."""
+        """Call `Queue.get`. If the caller is cancelled, try to return the item to the queue."""
         queue, seconds = self._queue, self._request_seconds(self._queue._timeout, deadline)
         limited = queue if seconds == queue._timeout else queue.within(seconds)
         getting: asyncio.Task[Task[T] | None]

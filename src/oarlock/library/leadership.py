@@ -9,7 +9,7 @@
 
 If the leader's process is suspended, another member may be elected. When a suspended leader resumes, it
 briefly acts as if it were still the leader. Pass the fencing token to whatever the work modifies, such as a
-database: each new leader has a higher token, so the database can reject tokens below the highest it has seen.
+database. Each new leader has a higher token, so the database can reject writes from a deposed leader.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class ReplicaLeadership:
     def check(self) -> None:
         """Raise `LeadershipLost` if this member may have lost the leadership. This sends no message.
 
-        The block is cancelled automatically, but only at an `await`, so call this after a long computation.
+        The `async with` block can only be cancelled at an `await`, so call `check` after a long computation.
         """
         if not self._runtime.leads(self.token):
             raise self._lost()

@@ -1,8 +1,8 @@
 """`Lease`: the base class of locks and queue jobs, which renew themselves during an `async with` block.
 
 A lease lasts `ttl` seconds of cluster time from when a renewal is logged. The holder measures the TTL from
-the time at which it *sent* the renewal, with a margin for clock drift, so it considers the lease lost before
-the cluster does.
+the time at which it *sent* the renewal, with a margin for clock drift. The holder therefore considers the
+lease lost before the cluster expires it.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from oarlock.machine.clock import SECONDS_MAX
 RENEW_AFTER = 1 / 3
 """The fraction of the TTL after which a lease is renewed."""
 ABANDON_SECONDS = 1.0
-"""How long a caller tries to return what it no longer wants, which otherwise expires."""
+"""Timeout for releasing a lease that is no longer needed. If the release fails, the lease expires."""
 _REQUEST_SECONDS_MIN = 1.0
-"""How long one request may take, even if the caller's `timeout` is shorter."""
+"""Minimum timeout of one request, which applies even if the caller's `timeout` is shorter."""
 _STALE_GRANTS_MAX = 4
-"""How many grants in a row may arrive too late to be used."""
+"""Limit on consecutive lease grants that arrive with too little of their TTL left to be used."""
 _TRUSTED = 0.9
 """The fraction of the TTL for which the holder considers a renewed lease valid."""
 
@@ -67,12 +67,12 @@ class Lease(ABC):
 
     @abstractmethod
     async def _release_lost(self, completed: bool) -> bool:
-        """End a lease that may have expired, and return whether a completed block counts nevertheless."""
+        """Release a lease that may have expired; return whether the `async with` block still succeeds."""
 
     def check(self) -> None:
         """Raise `LockLost` if the lease is lost or may have expired. This sends no request.
 
-        The block is cancelled automatically, but only at an `await`, so call this after a long computation.
+        The `async with` block can only be cancelled at an `await`, so call `check` after a long computation.
         """
         if self._ended or self._loop.time() >= self._expires:
             raise self._loss()
@@ -123,7 +123,7 @@ class Lease(ABC):
         return self._loop.time() < self._renewed_at + 2 * RENEW_AFTER * self._ttl
 
     def _request_seconds(self, usual: float, deadline: float) -> float:
-        """Return the timeout for a request of `_acquire`, so that an outage cannot delay it much."""
+        """Return the timeout for one request in `_acquire`, which limits the delay during an outage."""
         if self._timeout == 0:  # the only attempt gets its full time
             return usual
         return min(usual, max(deadline - self._loop.time(), _REQUEST_SECONDS_MIN))

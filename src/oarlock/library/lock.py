@@ -41,7 +41,7 @@ class Lock(Lease):
     def __init__(
         self, table: Requests[Any], name: str, permits: int, ttl: float, timeout: float | None
     ) -> None:
-        """Called by `Replica`, with the requests for a `LockTable` or a `Locks` battery."""
+        """Called by `Replica`, for a lock in the built-in lock table or in a `Locks` collection."""
         if not isinstance(name, str) or len(name) > NAME_MAX:
             raise UsageError(f"the name of a lock must be a string of at most {NAME_MAX} characters")
         if type(permits) is not int or not 0 < permits <= OWNERS_MAX:
@@ -56,8 +56,9 @@ class Lock(Lease):
     async def run(self, job: Callable[[Lock], Awaitable[R]]) -> R:
         """Run a job while holding the lock, and return its result.
 
-        If the lock is lost, or the job raises `RequestTimeout`, `OutcomeUnknown` or `Busy`, the job is
-        cancelled, and restarted when this process has the lock again. Any other exception propagates.
+        The job is cancelled if the lock is lost, and restarted when this process has the lock again. The job
+        is also restarted if it raises `RequestTimeout`, `OutcomeUnknown` or `Busy`. Any other exception
+        propagates.
 
         Raises:
             RequestTimeout: An attempt to acquire the lock took longer than the lock's `timeout`.

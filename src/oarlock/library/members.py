@@ -30,7 +30,7 @@ class MemberInfo(msgspec.Struct, frozen=True):
     voter: bool
     """False for a learner, whose vote does not count."""
     joining: bool
-    """Whether it is a learner that becomes a voter automatically once it has caught up."""
+    """Whether the member is a learner that becomes a voter automatically once it has caught up."""
     priority: int
 
 

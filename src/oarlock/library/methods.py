@@ -40,12 +40,12 @@ class PreparedQuery(NamedTuple):
 
 
 class Methods:
-    """The commands and queries of a state machine, its parts and its built-in locks.
+    """The commands and queries of a state machine, including nested state machines and built-in locks.
 
     Results are encoded and decoded according to their annotations, so they keep their exact types.
 
     Attributes:
-        machines: The state machine and its parts, keyed by the prefix of their method names, such as
+        machines: The top-level and nested state machines, keyed by the prefix of their method names, such as
             "stock.".
     """
 

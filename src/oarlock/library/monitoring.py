@@ -1,8 +1,8 @@
-"""Gives a `Replica` the monitoring of a server: health checks, metrics and status pages over HTTP.
+"""Serves health checks, metrics and status pages for a `Replica` over HTTP, as an Oarlock server does.
 
 The pages come from `oarlock.monitoring`; `oarlock doctor` and `oarlock lab` read them. Each member publishes
-the address of its monitoring pages as its client URL in the cluster configuration, so one address is enough
-to discover all members.
+its monitoring address as its client URL in the cluster configuration. A tool can therefore discover all
+members from a single address.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def _is_any(host: str) -> bool:
 def serve_pages(
     node: Node, address: Address | None, certificates: Certificates, parts: AsyncExitStack
 ) -> Callable[[], Awaitable[None]]:
-    """Arrange to serve the monitoring pages, if configured, as soon as the member's startup has to wait.
+    """Prepare the monitoring server, if configured. It starts listening once the member's startup blocks.
 
     Listening earlier would fail while the previous process still holds the data directory and the address.
 

@@ -1,10 +1,11 @@
-"""`Proposer`: proposes the commands of one member's clients, so that those of recipes share commits.
+"""`Proposer`: proposes client commands, and batches lock and queue commands into fewer commits.
 
-Handing over a lock or a queue item takes two commands, and a commit costs far more than a command. These
-commands are therefore deferred briefly, until the member proposes a more urgent one:
+Handing over a lock or a queue item takes two commands, and a commit costs far more than a command. The
+following commands are therefore deferred briefly, until the member proposes a more urgent command:
 
 - An `acquire` that only joins a wait queue behind other waiters.
-- A `put` for which a worker has just been woken. The worker's `get` then follows in the same batch.
+- A queue `put` whose item an idle worker is about to claim. The worker's `get` then follows in the same
+  batch.
 - The keepalive of an idle session.
 
 Commands are always proposed in the order in which they arrived.
@@ -31,9 +32,9 @@ from oarlock.runtime.proposals import settle
 
 _ACQUIRE = f"{LOCKS}acquire"
 _PUT_SECONDS, _ACQUIRE_SECONDS, _KEEP_ALIVE_SECONDS = 0.005, 0.01, 0.5
-"""How long these commands are deferred at most."""
+"""Maximum time for which each kind of command is deferred, so that it can be batched."""
 _GRANT_SECONDS = 0.05
-"""How long the response to `acquire` waits for the grant. A long wait would clog the client's session."""
+"""How long the response to `acquire` waits for the lock. A long wait would stall the client's session."""
 _SHARE = 0.1
 """No delay exceeds this fraction of the request's timeout, or of the lock's TTL."""
 

@@ -30,7 +30,7 @@ _log = logging.getLogger("oarlock.library")
 
 DIRECTORY = "contradicted"
 KEPT_MAX = 10
-"""After quarantining this many diverged states, a member stops repairing itself, as the cause persists."""
+"""Limit on automatic repairs. A member that diverges this often probably has a persistent fault."""
 _RETRY_SECONDS = 2.0
 _POLL_SECONDS = 0.05
 
@@ -48,7 +48,7 @@ class SnapshotOffer(msgspec.Struct, frozen=True, tag="offered"):
 
 
 class Repair:
-    """Repairs one member's state, and writes snapshots for other members that repair theirs.
+    """Repairs this member's diverged state, and provides snapshots to other members that have diverged.
 
     Args:
         data_dir: The directory in which diverged states are quarantined. None: diverged states are discarded.
@@ -70,7 +70,7 @@ class Repair:
         return tuple(sorted(map(str, self._directory.glob("*.backup"))))
 
     async def replace_state(self, why: str, sources: Sequence[NodeId]) -> None:
-        """Halt, and return once a snapshot from one of `sources` has replaced the state."""
+        """Stop applying entries, and replace the state with a snapshot from a member in `sources`."""
         runtime = self._runtime
         why = f"this member's state differs from the majority's: {why}"
         if not self._machine.can_snapshot:

@@ -116,14 +116,14 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
     The function loads the snapshot, applies the log after it, and compares each result with the recorded
     result. If the log was never compacted, the function applies the whole log instead of loading a snapshot.
     Finally, the function runs any pending version upgrades, and checks that a snapshot can be written. A
-    backup has no log.
+    backup contains only a snapshot, so no commands are replayed from it.
 
     Args:
-        machine: The state machine, in its initial state. On return, it holds the state after the replay.
+        machine: The state machine, in its initial state. On return, `machine` holds the replayed state.
 
     Raises:
         IncompatibleCode: A command behaves differently or is missing, or the snapshot is incompatible with
-            the class. The message names the first such command.
+            the class. The error message names the first incompatible command.
         StorageError: The files cannot be read.
     """
     path, adapter = Path(path), adapter_for(machine)

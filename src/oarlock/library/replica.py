@@ -66,14 +66,14 @@ class Replica(ClusterHandle[M]):
             `oarlock.machine.Machine` may keep its state on disk.
         name: The name of this member, which cannot be changed.
         data_dir: The directory for this member's data, created if it does not exist. None keeps everything in
-            memory, which is only for tests: such a member must not be restarted, because it forgets its
+            memory, which is only for tests. An in-memory member must not be restarted, because it forgets its
             votes.
         initial_cluster: The names and peer URLs of the initial members, including this one, as a mapping or
             as ``a=http://host:port,b=…``.
         join: The peer URLs of one or several members of an existing cluster, to join it. Pass either `join`
             or `initial_cluster`.
         peer_url: Only with `join`: the URL with which this member was added.
-        listen: The URL to listen on for peer traffic. None: this member's peer URL.
+        listen: The URL to listen on for peer traffic. The default is this member's peer URL.
         tls: The certificates for https URLs. With a `trusted_ca_file`, the members verify each other. Without
             TLS, anyone who can connect to the port can pose as a member.
         token: A name that distinguishes clusters whose members have the same names.
@@ -94,27 +94,29 @@ class Replica(ClusterHandle[M]):
             be retried later.
         monitor: Where to serve the pages for `oarlock doctor`, `oarlock lab`, Prometheus and probes: a port
             on 127.0.0.1, or a URL such as ``http://0.0.0.0:7101``. Anyone who can connect can read the
-            monitoring pages. With None, the pages are not served.
+            monitoring pages. By default, the monitoring pages are not served.
         unsafe_skip_founding_check: Participate immediately with an empty `data_dir`. Normally, an initial
-            member first waits until enough of the others have confirmed that it never had data: in a cluster
-            of three, both other members; in a cluster of five, three of the other four. If this check is
+            member first waits until enough peers have confirmed that it never had data. A cluster of three
+            needs both peers to confirm, and a cluster of five needs three of the four peers. If this check is
             skipped for a member that did have data, acknowledged commands may be lost.
         auto_upgrade: Whether the cluster switches to a new `version` of the state machine as soon as all
-            members have it. If any member passes False, the version only changes when you call `upgrade`, so
-            a rollback stays possible until then.
+            members have it. If any member sets ``auto_upgrade=False``, the version only changes when you call
+            `upgrade`. Until that call, you can still roll back.
         auto_replace: Whether a member whose data is lost, damaged or stale quarantines that data and requests
-            a new ID. If False, `start` waits for `oarlock member replace`.
+            a new ID. With ``auto_replace=False``, `start` waits until an operator runs
+            `oarlock member replace`.
         shared: Whether all processes of this machine that use this `data_dir`, such as the workers of a web
-            server, share one member. The member then runs in a separate process, which is started and
-            restarted automatically: see `oarlock.library.shared`.
+            server, share one member. With ``shared=True``, the member runs in a separate process, which is
+            started and restarted automatically: see `oarlock.library.shared`.
         serve: The URL on which to accept remote clients (`oarlock.connect`), such as
-            ``https://0.0.0.0:7101``. On any address other than loopback, the URL must be https, and needs a
-            `token_file`, or a `serve_tls` that requires client certificates.
+            ``https://0.0.0.0:7101``. On any address other than loopback, the URL must be https, and clients
+            must authenticate with a token (`token_file`) or a certificate (`serve_tls`).
         token_file: A file with the tokens that remote clients may present, one per line.
         admin_token_file: Like `token_file`, for clients that may also change the membership, upgrade the
             cluster and trigger snapshots.
-        serve_tls: The certificates for `serve`; with a `trusted_ca_file`, clients need a certificate. The
-            default is `tls`; in that case, clients need no certificate if there is a `token_file`.
+        serve_tls: The certificates for `serve`; with a `trusted_ca_file`, clients need a certificate.
+            `serve_tls` defaults to `tls`. With that default, a `token_file` makes client certificates
+            optional.
 
     Raises:
         UsageError: An argument is invalid.
@@ -216,7 +218,7 @@ class Replica(ClusterHandle[M]):
         """Shut down. Pending requests fail with `Stopped`. The stored data is kept. Idempotent.
 
         A leader first transfers its leadership, so that the cluster need not wait for an election. The member
-        then writes a snapshot, so that changed code does not have to replay old commands.
+        then writes a snapshot, so that a restart with new code does not have to replay old commands.
         """
         await self._close()
 
@@ -276,18 +278,18 @@ class Replica(ClusterHandle[M]):
 
     @property
     def members(self) -> tuple[MemberInfo, ...]:
-        """The members of the cluster, as far as this member knows. Raises `Stopped` before the start."""
+        """The members of the cluster, as far as this member knows. Raises `Stopped` before `start`."""
         view = self._access.view()
         if view is None:
             raise Stopped(NOT_STARTED)
         return members_of(view.configuration)
 
     def status(self) -> Status:
-        """Report the state of this member and its connections. Raises `Stopped` before the start."""
+        """Report the state of this member and its connections. Raises `Stopped` before `start`."""
         return self._access.status(self._timeout)
 
     def health(self) -> Health:
-        """Return whether this member can serve requests, and why not, for the health check of a web server.
+        """Report whether this member can serve requests, for the health check endpoint of a web server.
 
         The result is a response body and an HTTP status. A Flask view can return the result as is; in
         FastAPI, use ``JSONResponse(*replica.health())``. The result is truthy if the member knows a leader
@@ -322,7 +324,7 @@ class Replica(ClusterHandle[M]):
         """Transfer leadership from this member to another one, and return the new leader's name.
 
         Args:
-            to: The name or ID of the new leader. None: the most up-to-date member is chosen.
+            to: The name or ID of the new leader. By default, the most up-to-date member is chosen.
 
         Raises:
             NotLeader: This member is not the leader. Call this method on the leader.

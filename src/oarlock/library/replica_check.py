@@ -1,8 +1,9 @@
 """Consistency check: compares the results and the state of an application's replicas.
 
 Twice a second, each member sends the others the checksums of its latest results. Every few seconds, and soon
-after a mismatch, the leader picks an index, and all members exchange checksums of their state at that index:
-a command can diverge in its effect and still return the same result.
+after a mismatch, the leader picks an index, and all members exchange checksums of their state at that index.
+Comparing results is not enough, because a command can change the state differently on two members and still
+return the same result.
 
 Each member determines independently which checksum has a majority (`oarlock.runtime.divergence`). If a
 member's state checksum differs from the majority's, the member fetches the majority's state
@@ -10,8 +11,7 @@ member's state checksum differs from the majority's, the member fetches the majo
 wait until its state is verified. If no checksum has a majority, all members report the mismatch and continue.
 
 Members may run different code, but only checksums of the same annotated type are compared. If a new version
-adds a field to a part of the state machine, comparison of that part resumes once a majority runs that
-version.
+adds a field to a state machine, that state machine is compared again once a majority runs the new version.
 """
 
 from __future__ import annotations
@@ -52,9 +52,9 @@ _STATE_SHARE = 100
 """Checksums of the state take at most 1/_STATE_SHARE of a member's time, unless results differ."""
 _URGENT_SHARE = 5
 _DISPUTE_INTERVALS = 4
-"""When results differ, how many intervals a member waits for missing checksums that could form a majority."""
+"""Number of check intervals for which a member waits for missing checksums after a result mismatch."""
 _KEPT = 8
-"""Number of result messages that are kept per member, and of indexes for which state checksums are kept."""
+"""How many recent checksums are kept: messages per member for results, and log indexes for the state."""
 _REPORTS_MAX = 20
 """Maximum number of commands for which a mismatch is logged."""
 
@@ -93,7 +93,8 @@ class ReplicaCheck:
     """Compares one replica of a state machine with the others.
 
     Attributes:
-        trusted: Cleared while the state is unverified, after a majority has contradicted a result.
+        trusted: Cleared when one of this member's results differs from the majority's, until the state has
+            been verified.
     """
 
     def __init__(self, runtime: Runtime, machine: CheckedMachine, repair: Repair) -> None:
@@ -116,7 +117,7 @@ class ReplicaCheck:
         self._captured: asyncio.Queue[tuple[int, int, StateCapture, StateSums]] = asyncio.Queue()
         self._summing = False
         self._sums: tuple[int, StateSums] | None = None
-        """The latest state checksums, with the state machine's `changed_at` when they were taken."""
+        """The latest state checksums, with the index of the last state change that they include."""
         self._cost = 0.0
         """CPU seconds that the latest state checksums took."""
         self._requested_at = self._clock()
@@ -336,7 +337,7 @@ class ReplicaCheck:
                 self._mark(settled=True)
 
     def _suspects(self, index: int) -> str:
-        """Return the commands since the states were last equal, or "" if they are not all known."""
+        """Name the commands applied since the members' states last matched; "" if some are unknown."""
         results = self._machine.fingerprints
         known = results.first <= self._equal_at + 1
         return ", ".join(results.names(self._equal_at + 1, index)[:NAMES_MAX]) if known else ""

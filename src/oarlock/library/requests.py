@@ -25,7 +25,7 @@ P = ParamSpec("P")
 
 
 class TakesBytes(Protocol):
-    """The `self` type of the overload of `submit` that takes bytes. A `StateMachine` does not match it."""
+    """The `self` type of the overload of `submit` that takes bytes. It excludes `StateMachine`."""
 
     @property
     def machine(self) -> Machine: ...
@@ -41,8 +41,8 @@ class HasQueue(Protocol[T]):
 class Requests(Generic[M]):
     """Submits commands and queries to a replica, all with the same settings.
 
-    `within` changes the timeout, `stale` allows stale reads, and `part` addresses a part of the state
-    machine. Each of these methods returns a new `Requests` object.
+    `within` changes the timeout, `stale` allows stale reads, and `part` addresses a nested state machine.
+    Each of these methods returns a new `Requests` object.
     """
 
     def __init__(
@@ -67,21 +67,22 @@ class Requests(Generic[M]):
 
         The result includes every command that was acknowledged more than `max_staleness` seconds ago, and
         every command that this member has acknowledged. If a read index was confirmed within the last
-        `max_staleness` seconds, the query needs no network round trip. Otherwise, the query costs as much as
-        a linearizable query, and later queries reuse its read index.
+        `max_staleness` seconds, the query needs no network round trip. Without such a recent read index, the
+        query costs as much as a linearizable query, and later queries reuse its read index.
         """
         if not max_staleness > 0:
             raise UsageError(f"max_staleness must be a positive number of seconds, not {max_staleness}")
         return Requests(self._access, self.machine, self._timeout, max_staleness, self._prefix)
 
     def part(self, part: Part) -> Requests[Part]:
-        """Address a part of the state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``.
+        """Address a nested state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``.
 
         Args:
-            part: An attribute of the replica's state machine: a battery, or any part of `Parts`.
+            part: An attribute of the replica's state machine: a built-in collection such as `Dict`, or
+                another nested state machine (see `Parts`).
 
         Raises:
-            UsageError: The state machine has no such part.
+            UsageError: `part` is not nested in the replica's state machine.
         """
         prefix = f"{name_of_part(self.machine, part)}."
         return Requests(self._access, part, self._timeout, self._max_staleness, prefix)
@@ -110,7 +111,7 @@ class Requests(Generic[M]):
             Busy: Too many requests are waiting. The command will not be applied.
             WrongVersion: The command needs a version that the cluster does not have yet, or the command has
                 been retired.
-            Stopped: This member has stopped; `outcome_unknown` as above.
+            Stopped: This member has stopped. `outcome_unknown` says whether the command may still be applied.
             UsageError: This is not a command of the state machine, or an argument or the result does not
                 match its annotation.
         """
@@ -151,8 +152,9 @@ class Requests(Generic[M]):
         """Read this member's local state immediately. It may be stale.
 
         Later calls on the same member never return an older state, unless the member restarts. The state is
-        usually about as old as the last heartbeat, but there is no limit: a disconnected member, or one that
-        is still replaying its log, does not know how old its state is. If staleness matters, use `query`.
+        usually about as old as the last heartbeat, but its staleness is unbounded. A member that is
+        disconnected or still replaying its log does not know how stale its state is. If staleness matters,
+        use `query`.
 
         Raises:
             Stopped: This member has stopped.
@@ -181,12 +183,12 @@ class Requests(Generic[M]):
         return Watch(self._access, encode_query(self.machine, query, args, kwargs, prefix=self._prefix))
 
     def lock(self, name: str, *, ttl: float = 30.0, timeout: float | None = None) -> Lock:
-        """Return a distributed lock. Use it in an `async with` block, or pass a job to its `run` method.
+        """Return a distributed lock. Use it with `async with`, or pass a job to its `run` method.
 
         Waiters get the lock in FIFO order, and a held lock is renewed automatically. If the lock is lost, the
         block is cancelled and raises `LockLost`. It is not reentrant. By default, this method uses the locks
-        that are built into every cluster. When it is called on a `Locks` battery, it uses the locks of that
-        battery.
+        that are built into every cluster. If the addressed state machine is a `Locks` collection, the locks
+        of that collection are used instead.
 
         Args:
             ttl: Seconds after which the lock is released if this process dies or is cut off.
@@ -240,5 +242,5 @@ class Requests(Generic[M]):
         return self._with(self._access.commands.extensions.locks, LOCKS)
 
     def _with(self, machine: Any, prefix: str) -> Requests[Any]:
-        """Return a `Requests` for another part, with linearizable reads and the same timeout."""
+        """Return a copy for another state machine, with linearizable reads and the same timeout."""
         return Requests(self._access, machine, self._timeout, 0.0, prefix)

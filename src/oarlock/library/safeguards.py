@@ -27,7 +27,7 @@ from oarlock.runtime.status import MachineStatus
 
 _MAINTENANCE_SECONDS = 2.0
 _ENABLING = tuple(map(msgspec.msgpack.encode, (ENABLE_NAME, SWITCH)))
-"""The encoded names of the commands that enable the extensions. A name follows a one-byte array header."""
+"""Encoded names of the commands that enable post-0.1 features. A name follows a one-byte array header."""
 
 
 class Safeguards:
@@ -80,7 +80,7 @@ class Safeguards:
         parts.callback(setattr, self._machine, "closing", True)
 
     def spawn(self, parts: AsyncExitStack, task: Callable[[], Awaitable[None]]) -> None:
-        """Run a background task until `parts` is closed. If the task fails, the member stops."""
+        """Run a background task until the exit stack is closed. If the task fails, the member stops."""
         parts.push_async_callback(_cancel, asyncio.create_task(self._run(task)))
 
     async def _run(self, task: Callable[[], Awaitable[None]]) -> None:
@@ -99,9 +99,10 @@ class Safeguards:
             raise
 
     async def _exclude_0_1(self) -> None:
-        """Keep 0.1 out once enabling the extensions is committed, even if this member lags or is halted.
+        """Lock out Oarlock 0.1 as soon as the command that enables newer features is committed.
 
-        A command that needs the extensions is proposed after that commit, so it arrives together with the
+        The lockout must not wait for that command to be applied, because this member may lag or be halted. A
+        command that needs the newer features is proposed after the commit, so it arrives together with the
         commit index. The check runs in the ready loop, before this member can acknowledge such a command.
         """
         runtime, log, searched = self._runtime, self._runtime.raft.log, 0

@@ -118,15 +118,15 @@ class Session(Generic[M]):
                 still be applied.
             SessionExpired: The session has expired. An earlier attempt that got no response may have executed
                 the command.
-            Stopped: This member has stopped; `outcome_unknown` as above. Another member can resume the
-                session.
+            Stopped: This member has stopped. `outcome_unknown` says whether the command may still be applied.
+                Another member can resume the session.
             UsageError: This is not a command of the state machine, or an argument or the result does not
                 match its annotation.
         """
         return await self._submit(self.machine, "", command, args, kwargs)
 
     def part(self, part: Part) -> SessionPart[Part]:
-        """Address a part of the state machine: see `Replica.part`."""
+        """Address a nested state machine: see `Replica.part`."""
         return SessionPart(self, part, f"{name_of_part(self.machine, part)}.")
 
     async def _submit(
@@ -258,7 +258,7 @@ class Session(Generic[M]):
 
 
 class SessionPart(Generic[M]):
-    """Submits a session's commands to one part of the state machine. `Session.part` returns it."""
+    """Submits a session's commands to one nested state machine. `Session.part` returns it."""
 
     def __init__(self, session: Session[Any], machine: M, prefix: str) -> None:
         self._session = session
@@ -272,7 +272,7 @@ class SessionPart(Generic[M]):
     @overload
     async def submit(self: TakesBytes, command: bytes, /) -> Any: ...
     async def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Run a command of the part exactly once: see `Session.submit`."""
+        """Run a command of the nested state machine exactly once: see `Session.submit`."""
         return await self._session._submit(self.machine, self._prefix, command, args, kwargs)
 
 

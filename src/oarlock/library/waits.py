@@ -1,12 +1,13 @@
-"""`Waits`: parks callers until the result of a query changes. Watches, locks and queues all wait this way.
+"""`Waits`: parks callers until the result of a query changes, for watches, locks and queues.
 
 A caller passes a query and a digest of the last result that it has seen. The member re-evaluates the query
-after each batch of commands that can affect it (`oarlock.batteries.topics`), and when a deadline on which the
-result depends has passed. Callers with the same query share one evaluation. Waiting writes nothing to the
-log.
+after each batch of commands that can affect the result (`oarlock.batteries.topics`). The query is also
+re-evaluated when a relevant deadline passes, such as the expiry of a key. Callers with the same query share
+one evaluation. Waiting writes nothing to the log.
 
-A queue worker needs a command of its own to claim an item. It is therefore woken as soon as a `put` is
-proposed, so that its `get` can join that commit (`oarlock.library.proposer`) or overlap it.
+To claim an item, a queue worker has to submit a `get` command. The worker is therefore woken as soon as a
+`put` is proposed, so that its `get` is replicated together with the `put` (`oarlock.library.proposer`) or
+concurrently.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ WAITERS_MAX = 100_000
 EARLY = 0.1
 """A long wait may time out early by this fraction of its timeout."""
 _GRID_SECONDS = 0.5
-"""Long waits time out at multiples of this cluster time, so that their callers' renewals share commits."""
+"""Long waits time out at multiples of this interval, so that the callers' lease renewals are batched."""
 _STOPPED = "this member has stopped"
 _CHECK_SECONDS = 0.25
 """How often to check whether the member has stopped or halted."""
@@ -56,7 +57,7 @@ _ONE_ITEM = msgspec.msgpack.encode(1)
 _SLOW_SECONDS, _SLOW_FACTOR = 0.002, 4
 """After a slow round of query evaluations, the member pauses proportionally, so as not to starve commands."""
 _EXPEDITED_ENTRIES, _EXPEDITE_SECONDS = 1000, 1.0
-"""How many entries one `Waiting` message covers, and how often it is repeated in case it was lost."""
+"""For how many entries a follower requests prompt commit updates, and how often it resends the request."""
 
 
 class Waiting(msgspec.Struct, frozen=True, tag="waiting"):
@@ -64,7 +65,7 @@ class Waiting(msgspec.Struct, frozen=True, tag="waiting"):
 
 
 class ItemProposed(msgspec.Struct, frozen=True, tag="item"):
-    """Asks a member to wake a worker of the queue with this prefix, because the sender has no idle worker."""
+    """Asks another member to wake a worker for a new queue item, because the sender has no idle worker."""
 
     prefix: str
 
@@ -75,7 +76,7 @@ def digest(encoded: bytes) -> bytes:
 
 
 ZERO = digest(msgspec.msgpack.encode(0))
-"""The known result of a caller that waits for a lock or an item."""
+"""The digest of the query result 0, which means that a lock or a queue item is not available yet."""
 
 
 def time_out(future: asyncio.Future[Any]) -> None:
@@ -113,13 +114,13 @@ class Waits:
         self._loop = asyncio.get_running_loop()
         machines = frontend.methods.machines.items()
         self._batteries = {name: each for name, each in machines if _is_ours(each)}
-        """The built-in batteries, which are self-contained. Other methods may touch the whole state."""
+        """The built-in collections, whose methods, unlike an application's, only touch their own state."""
         self._queues = {f"{name}put": (name, each) for name, each in machines if isinstance(each, Queue)}
-        """The prefix and the battery of each queue, by the name of its `put` command."""
+        """Each queue with its attribute path, keyed by the name of its `put` command."""
         self.workers: dict[str, _Group] = {}
         self._groups: dict[tuple[bytes, bool], _Group] = {}
         self._index: dict[str, dict[Hashable | None, dict[_Group, None]]] = {}
-        """The groups of waiting callers, indexed by the prefix of the queried part and by topic."""
+        """The groups of waiting callers, indexed by the queried state machine and then by key."""
         self._count = 0
         self._dirty: dict[_Group, None] = {}
         self._dirty_prefixes: dict[str, None] = {}
@@ -131,7 +132,7 @@ class Waits:
         self._alarm_at = 0.0
         self._stopped = False
         self._expedited = (0, 0, 0.0)
-        """The recipient of the last `Waiting` message, and the index and time at which to resend it."""
+        """The leader that was last asked for prompt commit updates, and the index and time to ask again."""
         self._machine.extensions.on_deadline = self._set_alarm
         runtime = frontend.runtime
         subscribe(runtime, Waiting, lambda sender, _: runtime.raft.expedite(sender, _EXPEDITED_ENTRIES))
@@ -194,7 +195,7 @@ class Waits:
                 self._remove(call, group)
 
     def anticipate(self, call: Call) -> bool:
-        """Wake a worker if a command that is about to be proposed adds an item without a delay.
+        """Wake a queue worker early if the command about to be proposed enqueues an undelayed item.
 
         Returns:
             Whether a worker of this member was woken.
@@ -338,7 +339,7 @@ class Waits:
         self._wake(group, result, limit)
 
     def _wake(self, group: _Group, result: bytes, limit: int | None) -> int:
-        """Pass a result to at most `limit` callers that do not know it yet, and return their number."""
+        """Send a query result to at most `limit` callers that have not seen it, and return their number."""
         current = digest(result)
         outdated = (
             future for future, known in group.waiters.items() if known != current and not future.done()
@@ -410,5 +411,5 @@ def _available(result: bytes) -> int | None:
 
 
 def _is_ours(machine: object) -> bool:
-    """Whether a machine is an unmodified battery, or the built-in lock table."""
+    """Whether a state machine is a built-in collection (not a subclass), or the built-in lock table."""
     return type(machine).__module__.startswith(("oarlock.batteries.", "oarlock.machine.lock_table"))

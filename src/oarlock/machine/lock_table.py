@@ -1,7 +1,8 @@
 """`LockTable`: the locks and semaphores that every cluster has, whatever its state machine.
 
-A lock is a semaphore with one permit. Each owner has a lease, which it renews while it waits and while it
-holds a permit. A waiter keeps its lease when it is granted a permit, so a handover takes one log entry.
+A semaphore has a fixed number of permits, one for each concurrent holder. A lock is a semaphore with one
+permit. Each owner has a lease, which it renews while it waits and while it holds a permit. A waiter keeps its
+lease when it is granted a permit, so a handover takes one log entry.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ WAITING = 0
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """A permit that an owner holds."""
+    """One owner's hold on a lock or semaphore."""
 
     token: int
     until: float
@@ -51,7 +52,10 @@ class LockTable(StateMachine):
     @command
     @extension()
     def acquire(self, name: str, owner: str, seconds: float, wait: bool, permits: int) -> int | None:
-        """Acquire a permit or join the wait queue, and renew the lease. Return the fencing token, or None."""
+        """Acquire the semaphore or join its wait queue, and renew the lease.
+
+        Return the fencing token, or None.
+        """
         until = deadline(seconds)
         if not 0 < permits <= OWNERS_MAX or max(len(name), len(owner)) > NAME_MAX:
             raise UsageError(f"a lock has 1 to {OWNERS_MAX:,} permits, and a name of {NAME_MAX} characters")
@@ -76,7 +80,7 @@ class LockTable(StateMachine):
     @command
     @extension()
     def renew(self, name: str, owner: str, seconds: float) -> bool:
-        """Renew a holder's lease. Return False if the owner has lost its permit."""
+        """Renew a holder's lease. Return False if the owner has lost the semaphore."""
         until = deadline(seconds)
         semaphore = self._current(name)
         if semaphore is None or owner not in semaphore.holders:
@@ -87,7 +91,7 @@ class LockTable(StateMachine):
     @command
     @extension()
     def release(self, name: str, owner: str) -> bool:
-        """Release a permit, or leave the wait queue. Return whether the owner held a permit."""
+        """Release the semaphore, or leave its wait queue. Return whether the owner was a holder."""
         semaphore = self.semaphores.get(name)
         if semaphore is None:
             return False
@@ -120,7 +124,7 @@ class LockTable(StateMachine):
 
     @query
     def holders(self, name: str) -> dict[str, Grant]:
-        """Return the owners that hold a permit."""
+        """Return the owners that hold the semaphore."""
         semaphore = self.semaphores.get(name)
         holders = {} if semaphore is None else semaphore.holders
         return {owner: grant for owner, grant in holders.items() if not has_passed(grant.until)}
@@ -129,7 +133,7 @@ class LockTable(StateMachine):
         return name in self.semaphores and bool(self.semaphores[name].waiters)
 
     def next_in_line(self, name: str) -> list[str]:
-        """Return the owners for which `turn` may have a new result after a command by another owner."""
+        """Return the owners whose status (see `turn`) another owner's command can change."""
         semaphore = self.semaphores.get(name)
         return [] if semaphore is None else [*semaphore.holders, *islice(semaphore.waiters, 1)]
 

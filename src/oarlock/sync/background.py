@@ -1,8 +1,8 @@
 """Runs coroutines on an event loop in a background thread, which all synchronous objects of a process share.
 
-The thread starts when it is first needed. It is a daemon thread, so it does not keep the program running. A
-forked child has no copy of the thread, and starts its own if necessary. A fork is detected by the process ID,
-because uWSGI forks without running Python's fork handlers.
+The thread starts when it is first needed. The background thread is a daemon thread, so it does not keep the
+program running. A forked child has no copy of the thread, and starts its own if necessary. A fork is detected
+by the process ID, because uWSGI forks without running Python's fork handlers.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ _log = logging.getLogger("oarlock.sync")
 class _Loop(asyncio.SelectorEventLoop):
     """An event loop that can still resolve host names after the main thread has exited.
 
-    A standard event loop cannot resolve names at that point, because name resolution needs an executor, and
-    Python shuts down all standard executors when the main thread exits. Clients in other threads may still
-    have to connect.
+    A standard event loop cannot resolve names after the main thread has exited, because name resolution needs
+    an executor, and Python shuts down all standard executors when the main thread exits. Clients in other
+    threads may still have to connect.
     """
 
     def time(self) -> float:
@@ -133,7 +133,7 @@ def _start() -> asyncio.AbstractEventLoop:
 _backgrounds: dict[int, _Background] = {}
 """The background thread by process ID. A forked child keeps its parent's entry until it detects the fork."""
 _inherited: list[_Background] = []
-"""Event loops inherited across a fork. They are kept, as closing their sockets could affect the parent."""
+"""Event loops inherited across a fork. The child never closes them, as that could affect the parent."""
 
 
 def _here() -> _Background:

@@ -1,6 +1,6 @@
 """`Client`: the client for any etcd v3 server, for threads and scripts.
 
-Its methods are documented in `oarlock.client.Client`.
+The client's methods are documented in `oarlock.client.Client`.
 """
 
 from __future__ import annotations
@@ -202,10 +202,10 @@ class Election:
     ) -> R:
         """Run a job on one client at a time, and return its result.
 
-        This is `oarlock.client.Election.run`, except that a function cannot be cancelled. The job has to call
-        `check` on its argument before each step. `check` raises `LeaseLost` if another client may have become
-        the leader. If the leadership is lost before the job returns, the client campaigns again, and the
-        job's result is discarded.
+        This method works like `oarlock.client.Election.run`, except that a blocking job cannot be cancelled.
+        The job has to call `check` on its argument before each step. `check` raises `LeaseLost` if another
+        client may have become the leader. If the leadership is lost before the job returns, the client
+        campaigns again, and the job's result is discarded.
 
         Example::
 

@@ -34,7 +34,7 @@ class Requests(Generic[M]):
 
     @property
     def machine(self) -> M:
-        """The state machine. Pass one of its attributes to `part` to address that attribute."""
+        """The state machine. Pass one of its attributes to `part` to address a nested state machine."""
         return self._requests.machine
 
     def within(self, seconds: float) -> Requests[M]:
@@ -46,7 +46,7 @@ class Requests(Generic[M]):
         return Requests(self._requests.stale(max_staleness))
 
     def part(self, part: Part) -> Requests[Part]:
-        """Address a part of the state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``."""
+        """Address a nested state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``."""
         return Requests(self._requests.part(part))
 
     @overload
@@ -161,9 +161,10 @@ class ClusterHandle(Requests[M]):
 
 
 class SessionPart(Generic[M]):
-    """Runs the commands of a state machine, or of one of its parts, exactly once.
+    """Runs the commands of a top-level or nested state machine exactly once.
 
-    A part is an attribute that is a state machine itself, such as a `Dict`. `Session.part` selects it.
+    A nested state machine (a part) is an attribute that is a state machine itself, such as a `Dict`.
+    `Session.part` selects it.
     """
 
     def __init__(self, part: AsyncSession[M] | AsyncSessionPart[M], timeout: float | None = None) -> None:
@@ -201,7 +202,7 @@ class Session(SessionPart[M]):
         return self._session.next_serial
 
     def part(self, part: Part) -> SessionPart[Part]:
-        """Address a part of the state machine: see `Replica.part`."""
+        """Address a nested state machine: see `Replica.part`."""
         return SessionPart(self._session.part(part), self._timeout)
 
     def close(self) -> None:

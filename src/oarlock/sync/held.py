@@ -1,7 +1,7 @@
 """`Held`: a resource that is held for the duration of a `with` block, such as a lease or a lock.
 
-The block keeps running if the resource is lost, so call `check` regularly: it raises after the loss. To react
-immediately, pass an `on_lost` callback, which runs in a separate thread.
+The `with` block keeps running if the resource is lost. Call `check` regularly, which raises an exception once
+the resource is lost. To react immediately, pass an `on_lost` callback, which runs in a separate thread.
 
 A signal handler can raise an exception between any two instructions, as Celery's soft time limit does, even
 before `__exit__` starts. The resource is released even if a signal handler interrupts the block: see `_Exit`.
@@ -74,7 +74,7 @@ class Held(ABC):
 
     @abstractmethod
     def _holding(self) -> AbstractAsyncContextManager[object]:
-        """Return the context manager that holds the resource. It raises `_Loss` if the resource is lost."""
+        """Return the context manager that holds the resource. Losing the resource raises `_Loss`."""
 
     def check(self) -> None:
         """Raise an exception if the resource is lost."""

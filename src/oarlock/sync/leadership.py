@@ -47,9 +47,10 @@ class ReplicaLeadership(Held):
     def run(self, job: Callable[[ReplicaLeadership], R]) -> R:
         """Run a job whenever this member leads, and return its result.
 
-        This is `oarlock.ReplicaLeadership.run`, except that a function cannot be cancelled. The job has to
-        call `check` on its argument before each step. If the leadership is lost before the job returns, the
-        job's result is discarded, and the job is restarted when this member is elected again.
+        This method works like `oarlock.ReplicaLeadership.run`, except that a blocking job cannot be
+        cancelled. The job has to call `check` on its argument before each step. If the leadership is lost
+        before the job returns, the job's result is discarded, and the job is restarted when this member is
+        elected again.
         """
         while True:
             try:
@@ -63,7 +64,8 @@ class ReplicaLeadership(Held):
     def check(self) -> None:
         """Raise `LeadershipLost` if this member has lost the leadership, or may have. This sends no message.
 
-        The leadership can still be lost a moment later. Use the fencing token to guard against that race.
+        The leadership can be lost right after a successful check, so also protect writes with the fencing
+        token.
         """
         super().check()
 

@@ -48,7 +48,7 @@ class _HeldLease(Held, Generic[L]):
     def check(self) -> None:
         """Raise `LockLost` if the lease is lost or may have expired. This sends no request.
 
-        The lease can still be lost a moment later. Use the fencing token to guard against that race.
+        The lease can be lost right after a successful check, so also protect writes with the fencing token.
         """
         try:
             super().check()
@@ -96,9 +96,9 @@ class ReplicaLock(_HeldLease[AsyncLock]):
     def run(self, job: Callable[[ReplicaLock], R]) -> R:
         """Run a job while holding the lock, and return its result.
 
-        This is `oarlock.Lock.run`, except that a function cannot be cancelled: the job has to call `check` on
-        its argument before each step. If the lock is lost before the job returns, the job's result is
-        discarded, and the job is restarted when this process has the lock again.
+        This method works like `oarlock.Lock.run`, except that a blocking job cannot be cancelled. The job has
+        to call `check` on its argument before each step. If the lock is lost before the job returns, the
+        job's result is discarded, and the job is restarted when this process has the lock again.
         """
         while True:
             lock = ReplicaLock(self._lease._another(), self._on_lost)

@@ -47,7 +47,7 @@ class RemoteClient(ClusterHandle[M]):
         return self._client.endpoint
 
     def start(self) -> None:
-        """Connect now, instead of with the first request. `with` calls this and `close`."""
+        """Connect now, instead of with the first request. A `with` block calls `start` and `close`."""
         wait(self._client.start, INSTEAD, self._timeout)
         self._process = os.getpid()
 

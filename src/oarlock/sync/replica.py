@@ -1,7 +1,7 @@
 """`Replica`: replicates a state machine in a program without an event loop.
 
-Its methods are documented in `oarlock.Replica`. The member and the state machine's commands run in a
-background thread, so read the state with `query` or `peek`, never directly from the state machine's
+The replica's methods are documented in `oarlock.Replica`. The member and the state machine's commands run in
+a background thread, so read the state with `query` or `peek`, never directly from the state machine's
 attributes.
 """
 
@@ -41,8 +41,8 @@ R = TypeVar("R")
 class Replica(ClusterHandle[M]):
     """One member of a cluster that replicates a state machine, with the arguments of `oarlock.Replica`.
 
-    Any number of threads can use the replica at the same time. The replica belongs to the process that starts
-    it: a forked child gets a `UsageError`, unless the replica is `shared`.
+    Any number of threads can use the replica at the same time. Without ``shared=True``, only the process that
+    started the replica can use it, and calls in a forked child raise `UsageError`.
 
     Example::
 
@@ -120,7 +120,7 @@ class Replica(ClusterHandle[M]):
     # ---- Startup and shutdown
 
     def start(self) -> None:
-        """Recover the stored state and participate in the cluster. `with` calls this and `close`."""
+        """Recover the stored state and participate in the cluster. `with` calls `start` and `close`."""
         wait(partial(self._start, messenger()), INSTEAD)
 
     def close(self) -> None:
@@ -156,7 +156,7 @@ class Replica(ClusterHandle[M]):
             await self._replica.close()
 
     def _connected(self) -> AsyncReplica[M]:
-        """Return the asynchronous replica. A shared replica first connects to its member."""
+        """Return the asynchronous replica. With ``shared=True``, first connect to the member's process."""
         if self._shared:
             with suppress(RequestError):
                 wait(self._replica._access.configuration, INSTEAD, self._timeout)
@@ -205,7 +205,7 @@ class Replica(ClusterHandle[M]):
         return self._connected().status()
 
     def health(self) -> Health:
-        """Return whether this member can serve requests, and why not: see `oarlock.Replica.health`."""
+        """Report whether this member can serve requests: see `oarlock.Replica.health`."""
         return check_health(self.status)
 
     def collector(self) -> Collector:

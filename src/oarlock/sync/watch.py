@@ -76,5 +76,5 @@ class Watch:
             yield batches.next()
 
     def request_progress(self) -> None:
-        """Request a progress notification: a batch without events. It may be lost on a disconnect."""
+        """Request a progress notification: a batch without events. A disconnect may drop the request."""
         wait(self._watch.request_progress, INSTEAD, self._timeout)

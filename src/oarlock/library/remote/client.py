@@ -142,7 +142,7 @@ def connect(
         endpoints: The `serve` URLs of one or more members, as a list or separated by commas. The client
             discovers the remaining members automatically.
         tls: For https URLs: the `trusted_ca_file` that verifies members and, for mutual TLS, the client's
-            certificate. None: the system's certificate authorities.
+            certificate. By default, the system's certificate authorities are trusted.
         token_file: A file whose first line is a token that the members accept.
         request_timeout: The timeout in seconds for each request, including failovers.
 

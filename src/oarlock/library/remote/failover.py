@@ -52,7 +52,7 @@ Dial = Callable[[Address, Channel], Awaitable[object]]
 
 
 class Endpoints:
-    """A client's endpoints and credentials. They outlive a `Link`, which is tied to one event loop.
+    """A client's endpoints and credentials. Unlike a connection, they are not tied to one event loop.
 
     Raises:
         UsageError: An endpoint, a certificate or the token file is unusable.
@@ -90,7 +90,7 @@ class Endpoints:
         return frame(0, Connect(OLDEST_VERSION, VERSION, token))
 
     def is_other_cluster(self, heartbeat: Heartbeat) -> bool:
-        """Whether a member belongs to another cluster than the one that this client has used."""
+        """Whether a member belongs to a different cluster from the one that this client has used so far."""
         other_history = self.history_id and heartbeat.history_id not in (0, self.history_id)
         # A member that is still replaying its log may report the history from before a forced recovery.
         return self.cluster_id not in (0, heartbeat.cluster_id) or bool(

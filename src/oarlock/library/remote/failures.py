@@ -1,7 +1,7 @@
 """`Failure`: transmits an exception from a member to a client.
 
 The member sends the name of the exception's class, the arguments and the attributes. The client rebuilds the
-exception if it accepts the class, and otherwise raises `CommandFailed`. The client never imports a module to
+exception if its class is allowed, and otherwise raises `CommandFailed`. The client never imports a module to
 rebuild an exception, and never calls an `__init__` that is written in Python.
 """
 

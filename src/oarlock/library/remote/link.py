@@ -19,7 +19,7 @@ from oarlock.library.waits import time_out
 from oarlock.wire.framing import FRAME_BYTES_MAX, FrameReader
 
 _GRACE_SECONDS = 0.5
-"""Extra time that a client waits for the member's own timeout error, which says if the outcome is unknown."""
+"""Grace period after a timeout, in which the member can still report whether the outcome is unknown."""
 
 
 class Channel(asyncio.Protocol):
@@ -30,7 +30,8 @@ class Channel(asyncio.Protocol):
         on_notice: Called with each unsolicited message, such as a heartbeat.
 
     Attributes:
-        closed: A future that resolves when the connection ends. Its result is the error, if any.
+        closed: A future that resolves when the connection ends. The future's result is the connection error,
+            if any.
         received_at: When data last arrived, on the event loop's clock.
     """
 
@@ -138,7 +139,7 @@ class Link(ABC):
         """Return why there is no connection, for error messages."""
 
     def _should_leave(self, error: Exception | None) -> bool:
-        """Whether to abandon the connection after this error from the member, or after no response (None)."""
+        """Whether to drop the connection after this error. None means that the member did not respond."""
         return False
 
     @property
@@ -156,7 +157,7 @@ class Link(ABC):
 
         Args:
             timeout: The timeout of the request in seconds, or None.
-            left: How much of the timeout is left; None: all of it.
+            left: The remaining seconds, or None for the full timeout.
 
         Raises:
             RequestTimeout: No member became usable in time.

@@ -40,7 +40,7 @@ CONNECTIONS_MAX, CONNECTIONS_PER_HOST_MAX = 10_000, 2_000
 SESSIONS_PER_HOST_MAX, SESSIONS_PER_CONNECTION_MAX = 2_000, 64
 """Limits on the open sessions that were opened through this member. The cluster-wide limit is 10,000."""
 GREETINGS_MAX = 1_000
-"""Limit on unauthenticated connections. When the limit is exceeded, the oldest of them is closed."""
+"""Limit on unauthenticated connections. Above the limit, the oldest such connection is closed."""
 GREETING_SECONDS = 10.0
 _PROBE_SECONDS, _RETRY_SECONDS = 0.25, 0.02
 """The intervals of the quorum check, after a success and after a failure."""

@@ -1,4 +1,4 @@
-"""The credentials of remote clients, and the rules that both ends enforce.
+"""The credentials of remote clients, and the security rules that client and member enforce.
 
 On any address other than loopback, traffic is always encrypted, and a client needs a certificate or a token.
 Token files are read for each connection, so tokens can be rotated without a restart.

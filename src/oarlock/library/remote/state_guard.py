@@ -12,7 +12,7 @@ from oarlock.machine.parts import parts_of
 
 
 def hide_state(machine: StateMachine) -> None:
-    """Make direct reads of a machine's state raise `UsageError`. `Replica.part` still accepts a part."""
+    """Make direct reads of a machine's state raise `UsageError`. Nested state machines stay accessible."""
     for each in (*parts_of(machine).values(), machine):
         kind: Any = type(each)
         object.__setattr__(each, "__class__", _hidden(kind))
@@ -27,7 +27,7 @@ def _hidden(kind: type) -> type:
 
 
 def _read(machine: Any, name: str) -> Any:
-    """Return a method, a constant of the class or a part. Raise `UsageError` for other attributes."""
+    """Return a method, class constant or nested state machine. Otherwise, raise `UsageError`."""
     value = object.__getattribute__(machine, name)
     if name.startswith("__") or name not in vars(machine) or name in parts_of(machine):
         return value

@@ -1,9 +1,8 @@
 """Lets all processes on a host that use one data directory share a member: ``Replica(…, shared=True)``.
 
-Only one process can run the member of a data directory. The member runs in a dedicated process, because
-inside a web server's worker it would exit whenever that worker exits. The workers are clients of the member's
-process: they speak the protocol of `oarlock.library.remote`, over a Unix socket that only their user can
-open.
+Only one process can run the member of a data directory. The member runs in a dedicated process, so that it
+survives the exit of any web server worker. The workers are clients of the member's process: they speak the
+protocol of `oarlock.library.remote`, over a Unix socket that only their user can open.
 
 Reading order: `access` (what a `Replica` uses in a worker), `rendezvous` (finds or starts the member's
 process), `process` and `service` (run the member and serve the workers), and `messages` (the handshake).

@@ -110,7 +110,9 @@ class SharedLink(Link):
 
 
 class SharedAccess(LinkAccess[SharedLink], MemberAccess):
-    """The member that several processes of this machine share. The member shuts down when no process uses it.
+    """Access to the member that the worker processes of one host share (``shared=True``).
+
+    The member shuts down when no process uses it.
 
     Raises:
         UsageError: There is no data directory, or the member's process could not build the state machine.

@@ -25,7 +25,7 @@ class Hello(msgspec.Struct, frozen=True):
 
     machine: TypeReference
     settings: Assembly
-    """The member's settings, except for the data directory, through which the worker found the member."""
+    """The member's settings. The data directory is omitted, because the worker connects through it."""
     code: int = 0
     """See `oarlock.library.source_code`."""
 

@@ -1,4 +1,4 @@
-"""The process of a shared member: builds the state machine, runs the member, and serves the workers."""
+"""The process that runs a member with ``shared=True``, and serves the worker processes of its host."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ _REFUSAL_SECONDS = 1.0
 def main() -> None:
     """Run the member until no worker needs it.
 
-    The process inherits two descriptors, whose numbers are arguments: the locked file SHARED, which stays
-    open until exit, and the listening socket.
+    The process inherits two file descriptors: the lock file SHARED, which stays open until exit, and the
+    listening socket. The descriptor numbers are passed as command-line arguments.
     """
     lock, listener = map(int, sys.argv[2:4])
     fill_standard_streams()

@@ -1,13 +1,13 @@
-"""Finds the process of a shared member, or starts it.
+"""Finds or starts the process that runs a member with ``shared=True``.
 
 The data directory has two files for finding the process::
 
     SHARED    locked with flock by the member's process as long as it exists
     SOCKET    its listening socket, or a symlink to it if this path is too long for a socket
 
-A worker that can lock SHARED knows that no member's process exists. That worker creates the socket and starts
-the member's process, which inherits both the socket and the lock, so no other worker can take the lock in
-between. If the process is killed, SOCKET remains, and the next start replaces it.
+A worker that can lock SHARED knows that no member's process exists. The worker that holds the lock creates
+the socket and starts the member's process. The new process inherits both the socket and the lock, so no other
+worker can take the lock in between. If the process is killed, SOCKET remains, and the next start replaces it.
 """
 
 from __future__ import annotations

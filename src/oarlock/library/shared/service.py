@@ -29,7 +29,7 @@ _POLL_SECONDS = 0.05
 
 
 class SharedService(Service):
-    """Serves the workers that are connected to the process of a shared member.
+    """Serves the worker processes that share one member (``shared=True``).
 
     Args:
         greeting: The message with which a worker started this process. It describes the member.
@@ -100,7 +100,7 @@ class SharedService(Service):
             self._exit.set()
 
     def _exit_if_outdated(self) -> None:
-        """Exit if workers run other code than this process, and a restart would load the workers' code."""
+        """Exit if this process runs outdated code, and a restart would load the code that the workers run."""
         own, codes = self._access.code, set(self._codes.values())
         # The first worker may have imported older files: for it, a new process would be no different.
         deserted = codes.isdisjoint({own, self._greeting.code})
@@ -119,7 +119,7 @@ class SharedService(Service):
     # ---- Status updates
 
     def _current_update(self) -> StatusUpdate:
-        """Return the member's status, and broadcast it if its view of the cluster has changed."""
+        """Return the member's status, and send it to all workers if the cluster view has changed."""
         update, access = self._update, self._access
         if update is None or update.view != access.view() or access.removed.done() != bool(update.removed):
             return self._broadcast_update()

@@ -25,7 +25,7 @@ from oarlock.machine.round_trip import ATOMS
 _MAIN, _MAIN_ELSEWHERE = "__main__", "__mp_main__"
 """The name of the main module, and its name in processes that import it."""
 in_member = False
-"""Whether this is the process of a shared member, which imports the program to build the state machine."""
+"""Whether this process was started to run a member with ``shared=True``, and so imports the program."""
 
 
 class TypeReference(msgspec.Struct, frozen=True):
@@ -131,7 +131,7 @@ class Program(msgspec.Struct, frozen=True):
 
 
 def _main() -> types.ModuleType:
-    """Return the main module. While a spawned worker is importing it, it is not yet named `__main__`."""
+    """Return the main module. The module has another name while a spawned worker imports it."""
     imported = sys.modules.get(_MAIN_ELSEWHERE)
     return imported if imported is not None and imported.__name__ == _MAIN_ELSEWHERE else sys.modules[_MAIN]
 

@@ -1,8 +1,8 @@
-"""Saves a failed simulation to a file: its plan, the error, and the software versions.
+"""Saves a failed simulation to a file: its parameters and faults, the error, and the software versions.
 
-For example, `seed-17.json` describes the failure of seed 17. The file contains the whole plan, because a
-later simulator version may derive a different plan from the same seed. `seed-17.log` holds the tail of the
-event log, and `seed-17.html` visualizes a linearizability violation, if there is one.
+For example, `seed-17.json` describes the failure of seed 17. The file contains all parameters and faults,
+because a later simulator version may derive different ones from the same seed. `seed-17.log` holds the tail
+of the event log, and `seed-17.html` visualizes a linearizability violation, if there is one.
 
 Failure files are untrusted input, so they are validated against the types of `Plan` before use.
 """

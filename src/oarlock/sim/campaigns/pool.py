@@ -25,7 +25,7 @@ from oarlock.sim.engine.scratch import ScratchDirectory
 from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
 
 SECONDS_MAX = 180.0
-"""Wall-clock timeout for one plan. A run typically takes a second or two."""
+"""Wall-clock timeout for one simulation. A run typically takes a second or two."""
 _OUTCOME_BYTES_MAX = 64 << 20
 _PLANS_PER_WORKER = 500
 _STDERR_TAIL_BYTES = 16 << 10
@@ -66,7 +66,7 @@ class Pool:
         return [worker.process.pid for worker in self._workers if worker.process is not None]
 
     async def run(self, plan: Plan) -> Outcome:
-        """Run one plan as soon as a worker is free."""
+        """Run one simulation as soon as a worker is free."""
         worker = await self._idle.get()
         try:
             return await worker.run(plan, self._seconds_max)
@@ -209,12 +209,12 @@ async def run_all(
     jobs: int,
     on_outcome: Callable[[Outcome], bool],
 ) -> None:
-    """Run plans, `jobs` at a time, until none are left.
+    """Run simulations, `jobs` at a time, until none are left.
 
     Args:
-        run: a function that runs one plan, such as `Pool.run`.
-        on_outcome: receives each outcome. Once this callback returns False, no more simulations start, but
-            the running ones are still reported.
+        run: a function that runs one simulation, such as `Pool.run`.
+        on_outcome: receives each outcome. Once `on_outcome` returns False, no more simulations start, but the
+            running ones are still reported.
     """
     waiting = iter(plans)
     going = True
@@ -233,13 +233,13 @@ async def run_all(
 def plans_of(
     seeds: Iterable[int], *, workload: str | None = None, members: Iterable[int] = (), short: bool = False
 ) -> Iterator[Plan]:
-    """Yield the plans of these seeds, filtered by workload and cluster size.
+    """Yield the simulation plan of each seed, filtered by workload and cluster size.
 
-    A seed whose plan does not match the filters is skipped. Plans are never modified, so a seed alone is
-    enough to replay a run.
+    A seed whose simulation does not match the filters is skipped. The filters never modify a simulation, so a
+    seed alone is enough to replay a run.
 
     Args:
-        short: keep only the plans with the shortest fault injection phase.
+        short: keep only the simulations with the shortest fault injection phase.
     """
     sizes = tuple(members)
     for seed in seeds:

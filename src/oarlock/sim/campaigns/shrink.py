@@ -1,4 +1,4 @@
-"""Shrinks the plan of a failed simulation to a smaller one that fails in the same way.
+"""Minimizes the parameters and faults (the plan) of a failed simulation, while preserving the failure.
 
 The method is delta debugging (Zeller and Hildebrandt, 2002): remove or simplify a part of the plan, and keep
 the smaller plan if it still fails in the same way. `oarlock.sim.campaigns.failure.kind` decides which
@@ -11,10 +11,10 @@ failures count as the same. The shrinker tries, in this order,
 - to reset parameters to their defaults;
 - to simplify each fault: fewer targets, and round numbers.
 
-These passes repeat until the plan stops shrinking.
+The shrinker repeats its passes until the simulation cannot be reduced further.
 
-A smaller plan changes packet delays, so a timing-dependent failure may not recur. When no smaller plan fails
-with the original seed, a few other seeds are tried.
+Reducing a simulation changes its packet delays, so a timing-dependent failure may not recur. When no smaller
+simulation fails with the original seed, a few other seeds are tried.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from oarlock.sim.campaigns.worker import Outcome
 from oarlock.sim.plan import LEADER, Parameters, Plan
 
 OTHER_SEEDS = 3
-"""Number of other seeds to try with each smaller plan, once the original seed stops giving progress."""
+"""Number of other seeds to try for each smaller simulation, once the original seed yields no progress."""
 _KEPT = frozenset({"workload", "members", "clients", "keys", "safety_seconds"})
 """The parameters that the shrinker does not reset to defaults: they are fixed, or have their own pass."""
 _replace = msgspec.structs.replace
@@ -76,7 +76,7 @@ class Shrinker:
         self._tried: set[bytes] = {msgspec.json.encode(outcome.plan)}
 
     async def shrink(self) -> Outcome:
-        """Repeat all passes until the plan stops shrinking."""
+        """Repeat all shrinking passes until the simulation cannot be reduced further."""
         while await self._round() and not self._stop():
             pass
         self._seeds = tuple(range(OTHER_SEEDS + 1))
@@ -85,7 +85,7 @@ class Shrinker:
         return self.best
 
     async def _round(self) -> bool:
-        """Run every pass once; returns whether any of them made the plan smaller."""
+        """Run every shrinking pass once, and return whether the failing simulation became smaller."""
         before = self.best
         await self._first(self._ended_at_failure())
         await self._fewer_faults()
@@ -162,7 +162,7 @@ class Shrinker:
         yield _replace(plan, parameters=_with_default(plan.parameters, Parameters(), names))
 
     def _simpler(self, number: int) -> Iterator[Plan]:
-        """Yield plans in which one fault has fewer targets, or rounder numbers."""
+        """Yield variants of the simulation in which one fault has fewer targets, or rounder numbers."""
         faults = self.best.plan.faults
         fault = faults[number]
         others = [
@@ -179,7 +179,7 @@ class Shrinker:
 
 
 def _with_parameter(plan: Plan, name: str, value: Any) -> Plan:
-    """Return the plan with a changed parameter, without the faults that no longer apply."""
+    """Change one parameter of a simulation plan, and drop the faults that no longer apply."""
     parameters = _replace(plan.parameters, **{name: value})
     names = {LEADER, *(f"n{number}" for number in range(1, parameters.members + 1))}
     faults = []

@@ -1,8 +1,8 @@
 """The worker process of a campaign: runs the simulations that it reads from standard input.
 
-Start the worker with `python -m oarlock.sim.campaigns.worker`. Each input line is a JSON plan, and each
-output line is an `Outcome`. The worker exits at EOF. Separate processes use all cores, and a crash or hang
-fails only the current simulation.
+Start the worker with `python -m oarlock.sim.campaigns.worker`. Each input line describes one simulation in
+JSON, and each output line reports its outcome. The worker exits at EOF. Separate processes use all cores, and
+a crash or hang fails only the current simulation.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def run_plan(
     log: EventLog | None = None,
     observe: Callable[[Observer], Observer] | None = None,
 ) -> Outcome:
-    """Run one plan in this process. A bug in the simulator itself also counts as a failure.
+    """Run one simulation in this process. A bug in the simulator itself also counts as a failure.
 
     Args:
         observe: see `Simulation`.
@@ -81,7 +81,7 @@ def run_plan(
 
 
 def serve(plans: IO[bytes], outcomes: IO[bytes]) -> None:
-    """Run each plan and write its outcome."""
+    """Run each requested simulation and write its outcome."""
     for line in plans:
         outcome = run_plan(msgspec.json.decode(line, type=Plan))
         outcomes.write(msgspec.json.encode(outcome) + b"\n")

@@ -4,6 +4,7 @@
 - `network` and `transport` carry messages.
 - `disk` stores data. `bit_rot` selects bits to flip, and `torn_store` models a power cut's effect on a store.
 - `member` and `cluster` run the members.
-- `faults` injects a plan's faults, and `operator` requests its membership changes and leadership transfers.
+- `faults` injects the scheduled faults, and `operator` requests the scheduled membership changes and
+  leadership transfers.
 - `event_log` records what happens, and `scratch` creates directories for real files.
 """

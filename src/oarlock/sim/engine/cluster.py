@@ -52,7 +52,7 @@ class Cluster:
     def bootstrapped(self) -> bool:
         """Whether bootstrap is complete.
 
-        Until then, the cluster cannot survive the loss of an initial member.
+        Before bootstrap completes, the cluster cannot survive the loss of an initial member.
         """
         return all(member.participated for member in list(self.members.values())[: self.parameters.members])
 

@@ -43,7 +43,7 @@ class Observer(Protocol):
 
 
 class SimContext(NamedTuple):
-    """Everything that all members of a simulation share, such as the network and the plan's parameters."""
+    """Everything that all members of a simulation share, such as the network and the parameters."""
 
     world: World
     network: Network
@@ -53,7 +53,7 @@ class SimContext(NamedTuple):
     make_machine: Callable[[Path], Machine]
     """Creates or opens a state machine in a directory; called for each process."""
     serve: Callable[[SimMember], None]
-    """A callback that starts serving clients. It runs in a member's process once the member is ready."""
+    """A callback that starts serving clients. The callback runs in a member's process once it is ready."""
     observer: Observer
     on_bug: Callable[[str], None]
     """Called for each failure that no injected fault explains."""
@@ -85,6 +85,6 @@ class SimContext(NamedTuple):
         )
 
     def priority(self, number: int) -> int | None:
-        """The leader priority of the member on machine `number`, or None if the plan does not set one."""
+        """The leader priority of the member on machine `number`, or None if it has no priority."""
         priorities = self.parameters.priorities
         return priorities[number - 1] if number <= len(priorities) else None

@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 _WRITES = frozenset({"pwrite", "preallocate", "create", "make_dir", "lock"})
 _OPERATIONS = 12
-"""Typical number of file operations in one disk job. A kill interrupts a job within this many operations."""
+"""Typical number of file operations in one disk job. A kill takes effect within this many operations."""
 _WRITTEN = 1
 """Number of file operations after which a log batch is written but not yet synced."""
 

@@ -1,4 +1,4 @@
-"""The event log of a simulation: one line per event, byte-identical for every run of the same plan.
+"""The event log of a simulation: one line per event, byte-identical whenever the simulation is replayed.
 
 A line has the time in seconds, the member or client, the kind of event (see `LEGEND`), and the details::
 

@@ -1,7 +1,7 @@
 """Fault injection: what each kind of fault does to the cluster, and how it ends.
 
-Each `Fault` in the plan has a kind, targets, a duration (`seconds`), and an `amount` from 0 to 1 that selects
-its severity or variant. Most faults end after `seconds`.
+Each scheduled fault has a kind, targets, a duration (`seconds`), and an `amount` from 0 to 1 that selects its
+severity or variant. Most faults end after `seconds`.
 
 =============  ==================================================================================
 kill           the targets' processes are killed at a random point of their work, and restart after `seconds`;
@@ -55,11 +55,11 @@ if TYPE_CHECKING:
     from oarlock.sim.engine.member import SimMember
 
 DRIFT_MAX = 0.33
-"""Maximum clock drift in runs without lease reads. Safety does not depend on clocks in those runs."""
+"""Maximum clock drift in runs without lease reads. Without leases, safety does not depend on clocks."""
 LEASE_DRIFT_MAX = Config(id=1).clock_drift_bound / 2
 """Maximum clock drift in runs with lease reads.
 
-This is half the drift that leases tolerate, because two clocks may drift in opposite directions.
+The limit is half the drift that leases tolerate, because two clocks may drift in opposite directions.
 """
 _SIGTERM_BELOW = 0.2
 _CRASH_AT_START_ABOVE = 0.6
@@ -167,7 +167,7 @@ class Faults:
         return end
 
     def _can_lose(self, member: SimMember) -> bool:
-        """Whether this member's data is intact, and the cluster can survive losing it."""
+        """Whether this member's data is intact, and the cluster can survive the loss of that data."""
         return not member.damaged and can_lose(self._cluster, self.operator.shrinking, member)
 
 

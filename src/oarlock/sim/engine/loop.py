@@ -136,7 +136,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self._base_world = world.now
         self._base_local = world.now
         self._floor = 0.0
-        """The deadline of the latest timer that fired. The local clock never reads earlier than this."""
+        """The deadline of the latest timer that fired. The local clock never returns an earlier time."""
 
     # ---- Process control
 

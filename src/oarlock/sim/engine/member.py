@@ -60,8 +60,8 @@ class SimMember(Application):
         name: the name of the machine, and of the member.
         runtime: the runtime of the current process, or None if there is no process or it is still recovering.
         participated: whether the member has ever participated in its cluster.
-        lost: whether the member's data is lost or stale. The flag is cleared when the member rejoins with a
-            new ID.
+        lost: whether the member's data is lost or stale. `lost` is cleared when the member rejoins with a new
+            ID.
         force_flag: whether its processes get `--force-new-cluster`.
         expected: the error types that are expected during the correlated failure that is being injected.
     """
@@ -108,7 +108,7 @@ class SimMember(Application):
         """The manager of the key-value store, in simulations whose state machine is that store."""
         self._store: Store | None = None
         self._newest: MemoryFiles | None = None
-        """The member's up-to-date files, kept while its disk holds a stale copy that no peer has detected."""
+        """The member's files from before a simulated rollback, kept until a peer detects the stale data."""
         self._on_bug = setting.on_bug
         self._mount = disk.mount()
         self._stopping: asyncio.Future[None] | None = None
@@ -142,7 +142,7 @@ class SimMember(Application):
 
     @property
     def fork(self) -> str:
-        """The error message if the member left because the leader lacks committed entries; otherwise ""."""
+        """The error with which the member stopped because the leader lacks committed entries, or ""."""
         opening = self.node and self.runtime and self.node.instance
         return opening.admission.fork if opening else ""
 
@@ -368,7 +368,7 @@ class SimMember(Application):
             self.lost = True
 
     def _participate(self, runtime: Runtime) -> None:
-        """Expose the member to the checkers and clients once it participates."""
+        """Expose the member to the checkers and clients once it participates in the cluster."""
         self._check_staleness(runtime)
         self._check_corruption()
         self.runtime = runtime

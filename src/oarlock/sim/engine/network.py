@@ -177,8 +177,8 @@ class Network:
         """Send one packet of `size` bytes, without expecting a reply.
 
         With `resent`, a lost packet is retransmitted as in TCP, unless the link is cut. If no process is
-        listening, the callback `refused` is called in the sender's process. Its argument is the number of the
-        last process that listened on the target host.
+        listening, the callback `refused` is called in the sender's process. The argument of `refused` is the
+        serial number of the last process that listened on the target host.
         """
         process = self.hosts[source].process
 
@@ -195,7 +195,7 @@ class Network:
     async def call(
         self, source: str, target: str, port: str, value: Any, timeout: float, *, resent: bool = False
     ) -> Any:
-        """Send a request and return its response. Runs in the process of `source`.
+        """Send a request and return its response. The caller runs on the host `source`.
 
         Args:
             timeout: seconds.

@@ -1,8 +1,9 @@
 """The simulated operator, who changes the membership and transfers leadership.
 
 The operator sends one request at a time, to the leader or another member. Rejections and timeouts are normal
-outcomes. Each operator request is listed as a fault in the plan. The operator's random choices depend only on
-that fault's `amount`, so they stay the same when the shrinker removes other faults.
+outcomes. Each operator request is an entry in the simulation's fault schedule. The operator's random choices
+depend only on the `amount` field of its schedule entry, so they stay the same when the shrinker removes other
+faults.
 
 **Bounds.** The operator must not make recovery impossible: there are always at least three voters, and a
 majority of them has intact data. Any member may be removed or demoted, including the leader and members that
@@ -48,7 +49,7 @@ _Request = Callable[[], Awaitable[object]]
 
 
 class Operator:
-    """Requests the membership changes and leadership transfers of a simulation's plan.
+    """Requests the membership changes and leadership transfers that are scheduled in a simulation.
 
     Attributes:
         shrinking: voter removals that may still take effect. Faults must not damage a member that the cluster
@@ -262,7 +263,7 @@ def voters_after(configuration: Configuration, change: Change) -> tuple[NodeId, 
 
 
 def can_run(cluster: Cluster, voters: tuple[NodeId, ...], without: NodeId) -> bool:
-    """Whether a majority of these voters still has intact data if member `without` loses its data."""
+    """Whether a majority of these voters would still have intact data after one more member's data loss."""
     intact = {member.id for member in cluster.members.values() if not member.damaged} - {without}
     return len(intact.intersection(voters)) > len(voters) // 2
 
@@ -270,8 +271,9 @@ def can_run(cluster: Cluster, voters: tuple[NodeId, ...], without: NodeId) -> bo
 def can_lose(cluster: Cluster, shrinking: list[Change], member: SimMember) -> bool:
     """Whether the cluster can survive the permanent loss of a member's data.
 
-    The loss is survivable if bootstrap is complete and every possible configuration keeps a quorum. That
-    includes each member's current configuration, and any configuration that a pending request may produce.
+    The loss is survivable if bootstrap is complete and every possible configuration keeps a quorum. The
+    possible configurations are each member's current configuration, and any configuration that a pending
+    request may produce.
     """
     runtimes = [each.runtime for each in cluster.members.values() if each.runtime is not None]
     found = [each.configuration for each in runtimes] + [each.committed_configuration for each in runtimes]

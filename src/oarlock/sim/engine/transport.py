@@ -4,14 +4,15 @@ Simulated members use `SimTransport` in place of `TcpTransport`. Messages are en
 a real connection. Encoding detects values that cannot be sent, and keeps members from sharing objects.
 
 **Harsher than TCP.** Individual messages may be lost, reordered or duplicated, all of which Raft must
-tolerate. Only `Propose` is never duplicated: the protocol relies on TCP to prevent that.
+tolerate. Forwarded proposals (`Propose`) are never duplicated, because the protocol relies on TCP to deliver
+them at most once.
 
 **Connections.** Once a second, the transport sends a handshake request (a hello) to every peer. The peer
-responds as on a real connection (`oarlock.transport.handshake`), which is how a member learns that it was
+responds as on a real connection (`oarlock.transport.handshake`). The response tells a member whether it was
 removed or has lost its data. The transport accepts messages from a process only if it accepted that process's
-latest handshake. It sends no messages to a peer that rejected the latest handshake. When a peer's process
-exits, its machine reports the exit, and the transport immediately repeats the handshake. If no new process is
-listening, the transport reports the peer as lost.
+latest handshake. The transport sends no messages to a peer that rejected the latest handshake. When a peer's
+process exits, its machine reports the exit, and the transport immediately repeats the handshake. If no new
+process is listening, the transport reports the peer as lost.
 
 **Snapshots** are fetched in chunks, so a slow or dead receiver delays nothing else.
 """
@@ -217,7 +218,7 @@ class SimTransport(BaseTransport[str]):
         return found
 
     def ask_founders(self, incarnation: int) -> None:
-        """Repeat the handshake with all peers, to announce this member's incarnation during bootstrap."""
+        """Repeat the handshake with all peers, to announce this member's data directory ID at bootstrap."""
         self.handshaker.incarnation = incarnation
         for peer in self._peers():
             self._send_hello(peer)

@@ -1,11 +1,12 @@
 """Virtual time and the scheduler of a simulation.
 
 Everything in a simulation is a callback in one queue, ordered by virtual time and then by scheduling order.
-Nothing blocks: when no callback is due, time jumps to the next one. A run therefore depends only on its plan,
-never on a real clock, a thread or a memory address.
+Nothing blocks: when no callback is due, time jumps to the next one. A run therefore depends only on its seed,
+parameters and fault schedule, never on a real clock, a thread or a memory address.
 
-Each component, such as a disk, draws random numbers from its own stream, which is seeded with the plan's seed
-and the stream's name. One component's draws therefore never change the numbers that another component gets.
+Each component, such as a disk, draws random numbers from its own stream, which is seeded with the
+simulation's seed and the stream's name. One component's draws therefore never change the numbers that another
+component gets.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks that the history of the recipes is linearizable.
+"""Checks that a history of lock, semaphore, queue, counter and watch operations is linearizable.
 
 Every result is a counter value or a fencing token, and so determines the position of its operation in the
 linearization order. The checks therefore need no search: they verify that the resulting order is legal for
@@ -40,7 +40,7 @@ class Operation(msgspec.Struct, omit_defaults=True):
 
 
 def problems(history: Sequence[Operation]) -> Iterator[str]:
-    """Yield the violations in a history, which ends after the queue was drained and the counter was read."""
+    """Yield the violations in a history, which must end by draining the queue and reading the counter."""
     completed: dict[str, list[Operation]] = defaultdict(list)
     for each in history:
         if each.returned is not None:

@@ -1,4 +1,4 @@
-"""Runs the production code of remote clients, of their service and of the recipes in a simulation."""
+"""Simulates remote clients that use locks, queues and watches, with the production client and service."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from oarlock.tls import Certificates
 from oarlock.transport import Address
 
 _COMPARE_EVERY = 16
-"""Number of entries between comparisons of the members' states. More frequent ones would dominate the run."""
+"""Number of entries between comparisons of the members' states. Frequent comparisons are too slow."""
 _STALLS = 0.03
 """The share of operations during which a client is cut off, often for longer than its leases last."""
 
@@ -42,8 +42,8 @@ _STALLS = 0.03
 def plan_of(seed: int) -> Plan:
     """Generate a short random simulation plan for this workload.
 
-    The plan has no clock drift, because mutual exclusion depends on accurate clock rates. Only the guarantees
-    of fencing tokens hold regardless of drift.
+    The simulation has no clock drift, because mutual exclusion depends on accurate clock rates. Only the
+    guarantees of fencing tokens hold regardless of drift.
     """
     size, seconds = 5 if seed % 5 == 0 else 3, min(SAFETY_SECONDS)
     plans = (draw(each, workload="recipes") for each in count(1000 * seed))
@@ -60,7 +60,7 @@ class _SimulatedAccess(RemoteAccess):
 
 
 class RecipesWorkload:
-    """Simulated remote clients that use the recipes, and the checks of their history.
+    """Simulated remote clients that use locks, queues and watches, and the checks of their history.
 
     Implements `oarlock.sim.workloads.workload.Workload`.
     """
