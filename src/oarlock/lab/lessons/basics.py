@@ -64,7 +64,7 @@ _TWO_COPIES = Scene(
         Step(
             1.3,
             "Both servers now have x=1. But networks fail too. A red line with a ✕ will mark a *cut* link. "
-            "Every message on it gets lost, and is marked with a ✕ as well.",
+            "Every message on it gets lost before it arrives, and is then marked with a ✕ as well.",
             action="Cut the link",
         ),
         Step(
@@ -122,8 +122,8 @@ _A_MAJORITY = Scene(
         ),
         Step(
             3.8,
-            "Before a member answers a read, a majority has to confirm that it is still in touch, so that "
-            "its copy is not out of date. n3 cannot reach a majority, so it refuses rather than risk a "
+            "Before a member answers a read, it makes sure, with the help of a majority, that it has every "
+            "write that is done. n3 cannot reach a majority, so it refuses rather than risk a "
             "wrong answer.",
             "n3",
             action="Restore the links",
@@ -236,8 +236,8 @@ _ELECTION = Scene(
         ),
         Step(
             2.5,
-            "The heartbeats have stopped, and the timers are running down. All four followers are equally "
-            "up to date. Who will lead next?",
+            "The heartbeats have stopped, and the timers are running down. All four followers have the same "
+            "data. Who will lead next?",
             choices=("n2, the next in line", "Whoever's timer expires first", "Nobody, until n1 returns"),
             correct=1,
         ),
@@ -246,8 +246,8 @@ _ELECTION = Scene(
             "n3's timer expired first, and n3 has won term 3 (green). The cluster replaced its leader in "
             "under two seconds, with no outside help.",
             "n3",
-            aside="Being first is not always enough: a member votes only for a candidate that is at least "
-            "as up to date as itself.",
+            aside="Being first is not always enough: a member votes only for a candidate whose latest "
+            "write is at least as recent as its own.",
         ),
     ),
 )
@@ -369,8 +369,8 @@ _REPLICATION = Scene(
             "to it.",
             "n1",
             reveals="progress",
-            aside="A new leader has no match_index for a follower until that follower acknowledges. From "
-            "then on, next_index advances as soon as an entry is sent.",
+            aside="A new leader has no match_index for a follower until that follower acknowledges. In "
+            "Oarlock, next_index then advances as soon as an entry is sent.",
         ),
         Step(
             1.66,
@@ -555,7 +555,7 @@ _PARTITION = Scene(
             2.62,
             "In Oarlock, a leader *steps down* (becomes a follower) after an election timeout without "
             "replies from a majority, as n1 just has. Meanwhile, the lesson has made n3's timer expire "
-            "early, which leaves a red line in the timeline.",
+            "early.",
             "n1",
             code="no majority responded",
         ),
@@ -613,8 +613,8 @@ PARTITION = Lesson(
             ),
             Step(
                 5.062,
-                "The other side *rejects* n1's heartbeats (boxes marked “reject”), because n1's term is out "
-                "of date.",
+                "The other side *rejects* n1's heartbeats, because n1's term is out of date. The boxes "
+                "marked “reject” are the replies.",
                 "n1",
                 reveals="rejections",
             ),
