@@ -148,3 +148,10 @@ def test_a_replacement_that_could_not_create_its_log_keeps_its_id(tmp_path):
         directory = DataDir.open(tmp_path, cluster_id=7, member_id=4)
         assert directory.created is created
         directory.close(clean=False)
+
+
+async def test_a_quarantine_that_was_interrupted_after_its_last_file_is_completed(tmp_path):
+    write_file(RealFiles(), tmp_path, PEERS, PeersFileContent(NOWHERE, "3"))
+    store_suspicion(RealFiles(), tmp_path, SuspectData("stale", cause=LossCause.STALE, quarantine="moved"))
+    async with suspecting(tmp_path):
+        assert stored_suspicion(tmp_path, RealFiles()) is None

@@ -258,7 +258,7 @@ class Node:
         force_new_cluster.complete_recovery(files, path, environment.random, environment.date())
         suspicion = stored_suspicion(path, files)
         if suspicion is not None and suspicion.quarantine:
-            with locked(files, path):
+            with locked(files, path, create=True):  # the interrupted move may have moved everything
                 await self._quarantine(path, suspicion)
             suspicion = None
         if suspicion is None:
