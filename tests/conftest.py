@@ -18,6 +18,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from oarlock.server.processes import ProcessCluster
 from oarlock.storage import space
 from tests import fork_server
 from tests.settings import NIGHTLY, SEED, TIMED
@@ -159,6 +160,16 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.freeze()
         gc.set_threshold(20_000)
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the output of a test's members to its failure, which otherwise only shows a lost connection."""
+    report = yield
+    for fixture in getattr(item, "funcargs", {}).values() if report.failed else ():
+        if isinstance(fixture, ProcessCluster):
+            report.sections.append(("members", "\n".join(member.log_tail() for member in fixture.members)))
+    return report
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -79,6 +79,18 @@ async def test_a_long_running_batch_is_counted(store: InstrumentedStore) -> None
     assert (store.operations.deletes, store.count_keys()) == (1, 0)
 
 
+async def test_a_batch_without_commands_waits_for_defragmentation(store: InstrumentedStore) -> None:
+    """A new leader's no-op entry, for example, reaches the store as an empty batch."""
+    apply(store, put(b"a"))
+    rewrite = asyncio.create_task(store.rewrite())
+    await asyncio.sleep(0)
+    with pytest.raises(TakesLong) as caught:
+        store.apply([], 2)
+    assert await caught.value.beside(asyncio.to_thread) == []
+    await rewrite
+    assert (store.applied_index, store.operations.puts) == (2, 1)
+
+
 async def test_keys_are_counted_in_steps(store: InstrumentedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(operation_counters, "INLINE_KEYS_MAX", 3)
     monkeypatch.setattr(operation_counters, "PAUSE_SECONDS", 0)

@@ -59,6 +59,8 @@ class OperationCounters:
 
     def add(self, commands: Sequence[Command], results: Sequence[Any], seconds: float) -> None:
         """Record a batch that was applied."""
+        if not results:
+            return  # the batch had only Raft's own entries
         each = seconds / len(results)
         kinds = list(map(type, results))
         puts, txns = kinds.count(PutResult), kinds.count(TxnResult)
@@ -126,8 +128,7 @@ class InstrumentedStore(Store):
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         began = time.monotonic()
         results = super().apply(commands, applied_index)
-        if results:
-            self.operations.add(commands, results, time.monotonic() - began)
+        self.operations.add(commands, results, time.monotonic() - began)
         return results
 
     async def _apply_in_thread(
