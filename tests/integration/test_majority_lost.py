@@ -68,7 +68,7 @@ async def test_a_member_continues_alone_with_all_its_data_and_gets_new_members(t
         last.kill()
         refused = run(RECOVER, last, first)
         assert refused.returncode == 2
-        assert f"m2 at {second.peer_url} still answers" in refused.stderr
+        assert f"m2 at {second.peer_url} is still reachable" in refused.stderr
         second.kill()
         shutil.rmtree(tmp_path / first.name)  # lost; the data of the second member turn up again later
 

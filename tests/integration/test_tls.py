@@ -219,9 +219,9 @@ async def test_elections_and_snapshots_work_with_tls(tmp_path: Path, certificate
 @pytest.mark.parametrize(
     ("who", "problem"),
     [
-        ("nobody", "it refuses us: certificate required"),
-        ("stranger", "it refuses us: unknown ca"),
-        ("expired", "it refuses us: certificate expired"),
+        ("nobody", "the peer rejected the handshake: certificate required"),
+        ("stranger", "the peer rejected the handshake: unknown ca"),
+        ("expired", "the peer rejected the handshake: certificate expired"),
         ("plain", "it may require https://"),
     ],
 )

@@ -92,7 +92,7 @@ async def test_a_killed_leader_and_its_successor_are_named(three: ProcessCluster
             killed[0].kill()
             began = time.monotonic()
             view = await seen(live, lambda view: view["headline"].endswith(f". {old} does not answer."))
-            assert view["headline"].startswith(f"{leading(view)[0]} leads in term ")
+            assert view["headline"].startswith(f"{leading(view)[0]} is the leader of term ")
             assert leading(view) != [old]
             return time.monotonic() - began
 

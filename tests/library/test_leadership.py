@@ -101,7 +101,7 @@ async def test_a_block_ends_with_a_clear_error_when_the_leadership_is_lost(team:
                 if error is not None:
                     raise error
 
-    with pytest.raises(oarlock.LeadershipLost, match=r"no longer leads in term \d+: "):
+    with pytest.raises(oarlock.LeadershipLost, match=r"is no longer the leader of term \d+: "):
         await lose()
     with pytest.raises(oarlock.LeadershipLost):
         seen[0].check()

@@ -168,7 +168,7 @@ async def test_other_members_must_not_answer_unless_the_operator_insists(tmp_pat
         url = f"http://127.0.0.1:{listening.getsockname()[1]}"
         running = Member(2, "m2", (url,))
         await make(tmp_path, Configuration(voters=(2, 3), members=(running, MEMBERS[2])))
-        with pytest.raises(UsageError, match=f"m2 at {url} still answers"):
+        with pytest.raises(UsageError, match=f"m2 at {url} is still reachable"):
             recover(tmp_path)
         assert cluster_in(tmp_path) == 7
         assert recover(tmp_path, force=True).others == (running,)

@@ -54,13 +54,17 @@ def _stranger(authority: Authority, directory: Path) -> Certificates:
 @pytest.mark.parametrize(
     ("who", "hears", "listener_logs"),
     [
-        ("nobody", "it refuses us: certificate required", "it has no certificate"),
+        ("nobody", "the peer rejected the handshake: certificate required", "it has no certificate"),
         (
             "stranger",
-            "it refuses us: unknown ca",
+            "the peer rejected the handshake: unknown ca",
             "its certificate is not accepted: unable to get local issuer",
         ),
-        ("expired", "it refuses us: certificate expired", "not accepted: certificate has expired"),
+        (
+            "expired",
+            "the peer rejected the handshake: certificate expired",
+            "not accepted: certificate has expired",
+        ),
         ("other", "the common name 'other', but only 'member' is allowed", "only 'member' is allowed"),
         ("doubter", "its certificate is not accepted: ", "maybe because it does not trust our certificate"),
         ("plain", "it does not speak TLS, which is required", "it does not speak TLS, which is required"),

@@ -124,7 +124,7 @@ class Live:
             return worst.severity.name.lower(), text[:1].upper() + text[1:], worst.advice, findings[1:]
         if leader is None:
             return "info", "The leader is not among the responding members.", "", []
-        leads = f"{leader.name or leader.id} leads in term {leader.term}"
+        leads = f"{leader.name or leader.id} is the leader of term {leader.term}"
         if worst is None or worst.severity is Severity.INFO:
             return "fine", f"{leads}, and nothing is wrong.", "", findings
         silent = [url for url, status in statuses.items() if isinstance(status, str)]

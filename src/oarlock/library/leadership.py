@@ -137,7 +137,7 @@ class ReplicaLeadership:
         elif raft.role is Role.LEADER:
             reason = reason or "it has lost contact with the quorum"
         because = reason or raft.leaderless_because or "another member was elected"
-        return LeadershipLost(f"this member no longer leads in term {self.token}: {because}")
+        return LeadershipLost(f"this member is no longer the leader of term {self.token}: {because}")
 
 
 def is_interruption(error: Exception) -> bool:

@@ -354,7 +354,7 @@ def _check_unreachable(others: Iterable[Member]) -> None:
     ]
     if found:
         raise UsageError(
-            f"{', '.join(found)} still answers, so the majority may not be lost. If it is, stop these "
+            f"{', '.join(found)} is still reachable, so the majority may not be lost. If it is, stop these "
             "members first, or use `oarlock member recover --force` or `oarlock.recover(…, force=True)`"
         )
 

@@ -28,4 +28,4 @@ def reason(error: BaseException) -> str:
         return _KNOWN[error.reason]
     words = error.reason.lower().replace("_", " ")
     _, alert, what = words.partition(" alert ")  # as in TLSV13_ALERT_CERTIFICATE_REQUIRED
-    return f"it refuses us: {what}" if alert else words
+    return f"the peer rejected the handshake: {what}" if alert else words

@@ -55,14 +55,14 @@ def test_the_demo_is_killed_paused_and_started_from_the_page(demo: str, open_pag
 
     def leader(other_than: str = "") -> str:
         """Wait for a headline that names a leader. On a busy machine, others come in between."""
-        pattern = re.compile(f"^(?!{other_than} )(m[123]) leads in term")
+        pattern = re.compile(f"^(?!{other_than} )(m[123]) is the leader of term")
         while not (found := pattern.match(headline.text_content() or "")):
             expect(headline).to_have_text(pattern, timeout=PATIENCE)
         return found[1]
 
     old = leader()
     page.get_by_role("button", name=f"kill {old}").click()
-    gone = re.compile(f"m[123] leads in term .*{old} does not answer")
+    gone = re.compile(f"m[123] is the leader of term .*{old} does not answer")
     expect(headline).to_have_text(gone, timeout=PATIENCE)
     expect(rows.filter(has_text=old)).to_contain_text("it was leader in term")
     assert violations(page) == []
@@ -71,7 +71,7 @@ def test_the_demo_is_killed_paused_and_started_from_the_page(demo: str, open_pag
     expect(headline).to_contain_text("Quorum lost", timeout=PATIENCE)
     page.get_by_role("button", name=f"continue {new}").click()
     page.get_by_role("button", name=f"start {old}").click()
-    expect(headline).to_have_text(re.compile("m[123] leads in term (?!.*answer)"), timeout=PATIENCE)
+    expect(headline).to_have_text(re.compile("m[123] is the leader of term (?!.*answer)"), timeout=PATIENCE)
     with page.expect_download() as download:
         page.get_by_role("link", name="save for a ticket").click()
     assert b"was elected leader" in download.value.path().read_bytes()
