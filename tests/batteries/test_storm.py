@@ -71,4 +71,11 @@ def draw(random: Random) -> tuple[Any, ...]:
 
 
 def test_the_batteries_survive_the_storm() -> None:
-    storm(Everything, operations=draw, seeds=scaled(2, nightly=12), first_seed=seed_or(1))
+    storm(
+        Everything,
+        operations=draw,
+        seeds=scaled(2, nightly=12),
+        first_seed=seed_or(1),
+        members=scaled(3, nightly=None),
+        seconds=scaled(3.0, nightly=4.0),
+    )

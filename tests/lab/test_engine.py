@@ -17,6 +17,7 @@ from oarlock.lab.member import Member
 from oarlock.lab.recorder import entry_text, fields
 from oarlock.lab.run import State, state_at
 from tests.lab.storms import storm
+from tests.settings import scaled
 
 
 def told(state: State, member: int) -> dict:
@@ -38,7 +39,11 @@ def actual(member: Member) -> dict:
     return {**known, "log": log}
 
 
-@pytest.mark.parametrize("seed", range(20))
+SEEDS = scaled((0, 2, 3, 4, 13, 19), nightly=range(20))
+"""The default seeds include every cluster size and option."""
+
+
+@pytest.mark.parametrize("seed", SEEDS)
 def test_the_state_read_from_a_run_equals_that_of_the_cores(seed: int) -> None:
     commands = storm(seed)
     run = advance(commands, 30, seed)

@@ -10,6 +10,7 @@ from oarlock.machine import unordered_checksum as module
 from oarlock.machine.fingerprints import REMEMBERED, Fingerprints, first_conflict
 from oarlock.machine.pydantic_models import encode_value as encode
 from oarlock.machine.unordered_checksum import unordered
+from tests.settings import scaled
 
 
 @given(st.lists(st.integers(1, 5), min_size=1), st.data())
@@ -63,6 +64,7 @@ PLAIN = st.recursive(
     lambda inner: (
         st.lists(inner) | st.dictionaries(st.text(max_size=2) | st.tuples(st.integers(0, 3)), inner)
     ),
+    max_leaves=scaled(20, nightly=100),
 )
 
 

@@ -24,6 +24,7 @@ from oarlock.machine import (
     sessions,
 )
 from oarlock.machine.calls import Call
+from tests.settings import scaled
 
 
 class Ledger(StateMachine):
@@ -384,7 +385,7 @@ steps = st.lists(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scaled(100, nightly=300), deadline=None)
 @given(steps)
 def test_sessions_behave_like_a_simple_model_for_random_commands(
     plan: list[tuple[str, int, int, int]],
@@ -431,7 +432,7 @@ def test_sessions_behave_like_a_simple_model_for_random_commands(
 
 def test_commands_run_once_although_the_network_repeats_and_reorders_them() -> None:
     """Like a real client, this one sends several commands at a time, and repeats those without an answer."""
-    for seed in range(20):
+    for seed in range(scaled(5, nightly=20)):
         dice = random.Random(seed)
         member = Member()
         session = member.open(10**6)

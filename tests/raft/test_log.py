@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from oarlock.errors import InvariantViolated, StorageError
 from oarlock.raft.log import RaftLog
 from oarlock.raft.types import CompactedPrefix, Entry
+from tests.settings import scaled
 
 
 def entries(*terms: int, first: int = 1, size: int = 0) -> list[Entry]:
@@ -75,7 +76,7 @@ def test_reading_an_entry_outside_the_log_is_a_bug() -> None:
         RaftLog(entries(1), 0).entry(2)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=scaled(60, nightly=200), deadline=None)
 @given(TERMS, TERMS, st.integers(0, 10))
 def test_first_conflict_finds_where_two_logs_differ(ours: list[int], theirs: list[int], agreed: int) -> None:
     agreed = min(agreed, len(ours))
@@ -89,7 +90,7 @@ def test_first_conflict_finds_where_two_logs_differ(ours: list[int], theirs: lis
     assert conflict == (expected < len(incoming) and incoming[expected].index in held)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=scaled(60, nightly=200), deadline=None)
 @given(TERMS, TERMS, st.integers(0, 12))
 def test_the_agreement_hint_never_skips_an_index_at_which_both_logs_agree(
     ours: list[int], theirs: list[int], asked: int
@@ -106,7 +107,7 @@ def test_the_agreement_hint_never_skips_an_index_at_which_both_logs_agree(
     assert hint_term == ours_at.get(hint, 0)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=scaled(60, nightly=200), deadline=None)
 @given(st.lists(st.integers(0, 9), min_size=1, max_size=12), st.data())
 def test_a_batch_has_as_many_entries_as_fit_but_at_least_one(sizes: list[int], data: st.DataObject) -> None:
     log = RaftLog([Entry(index, 1, data=b"x" * size) for index, size in enumerate(sizes, 1)], 0)
@@ -204,7 +205,7 @@ STEPS = st.lists(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=scaled(50, nightly=150), deadline=None)
 @given(STEPS)
 def test_a_log_with_a_base_answers_like_a_complete_list(
     steps: list[tuple[str, int, int]],
@@ -252,7 +253,7 @@ def compare(log: RaftLog, model: list[Entry], base: int) -> None:
         assert log.first_conflict(tuple(model[index:])) == (last - index + 1, False)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=scaled(50, nightly=100), deadline=None)
 @given(st.lists(st.integers(0, 20), max_size=30), st.integers(0, 30), st.integers(0, 10), st.integers(1, 100))
 def test_surplus_keeps_the_configured_amount_and_respects_the_limit(
     sizes: list[int], limit: int, entries_kept: int, bytes_kept: int

@@ -16,6 +16,7 @@ from oarlock.errors import ChangeReason, ChangeRefused
 from oarlock.raft.membership import MEMBERS_MAX, REMOVED_MAX, after_joint, planned
 from oarlock.raft.quorum import majority
 from oarlock.raft.types import Change, Configuration, Member
+from tests.settings import scaled
 
 IDS = st.lists(st.integers(1, 7), max_size=4, unique=True).map(tuple)
 CHANGES = st.builds(
@@ -65,7 +66,7 @@ def overlap(one: Configuration, other: Configuration) -> bool:
     return all(a & b for a in quorums(one) for b in quorums(other))
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=scaled(50, nightly=150), deadline=None)
 @given(st.lists(CHANGES, max_size=12))
 def test_any_sequence_of_changes_is_valid_and_safe_at_every_step(changes: list[Change]) -> None:
     """Each configuration is valid, and its quorums overlap those of the previous one (4.1, 4.3)."""
@@ -87,7 +88,7 @@ def test_any_sequence_of_changes_is_valid_and_safe_at_every_step(changes: list[C
         assert {each.id for each in change.add} <= {*configuration.learners}
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=scaled(50, nightly=100), deadline=None)
 @given(CHANGES)
 def test_joint_consensus_is_used_exactly_where_two_majorities_might_not_overlap(change: Change) -> None:
     before = cluster(1, 2, 3, 4, learners=(5, 6))

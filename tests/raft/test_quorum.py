@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from oarlock.raft.quorum import VoteResult, agreed, majority, vote_result
 from oarlock.raft.types import Configuration
+from tests.settings import scaled
 
 IDS = st.lists(st.integers(1, 9), min_size=1, max_size=7, unique=True).map(lambda ids: tuple(sorted(ids)))
 CONFIGURATIONS = st.builds(
@@ -39,7 +40,7 @@ def dumb_vote(voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult:
     return VoteResult.LOST
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scaled(100, nightly=300), deadline=None)
 @given(CONFIGURATIONS, st.dictionaries(st.integers(1, 9), st.integers(0, 20)))
 def test_agreed_is_the_highest_value_that_some_quorum_has_reached(
     configuration: Configuration, values: dict[int, int]
@@ -50,7 +51,7 @@ def test_agreed_is_the_highest_value_that_some_quorum_has_reached(
     assert agreed(configuration, values, 0) == expected
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scaled(100, nightly=300), deadline=None)
 @given(CONFIGURATIONS, st.dictionaries(st.integers(1, 9), st.booleans()))
 def test_vote_result_follows_from_the_quorums(configuration: Configuration, votes: dict[int, bool]) -> None:
     halves = [dumb_vote(configuration.voters, votes)]

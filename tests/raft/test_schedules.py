@@ -1,4 +1,4 @@
-"""Hundreds of random schedules of a cluster hold; and each broken rule makes them fail.
+"""Random schedules of a cluster violate no property, and each broken rule makes them fail.
 
 On a failure the seed is in the message. To watch it happen::
 
@@ -22,7 +22,7 @@ from tests.raft.profiles import PROFILES
 from tests.raft.schedules import Outcome, profile_of, run_schedule
 from tests.settings import scaled, seed_or
 
-SCHEDULES = int(os.environ.get("OARLOCK_SCHEDULES", scaled(150, nightly=2000)))
+SCHEDULES = int(os.environ.get("OARLOCK_SCHEDULES", scaled(100, nightly=2000)))
 CHUNK = 50
 """Number of schedules per test, so that pytest-xdist can distribute them."""
 
@@ -104,7 +104,7 @@ def test_clusters_of_other_sizes_violate_no_property(size: int) -> None:
 @pytest.mark.parametrize("size", [1, 2])
 def test_clusters_that_start_small_violate_no_property(size: int) -> None:
     for name in [name for name, profile in PROFILES.items() if profile.trials]:
-        for seed in range(5):
+        for seed in range(scaled(2, nightly=5)):
             try:
                 run_schedule(seed, size=size, profile=name)
             except Exception as error:

@@ -16,6 +16,7 @@ import msgspec
 from oarlock.machine import Command
 from tests.runtime.cluster import DIRECTORY, Cluster, Journal
 from tests.runtime.virtual_time import VirtualLoop
+from tests.settings import scaled
 
 SECONDS = 600
 KEYS_MIN = 8
@@ -90,7 +91,7 @@ def files_of_log(files: Any) -> Iterator[Any]:
 
 
 async def test_five_members_can_write_ten_times_what_their_small_disks_hold() -> None:
-    await write_ten_times_its_size(20_000_000)
+    await write_ten_times_its_size(scaled(12_000_000, nightly=20_000_000))
 
 
 if __name__ == "__main__":

@@ -34,6 +34,12 @@ from tests.runtime.cluster import (
 SOON = SnapshotPolicy(entries=20, ratio=0.0, trailing_entries=5, retry_after=0.2)
 
 
+@pytest.fixture
+def large_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Speed up tests whose snapshots are large, and are never transferred."""
+    monkeypatch.setattr("tests.runtime.cluster.CHUNK", 1 << 16)
+
+
 async def write(node: Node, count: int) -> None:
     """Submit `count` different commands in order, and wait for a moment."""
     first = len(node.machine.commands)
@@ -137,6 +143,7 @@ async def test_no_snapshot_is_written_while_a_newer_one_is_being_installed() -> 
         await until(lambda: node.runtime.status().snapshot.index)
 
 
+@pytest.mark.usefixtures("large_chunks")
 async def test_the_log_before_a_snapshot_is_deleted_from_the_disk() -> None:
     async with Cluster(size=1, policy=SOON) as cluster:
         node = await cluster.leader()
@@ -149,6 +156,7 @@ async def test_the_log_before_a_snapshot_is_deleted_from_the_disk() -> None:
         assert len(list(node.files.list_dir(SNAPSHOTS))) == 1, "older snapshots go, too"
 
 
+@pytest.mark.usefixtures("large_chunks")
 async def test_the_log_after_a_snapshot_that_took_long_to_write_is_kept() -> None:
     """It is no longer in memory by then, but the next start needs it."""
     async with Cluster(size=1, policy=SOON) as cluster:
@@ -175,6 +183,7 @@ async def test_the_log_after_a_snapshot_that_took_long_to_write_is_kept() -> Non
         assert node.machine.commands == before
 
 
+@pytest.mark.usefixtures("large_chunks")
 async def test_the_log_that_is_kept_before_a_snapshot_is_also_limited_by_bytes() -> None:
     policy = SnapshotPolicy(entries=300, ratio=0.0, trailing_entries=250, trailing_bytes=100_000)
     async with Cluster(size=1, policy=policy) as cluster:

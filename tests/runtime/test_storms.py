@@ -29,6 +29,7 @@ from oarlock.raft.messages import Propose
 from oarlock.raft.types import Change
 from oarlock.runtime import SnapshotPolicy
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Node
+from tests.settings import scaled
 
 CLIENTS = 6
 STORM = 40 * ELECTION_TIMEOUT
@@ -294,7 +295,7 @@ class Storm:
         assert not misled, "applied, though their callers were told that they were not"
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(8, nightly=20)))
 async def test_in_a_storm_every_command_is_applied_at_most_once_and_every_answer_is_right(seed: int) -> None:
     storm = Storm(seed)
     await storm.run()

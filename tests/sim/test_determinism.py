@@ -20,6 +20,8 @@ SEEDS = scaled((4, 8, 11), nightly=(4, 8, 11, *range(seed_or(12), seed_or(12) + 
 """At least one seed for each workload."""
 SAFETY_SECONDS = 2.0
 """The plans end early, because differences between runs appear soon."""
+THINK_SECONDS_MIN = scaled(0.1, nightly=0.0)
+"""Busy clients cause most of the cost of a run."""
 
 SCRIPT = """
 import logging, sys
@@ -35,7 +37,8 @@ ROOT = Path(__file__).resolve().parents[2]
 def plan_of(seed: int) -> Plan:
     plan = draw(seed)
     seconds = min(plan.parameters.safety_seconds, SAFETY_SECONDS)
-    parameters = msgspec.structs.replace(plan.parameters, safety_seconds=seconds)
+    think = max(plan.parameters.think_seconds, THINK_SECONDS_MIN)
+    parameters = msgspec.structs.replace(plan.parameters, safety_seconds=seconds, think_seconds=think)
     accident = plan.accident if parameters.members == 3 else None  # larger clusters take too long
     return msgspec.structs.replace(plan, parameters=parameters, accident=accident)
 

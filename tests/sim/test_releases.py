@@ -22,8 +22,9 @@ from tests.settings import scaled, seed_or
 from tests.sim.releases.member import MixedMember
 from tests.sim.releases.package import before, install, uninstall
 from tests.sim.releases.translation import View, equal
-from tests.sim.test_seeds import FIRST_SEED, SAFETY_SECONDS
+from tests.sim.test_seeds import SAFETY_SECONDS
 
+FIRST_SEED = 1_000_000
 SEEDS = scaled(1, nightly=20)
 """Number of seeds for each state machine."""
 
@@ -53,7 +54,7 @@ def without_old_copies(plan: Plan) -> Plan:
 
 
 def plans(workload: str) -> Iterator[Plan]:
-    """Yield plans from the tests' first seed on, without the longest ones."""
+    """Yield plans from the first seed on, without the longest ones."""
     for plan in (draw(seed, workload=workload) for seed in count(seed_or(FIRST_SEED))):
         if plan.parameters.safety_seconds <= SAFETY_SECONDS:
             yield without_old_copies(plan)

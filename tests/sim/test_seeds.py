@@ -8,14 +8,15 @@ from itertools import count, islice
 import pytest
 
 from oarlock.sim.campaigns.worker import run_plan
-from oarlock.sim.plan import ACCIDENTS, Plan, draw
+from oarlock.sim.plan import ACCIDENTS, KINDS, Plan, draw
 from tests.settings import scaled, seed_or
 from tests.sim.planting import quiet
 
 WORKLOADS = ("kv", "sessions", "etcd")
-SEEDS = scaled(4, nightly=20)
+SEEDS = scaled(3, nightly=20)
 """Number of seeds for each workload."""
-FIRST_SEED = 1_000_000
+FIRST_SEED = 1_002_404
+"""Chosen so that a few plans include every kind of fault and every accident."""
 SAFETY_SECONDS = 4.0
 """Longest safety phase of the seeds that are run here; campaigns cover the others."""
 
@@ -39,6 +40,7 @@ def test_the_seeds_pass(workload: str) -> None:
     assert len(undecided) <= SEEDS // 10, f"undecided: seeds {undecided}; oarlock sim replay {undecided[0]}"
 
 
-def test_the_fixed_seeds_include_every_accident() -> None:
-    drawn = {plan.accident for workload in WORKLOADS for plan in short_plans(workload, FIRST_SEED)}
-    assert drawn == set(ACCIDENTS)
+def test_the_fixed_seeds_include_every_accident_and_every_kind_of_fault() -> None:
+    plans = [plan for workload in WORKLOADS for plan in short_plans(workload, FIRST_SEED)]
+    assert {plan.accident for plan in plans} == set(ACCIDENTS)
+    assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS)

@@ -23,6 +23,7 @@ from oarlock.raft.types import CompactedPrefix, Entry, HardState, Recovered
 from oarlock.storage import DiskStorage, MemoryFiles
 from oarlock.storage.disk import Append
 from oarlock.testing.storage_suite import make_entries, store
+from tests.settings import scaled
 from tests.storage.helpers import WAL, open_storage
 from tests.storage.test_crashes import FailingDisk, Fuse, PowerCut
 
@@ -135,7 +136,7 @@ def test_the_sample_deletes_segments_several_times() -> None:
     assert 60 < found.base.index <= 63
 
 
-@pytest.mark.parametrize("seed", [None, *range(6)])
+@pytest.mark.parametrize("seed", [None, *range(scaled(2, nightly=6))])
 def test_a_power_cut_at_any_operation_loses_nothing_that_is_needed(seed: int | None) -> None:
     fuse = Fuse(0)
     run(MemoryFiles(fuse), SAMPLE)
@@ -198,7 +199,7 @@ def steps_strategy() -> st.SearchStrategy[list[Step]]:
     return st.lists(step, max_size=15).map(build)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=scaled(60, nightly=200), deadline=None)
 @given(steps_strategy(), st.integers(0, 150), st.integers(0, 2**32))
 def test_any_log_agrees_with_the_model_after_power_cuts(steps: list[Step], blows_at: int, seed: int) -> None:
     files = MemoryFiles(Fuse(blows_at))
@@ -208,7 +209,7 @@ def test_any_log_agrees_with_the_model_after_power_cuts(steps: list[Step], blows
     assert fits(load(files), steps, acknowledged)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=scaled(50, nightly=100), deadline=None)
 @given(steps_strategy(), st.integers(0, 15))
 def test_a_log_can_be_continued_after_restarts(steps: list[Step], middle: int) -> None:
     """After a restart, the writer knows as much about the segments as the one that created them."""

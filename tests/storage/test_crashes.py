@@ -19,6 +19,7 @@ from oarlock.storage import disk as disk_storage
 from oarlock.storage.record import MAGIC
 from oarlock.testing.storage_suite import make_entries, store
 from tests.polling import eventually
+from tests.settings import scaled
 from tests.storage.helpers import SAMPLE, WAL, Batch, State, loaded, open_storage, run_log, states
 
 
@@ -64,7 +65,7 @@ def fits(state: State, batches: list[Batch], acknowledged: int) -> bool:
     return state in states(batches)[acknowledged : acknowledged + 2]
 
 
-@pytest.mark.parametrize("seed", [None, *range(12)])
+@pytest.mark.parametrize("seed", [None, *range(scaled(4, nightly=12))])
 def test_a_power_cut_at_any_operation_loses_nothing_acknowledged(seed: int | None) -> None:
     fuse = Fuse(0)
     run_until_power_cut(MemoryFiles(fuse), SAMPLE)
@@ -173,7 +174,7 @@ def batches_strategy() -> st.SearchStrategy[list[Batch]]:
     return st.lists(step, max_size=12).map(build)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=scaled(50, nightly=150), deadline=None)
 @given(batches_strategy(), st.integers(0, 80), st.integers(0, 2**32))
 def test_any_log_agrees_with_a_simple_model_after_power_cuts(
     batches: list[Batch], blows_at: int, seed: int
@@ -185,7 +186,7 @@ def test_any_log_agrees_with_a_simple_model_after_power_cuts(
     assert fits(loaded(open_storage(files)), batches, acknowledged)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=scaled(50, nightly=100), deadline=None)
 @given(batches_strategy(), st.data())
 def test_any_damage_to_any_log_is_repaired_or_reported(batches: list[Batch], data: st.DataObject) -> None:
     files = MemoryFiles()

@@ -36,6 +36,8 @@ class Damaged:
         self.paths = [WAL / name for name in self.files.list_dir(WAL) if name.endswith(".log")]
         self.sound = {path: self.files.contents(path) for path in self.paths}
         self.warnings: list[str] = []
+        self.used: set[tuple[object, ...]] = set()
+        """The repaired logs that `use` has checked. Many kinds of damage are repaired to the same bytes."""
 
     def load(self, path: Path, data: bytes) -> int | None:
         """Load the log with other data in one file. Return the number of batches; None if it is corrupt.
@@ -53,7 +55,10 @@ class Damaged:
             return None
         assert state in STATES, "what was read was never stored"
         count = STATES.index(state)
-        self.runner.run(self.use(count))
+        repaired = (count, *((each, self.files.contents(each)) for each in self.files.paths()))
+        if repaired not in self.used:
+            self.used.add(repaired)
+            self.runner.run(self.use(count))
         return count
 
     def check_report(self, error: CorruptLog) -> None:

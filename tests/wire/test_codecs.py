@@ -49,6 +49,7 @@ from oarlock.wire import (
 )
 from oarlock.wire.framing import FRAME_HEADER_BYTES
 from oarlock.wire.handshake import Handshake
+from tests.settings import scaled
 
 numbers = st.integers(0, 2**64 - 1)
 
@@ -225,7 +226,8 @@ anything = flat | st.lists(flat, max_size=4)
 
 @given(
     st.lists(
-        st.integers(0, 20).flatmap(lambda tag: st.lists(anything, max_size=9).map(lambda rest: [tag, *rest]))
+        st.integers(0, 20).flatmap(lambda tag: st.lists(anything, max_size=9).map(lambda rest: [tag, *rest])),
+        max_size=scaled(2, nightly=None),  # decoding stops at the first invalid message
     )
 )
 def test_valid_messagepack_of_the_wrong_shape_raises_only_wire_errors(value: Any) -> None:

@@ -118,7 +118,7 @@ def test_a_member_that_ignores_damage_is_a_failure(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(recovery, "_check_end", lambda *arguments: None)
     # Without the power cut the store would say which entries the log has to hold.
     faults = Fault(1.0, "rot", ("n2",), 0.3, 0.9), Fault(1.05, "power", ("n2",), 0.1)
-    reports = [run(*faults, seed=seed, passes=False)[0] for seed in range(1, 6)]
+    reports = (run(*faults, seed=seed, passes=False)[0] for seed in range(1, 6))
     assert any("data is stale" in (report.failure or "") for report in reports)
 
 

@@ -55,34 +55,37 @@ def asked(lines: list[str], pattern: str) -> list[str]:
     return [line[27:] for line in lines if line[18:26].strip() == "admin" and re.search(pattern, line)]
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-def test_membership_is_changed_in_many_ways_and_within_bounds(seed: int) -> None:
-    lines = run(("change",), seed=seed)
-    done = "\n".join(asked(lines, ": done"))
+@pytest.fixture(scope="module", params=[1, 2])
+def changes(request: pytest.FixtureRequest) -> list[str]:
+    """The event log of a run whose only faults are membership changes."""
+    return run(("change",), seed=request.param)
+
+
+def test_membership_is_changed_in_many_ways_and_within_bounds(changes: list[str]) -> None:
+    done = "\n".join(asked(changes, ": done"))
     assert "add n" in done
     assert "remove n" in done
-    assert len(asked(lines, ": done")) >= 8
-    assert any("outgoing" in line for line in lines), "two at once: by joint consensus"
-    voters = [re.search("voters ([n0-9 ]+)", line) for line in lines if " config " in line]
+    assert len(asked(changes, ": done")) >= 8
+    assert any("outgoing" in line for line in changes), "two at once: by joint consensus"
+    voters = [re.search("voters ([n0-9 ]+)", line) for line in changes if " config " in line]
     sizes = [match[1].count("n") for match in voters if match]
     assert min(sizes) >= VOTERS_MIN
     assert max(sizes) <= VOTERS_MAX + 1, "one more may be on its way in"
 
 
-def test_added_members_take_part_and_removed_ones_stop() -> None:
-    lines = run(("change",), seed=1)
+def test_added_members_take_part_and_removed_ones_stop(changes: list[str]) -> None:
     added = [
-        name for line in asked(lines, "add .*: done") for name in re.findall(r"n\d+", line.split(",")[0])
+        name for line in asked(changes, "add .*: done") for name in re.findall(r"n\d+", line.split(",")[0])
     ]
     removed = [
         name
-        for line in asked(lines, "remove .*: done")
+        for line in asked(changes, "remove .*: done")
         for name in re.findall(r"n\d+", line.split("remove")[1].split(",")[0])
     ]
     for name in added:
-        assert any(re.search(rf" {name} +ready ", line) for line in lines)
+        assert any(re.search(rf" {name} +ready ", line) for line in changes)
     for name in removed:
-        assert any(re.search(rf" {name} +stop +removed", line) for line in lines), name
+        assert any(re.search(rf" {name} +stop +removed", line) for line in changes), name
     assert added
     assert removed
 

@@ -1,6 +1,7 @@
 """The figures are reproduced, with fewer runs than in docs/internals/figures.md, and with fixed seeds.
 
-The tolerances are several standard errors wide, so other seeds would pass as well.
+With the nightly number of runs, the tolerances are several standard errors wide, so other seeds would pass as
+well.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import pytest
 from oarlock.sim.figures.catalogue import FIGURES, Series
 from oarlock.sim.figures.election import Election
 from oarlock.sim.figures.summary import Summary
+from tests.settings import scaled
 
 
 def played(series: Series, runs: int) -> Summary:
@@ -32,7 +34,7 @@ def name(series: Series) -> str:
 
 @pytest.mark.parametrize("series", of("9.9"), ids=name)
 def test_figure_9_9_the_wan_is_within_five_per_cent_of_the_published_means(series: Series) -> None:
-    summary = played(series, 1_000)
+    summary = played(series, scaled(400, nightly=1_000))
     assert summary.measures()["mean"] == pytest.approx(series.expected["mean"], rel=0.05)
     assert summary.measures()["median"] == pytest.approx(series.expected["median"], rel=0.05)
 
@@ -56,17 +58,15 @@ def test_figure_9_8a_a_little_randomness_helps_and_more_helps_the_worst_case() -
 CLUSTERS = ("5 servers, 1 down, range 5 l", "5 servers, 2 down, range 10 l", "7 servers, 3 down, range 20 l")
 
 
-@pytest.mark.parametrize("series", of("9.5", *CLUSTERS), ids=name)
-def test_figure_9_5_votes_are_split_as_often_as_the_formula_says(series: Series) -> None:
-    rate = series.expected["split votes"]
+@pytest.mark.parametrize("label", CLUSTERS)
+def test_figures_9_5_and_9_7_split_votes_and_election_times_match_the_formulas(label: str) -> None:
+    (splits,), (times,) = of("9.5", label), of("9.7", label)
+    assert splits.setup == times.setup, "both figures show the same elections"
+    measures = played(times, 600).measures()
+    rate = splits.expected["split votes"]
     error = math.sqrt(rate * (100 - rate) / 600)
-    assert abs(played(series, 600).measures()["split votes"] - rate) < 3 * error
-
-
-@pytest.mark.parametrize("series", of("9.7", *CLUSTERS), ids=name)
-def test_figure_9_7_elections_take_as_long_as_the_formula_says(series: Series) -> None:
-    summary = played(series, 600)
-    assert summary.measures()["mean"] == pytest.approx(series.expected["mean"], rel=0.05)
+    assert abs(measures["split votes"] - rate) < 3 * error
+    assert measures["mean"] == pytest.approx(times.expected["mean"], rel=0.05)
 
 
 def test_the_published_numbers_match_those_in_the_dissertations_text() -> None:
