@@ -10,6 +10,7 @@ import asyncio
 import logging
 import queue
 import threading
+import time
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
@@ -46,7 +47,15 @@ class ThreadWorker(Generic[T]):
         self._name = name
         self._queue: queue.SimpleQueue[T | None] = queue.SimpleQueue()
         """None stops the thread."""
-        self.submit = self._queue.put
+        self._idle = False
+        """Whether the thread is waiting for work. Only a hint, so races are harmless."""
+
+    def submit(self, item: T) -> None:
+        self._queue.put(item)
+        if self._idle:
+            self._idle = False
+            # Yield the GIL. Otherwise the write would only start after the event loop has applied entries.
+            time.sleep(0)
 
     def start(self, work: Callable[[list[T]], Callable[[], None]], afterwards: Callable[[], None]) -> None:
         self._loop = asyncio.get_running_loop()
@@ -66,6 +75,7 @@ class ThreadWorker(Generic[T]):
         stopping = False
         while not stopping:
             batch: list[T] = []
+            self._idle = self._queue.empty()
             while (item := self._queue.get()) is not None:
                 batch.append(item)
                 if self._queue.empty():
