@@ -1,6 +1,6 @@
 """Write docs/reference/configuration.md from the table of the server's flags.
 
-Run this script after changing `oarlock.server.flag_table` or `oarlock.server.etcd_flags`:
+Run this script after changing `oarlock.server.flag_table` or `oarlock.server.unsupported_flags`:
 
     .venv/bin/python scripts/generate_configuration.py
 """
@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from oarlock.server.etcd_flags import RENAMED
 from oarlock.server.flag_table import CONFIG_FILE, SUPPORTED, Option
+from oarlock.server.unsupported_flags import RENAMED
 
 PAGE = Path(__file__).resolve().parents[1] / "docs" / "reference" / "configuration.md"
 SECTIONS = {

@@ -58,7 +58,7 @@ CHAPTER_3 = (
         "leader.flush",
         raft("test_3_3_a_leader_asks_all_members_in_parallel_and_repeats_unanswered_requests"),
     ),
-    Rule("3.4", "heartbeats", "leader.timeout", raft("test_3_4_heartbeats_are_sent_at_their_interval")),
+    Rule("3.4", "heartbeats", "leader.heartbeat", raft("test_3_4_heartbeats_are_sent_at_their_interval")),
     Rule(
         "3.4",
         "each election timeout is drawn uniformly at random",

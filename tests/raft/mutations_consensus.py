@@ -131,7 +131,7 @@ CONSENSUS = (
     Mutation(
         "election_never_starts_again",
         "F2 candidates: an election timeout starts the next election",
-        candidate.campaign,
+        pre_vote.start,
         "if not raft.may_stand():",
         "if raft.role is not Role.FOLLOWER or not raft.may_stand():",
         profile="partitions",
@@ -252,7 +252,7 @@ CONSENSUS = (
         "next_index_never_falls",
         "F2 leaders: after an inconsistency, retry with an earlier next_index",
         replication.backtrack,
-        "progress.become_probe(agreement + 1)",
+        "progress.become_probe(_next_guess(raft, rejection))",
         "pass",
     ),
     Mutation(

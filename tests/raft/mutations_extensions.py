@@ -5,7 +5,6 @@ from __future__ import annotations
 from oarlock.machine.sessions import Sessions
 from oarlock.raft import (
     buffered_entries,
-    candidate,
     leader,
     log_changes,
     membership,
@@ -408,7 +407,7 @@ EXTENSIONS = (
     Mutation(
         "sick_member_stands",
         "who cannot store a vote does not ask for any",
-        candidate.campaign,
+        pre_vote.start,
         "elif raft.durable.stalled(raft.now):",
         "elif False:",
         profile="transfers",

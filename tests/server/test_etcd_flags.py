@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from oarlock.errors import UsageError
-from oarlock.server import etcd_flags, flag_table
+from oarlock.server import flag_table, unsupported_flags
 from oarlock.server.settings import Settings, load_settings
 
 OBEYED = """
@@ -71,7 +71,7 @@ def load(*arguments: str) -> Settings:
 
 
 def test_every_supported_flag_is_in_the_table_of_options() -> None:
-    meant = {etcd_flags.RENAMED.get(flag, flag) for flag in OBEYED.split()} - OBEYED_BY_THE_COMMAND
+    meant = {unsupported_flags.RENAMED.get(flag, flag) for flag in OBEYED.split()} - OBEYED_BY_THE_COMMAND
     assert meant <= {option.flag for option in (*flag_table.SUPPORTED, flag_table.CONFIG_FILE)}
 
 

@@ -33,8 +33,8 @@ class _ServeCommand(click.Command):
         return []
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        from oarlock.server.etcd_flags import RENAMED
         from oarlock.server.flag_table import CONFIG_FILE, SUPPORTED
+        from oarlock.server.unsupported_flags import RENAMED
 
         formatter.write_text("Usage: oarlock serve [FLAGS]")
         formatter.write_paragraph()

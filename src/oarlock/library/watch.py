@@ -22,7 +22,7 @@ OUTAGE = (RequestTimeout, OutcomeUnknown, Busy)
 PAUSE_SECONDS = 0.05
 """Delay before retrying after a transient error."""
 WAIT_SECONDS = 60.0
-"""How long one request waits on a member before it is renewed."""
+"""Long-poll timeout: how long a member holds a request before the caller sends a new one."""
 
 
 class Watch(Generic[R]):

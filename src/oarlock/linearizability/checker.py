@@ -37,9 +37,9 @@ class Verdict(enum.Enum):
     """The verdict on a history, or on one partition of it: linearizable, a violation, or undecided."""
 
     LINEARIZABLE = "linearizable"
-    """Some order of the operations explains every response."""
+    """The history is linearizable: some order of the operations explains every response."""
     VIOLATION = "violation"
-    """No order explains the responses."""
+    """The history is not linearizable: no order of the operations explains the responses."""
     UNDECIDED = "undecided"
     """The search reached its step, memory or time limit before it finished.
 

@@ -63,7 +63,7 @@ class Capture(Protocol):
     def chunks(self) -> Iterator[bytes]:
         """Return the state as bytes, in chunks of about a megabyte. Called once, in a worker thread.
 
-        Raises, at any step of the iteration:
+        Raises:
             CaptureFailed: The capture was aborted, for example because the disk is full. Discard the chunks.
             StorageError: The disk failed.
         """

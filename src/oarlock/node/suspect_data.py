@@ -51,7 +51,7 @@ class SuspectData(msgspec.Struct, frozen=True):
 
 
 class SuspectDataError(DataLost):
-    """A member must not use its data, for a known cause."""
+    """Raised when a member's data is unsafe to use and the cause is known."""
 
     def __init__(self, suspicion: SuspectData) -> None:
         super().__init__(suspicion.reason, suspicion.peer_urls)

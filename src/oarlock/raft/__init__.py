@@ -14,6 +14,7 @@ provides the clock, disk, network and randomness::
 Figure 2 of the paper, rule by rule::
 
     State          currentTerm, votedFor, log are persistent   types.HardState, raft.Raft.send_after_stored
+                   commitIndex, lastApplied                    log.RaftLog.commit_index, .next_to_apply
                    nextIndex, matchIndex                       leader.start
     AppendEntries  1. reject a stale term                      term_rule.reject_stale
                    2. reject if the previous entry differs     follower.append_entries
@@ -23,16 +24,18 @@ Figure 2 of the paper, rule by rule::
                    2. vote once, for an up-to-date log         votes.request_vote
     All servers    apply committed entries                     log.RaftLog.take_committed
                    adopt a later term                          term_rule.adopt_term
-    Followers      restart the election timer on contact       follower.follow
-                   campaign when the timer expires             raft.Raft.timeout
+    Followers      reply to the leader                         follower._acknowledge
+                   restart the election timer on contact       follower.follow
+                   campaign when the timer expires             raft.Raft.timeout, candidate.campaign
     Candidates     start an election                           raft.Raft._start_election
                    become leader with a majority               candidate.count_vote
                    yield to a new leader                       follower.follow
-    Leaders        send heartbeats                             leader.heartbeat
+                   campaign again when the timer expires       raft.Raft.timeout, candidate.campaign
+    Leaders        send heartbeats                             leader.heartbeat, replication.send_heartbeat
                    append commands                             leader.append_commands
                    send entries from nextIndex on              replication.replicate
                    on success, advance matchIndex              progress.Progress.acknowledged
-                   on rejection, lower nextIndex               progress.Progress.rejected
+                   on rejection, lower nextIndex               replication.backtrack
                    commit what a majority has stored           leader.advance_commit
 
 Each extension has its own module: `pre_vote`, `reads`, `transfer`, `reconfiguration`, `snapshots`,

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING
 
-from oarlock.raft import follower
+from oarlock.raft import follower, pre_vote
 from oarlock.raft.messages import (
     AppendEntries,
     ChangeMembership,
@@ -37,13 +36,8 @@ def step(raft: Raft, message: Message) -> None:
 
 
 def campaign(raft: Raft) -> None:
-    """Start a pre-vote if this member is a voter and is able to persist its own vote."""
-    if not raft.may_stand():
-        raft.timer.deadline = math.inf
-    elif raft.durable.stalled(raft.now):
-        raft.rearm_election()
-    else:
-        raft.become_pre_candidate()
+    """Run for leader, because the election timer of this follower or candidate has expired."""
+    pre_vote.start(raft)  # starts the election if it can be won
 
 
 def request_votes(raft: Raft, **flags: bool) -> None:

@@ -59,6 +59,19 @@ def _store_entries(raft: Raft, message: AppendEntries) -> None:
     log_changes.append(raft, entries)
 
 
+def _acknowledge(raft: Raft, message: AppendEntries, match_index: Index) -> None:
+    """Reply to the leader: to entries once they are durable, and to a heartbeat immediately.
+
+    The reply to a heartbeat has the index that is already durable, so a slow disk does not make the follower
+    appear to be down. A message that only advances the commit index needs no reply.
+    """
+    stored = min(match_index, raft.log.stored_index)
+    if _is_new_heartbeat(raft, message) or (message.entries and stored == match_index):
+        raft.send(_success(raft, message, stored))
+    if message.entries and stored < match_index:
+        raft.send_after_stored(_success(raft, message, match_index))
+
+
 def follow(raft: Raft, leader_id: NodeId) -> None:
     """Recognize the leader of the current term, and restart the election timer."""
     if raft.leader_id == NOBODY:
@@ -75,16 +88,7 @@ def step(raft: Raft, message: Message) -> None:
     """Dispatch a message to a follower, after its term has been checked. Late vote replies are dropped."""
     match message:
         case AppendEntries():
-            _validate(raft, message)
-            _on_leader_contact(raft, message.sender)
-            if message.previous_index < raft.log.base_index or raft.durable.disk_full:
-                # The entries were compacted, or the disk is full. Acknowledge the committed prefix, which
-                # always matches the leader's log: a rejection would make the leader resend everything.
-                _acknowledge(raft, message, raft.commit_index)
-            elif message.early_after and buffered_entries.must_wait(raft, message):
-                raft.send(raft.snapshots.buffer.hold(message, _rejection(raft, message)))
-            else:
-                append_entries(raft, message)
+            _handle_append_entries(raft, message)
         case InstallSnapshot():
             raft.log.check_committed(message.snapshot.index, message.snapshot.term)
             _on_leader_contact(raft, message.sender)
@@ -95,6 +99,20 @@ def step(raft: Raft, message: Message) -> None:
             reads.handle_reply(raft, message)
         case Propose() | ReadIndex() | ChangeMembership():
             reject_request(raft, message)
+
+
+def _handle_append_entries(raft: Raft, message: AppendEntries) -> None:
+    """Pass a request to `append_entries`, unless compaction, a full disk or a snapshot prevents it."""
+    _validate(raft, message)
+    _on_leader_contact(raft, message.sender)
+    if message.previous_index < raft.log.base_index or raft.durable.disk_full:
+        # Acknowledge the committed prefix, which always matches the leader's log: a rejection would make the
+        # leader resend everything.
+        _acknowledge(raft, message, raft.commit_index)
+    elif message.early_after and buffered_entries.must_wait(raft, message):
+        raft.send(raft.snapshots.buffer.hold(message, _rejection(raft, message)))
+    else:
+        append_entries(raft, message)
 
 
 def _on_leader_contact(raft: Raft, leader_id: NodeId) -> None:
@@ -125,29 +143,23 @@ def _validate(raft: Raft, message: AppendEntries) -> None:
 # ---- Replies
 
 
-def _acknowledge(raft: Raft, message: AppendEntries, match_index: Index) -> None:
-    """Report the durable match index to the leader.
+def _is_new_heartbeat(raft: Raft, message: AppendEntries) -> bool:
+    """Record the message's heartbeat round, and return whether this is the first message of that round."""
+    new = message.round > raft.answered_round
+    if new:
+        raft.answered_round = message.round
+    return new
 
-    Entries are acknowledged once they are stored. The follower replies to each new heartbeat immediately,
-    with the index that is already durable. A slow disk therefore does not delay reads, or make the follower
-    appear to be down. A message that only advances the commit index needs no reply.
-    """
-    term, to, round_ = raft.term, message.sender, message.round
-    new_round = round_ > raft.answered_round
-    raft.answered_round = max(raft.answered_round, round_)
-    stored = min(match_index, raft.log.stored_index)
-    if new_round or (message.entries and stored == match_index):
-        raft.send(
-            AppendEntriesReply(
-                term=term, sender=raft.id, to=to, success=True, match_index=stored, round=round_
-            )
-        )
-    if message.entries and stored < match_index:
-        raft.send_after_stored(
-            AppendEntriesReply(
-                term=term, sender=raft.id, to=to, success=True, match_index=match_index, round=round_
-            )
-        )
+
+def _success(raft: Raft, message: AppendEntries, match_index: Index) -> AppendEntriesReply:
+    return AppendEntriesReply(
+        term=raft.term,
+        sender=raft.id,
+        to=message.sender,
+        success=True,
+        match_index=match_index,
+        round=message.round,
+    )
 
 
 def _rejection(raft: Raft, message: AppendEntries) -> AppendEntriesReply:

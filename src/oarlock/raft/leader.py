@@ -53,11 +53,14 @@ def start(raft: Raft) -> None:
     _append_noop(raft)
 
 
-def heartbeat(raft: Raft) -> None:
-    """Start a round of heartbeats: the next `flush` sends a message to every follower."""
+def heartbeat(raft: Raft) -> bool:
+    """Start a round of heartbeats if one is due, and return whether one was."""
     leading = leading_of(raft)
+    if raft.now < leading.heartbeat_due:
+        return False
     leading.heartbeat_due = raft.now + raft.config.heartbeat_interval
-    leading.new_round(raft.now)
+    leading.new_round(raft.now)  # `replication.send_heartbeat` sends them
+    return True
 
 
 def append_commands(raft: Raft, commands: Sequence[bytes], time: Milliseconds) -> Index:
@@ -133,8 +136,7 @@ def timeout(raft: Raft) -> None:
         return
     stamp(raft)
     raft.clock.led_at = _quorum_heard_at(raft)
-    if raft.now >= leading.heartbeat_due:
-        heartbeat(raft)
+    if heartbeat(raft):
         snapshot_sources.seek(raft)
     transfer.timeout(raft)
 

@@ -6,6 +6,7 @@ are in contact with a leader reject both pre-votes and votes (4.2.3).
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from oarlock.raft import leader, votes
@@ -17,6 +18,16 @@ from oarlock.raft.types import NOBODY, NodeId
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
+
+
+def start(raft: Raft) -> None:
+    """Start a pre-vote if this member is a voter and is able to persist its own vote."""
+    if not raft.may_stand():
+        raft.timer.deadline = math.inf
+    elif raft.durable.stalled(raft.now):
+        raft.rearm_election()
+    else:
+        raft.become_pre_candidate()
 
 
 def send_requests(raft: Raft) -> None:

@@ -14,35 +14,57 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 
-def replicate(raft: Raft, peer: NodeId, progress: Progress) -> tuple[Index, int]:
-    """Send a follower the entries from its `next_index` on. Return the batch's last index and size."""
+# ---- Figure 2
+
+
+def replicate(raft: Raft, peer: NodeId, progress: Progress) -> bool:
+    """Send a follower the entries from its `next_index` on. Return False if there are none."""
+    if progress.next_index > raft.log.last_index:
+        return False
     entries, size = raft.log.batch(progress.next_index, raft.log.last_index, raft.config.append_bytes_max)
     send_append(raft, peer, progress, entries)
-    return entries[-1].index, size
+    progress.sent(entries[-1].index, size)
+    return True
 
 
-def pipeline(raft: Raft, peer: NodeId, progress: Progress) -> None:
-    """Send as many messages with entries as flow control allows, or else a heartbeat if one is due."""
-    while progress.next_index <= raft.log.last_index and progress.may_send(raft.config):
-        progress.sent(*replicate(raft, peer, progress))
-        progress.entries_sent_at = raft.now
+def send_heartbeat(raft: Raft, peer: NodeId, progress: Progress) -> None:
+    """Send an empty AppendEntries, unless the follower has had a message since the heartbeat became due."""
     if progress.round_sent < leading_of(raft).round:
         send_append(raft, peer, progress, ())
 
 
 def backtrack(raft: Raft, progress: Progress, rejection: AppendEntriesReply) -> None:
-    """Use the hint in a rejection to skip whole terms in the search for a matching entry."""
-    rejected = rejection.match_index
+    """Lower a follower's `next_index` after a rejection, so that `replicate` retries with earlier entries."""
+    if not _is_stale(progress, rejection):
+        progress.become_probe(_next_guess(raft, rejection))
+
+
+# ---- Pipelining and fast backtracking
+
+
+def pipeline(raft: Raft, peer: NodeId, progress: Progress) -> None:
+    """Send as many messages with entries as flow control allows, or else a heartbeat if one is due."""
+    while progress.may_send(raft.config) and replicate(raft, peer, progress):
+        progress.entries_sent_at = raft.now
+    send_heartbeat(raft, peer, progress)
+
+
+def _is_stale(progress: Progress, rejection: AppendEntriesReply) -> bool:
     if progress.state is ProgressState.REPLICATE:
-        stale = rejected <= progress.match_index  # acknowledged since
-    else:
-        stale = rejected != progress.next_index - 1  # not the reply to the current probe
-    if stale:
-        return
+        return rejection.match_index <= progress.match_index  # acknowledged since
+    return rejection.match_index != progress.next_index - 1  # not the reply to the current probe
+
+
+def _next_guess(raft: Raft, rejection: AppendEntriesReply) -> Index:
+    """Use the hint in a rejection to skip whole terms in the search for a matching entry."""
     # The follower has `hint_term` at `hint_index`, the last index at which it could agree. If the leader has
     # a later term there, the logs can only agree before it.
-    agreement, _ = raft.log.agreement_hint(min(rejection.hint_index, rejected - 1), rejection.hint_term)
-    progress.become_probe(agreement + 1)
+    index = min(rejection.hint_index, rejection.match_index - 1)
+    agreement, _ = raft.log.agreement_hint(index, rejection.hint_term)
+    return agreement + 1
+
+
+# ---- Messages
 
 
 def send_append(raft: Raft, peer: NodeId, progress: Progress, entries: tuple[Entry, ...]) -> None:

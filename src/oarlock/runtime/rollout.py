@@ -4,9 +4,8 @@ Each member announces the version of its code in out-of-band messages. The clust
 while any member is down or runs release 0.1, because such members announce no version. Learners must have the
 new version too, because they also apply the log.
 
-An announced version can be out of date, because the member may just have been downgraded. A version switch
-based on an outdated announcement is still safe, because the downgraded member reports an error instead of
-applying the switch or any later snapshot.
+A member may be downgraded after it has announced its version. Switching the cluster to that version is still
+safe: the downgraded member reports an error instead of applying the switch or any later snapshot.
 """
 
 from __future__ import annotations

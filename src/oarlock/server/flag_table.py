@@ -1,7 +1,7 @@
 """The table of supported flags, from which the settings and the help are built.
 
 Names and defaults are etcd's, so that a unit file or a Helm chart written for etcd starts Oarlock.
-`oarlock.server.etcd_flags` lists etcd's other flags.
+`oarlock.server.unsupported_flags` lists etcd's other flags.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from oarlock.raft.membership import PRIORITY_MAX
-from oarlock.server import etcd_flags, value_parsers
+from oarlock.server import unsupported_flags, value_parsers
 from oarlock.server.flag_syntax import parse_bool
 from oarlock.tls.contexts import VERSIONS
 
@@ -393,11 +393,11 @@ CONFIG_FILE = Option(
 )
 
 _SWITCHES = {option.flag for option in SUPPORTED if option.parse is parse_bool}
-BOOLEANS: frozenset[str] = etcd_flags.BOOLEANS.union(
-    _SWITCHES, (old for old, new in etcd_flags.RENAMED.items() if new in _SWITCHES)
+BOOLEANS: frozenset[str] = unsupported_flags.BOOLEANS.union(
+    _SWITCHES, (old for old, new in unsupported_flags.RENAMED.items() if new in _SWITCHES)
 )
 """Flags that take no separate value."""
 
 KNOWN = frozenset(option.flag for option in (*SUPPORTED, CONFIG_FILE)).union(
-    etcd_flags.RENAMED, etcd_flags.IGNORED, etcd_flags.REJECTED
+    unsupported_flags.RENAMED, unsupported_flags.IGNORED, unsupported_flags.REJECTED
 )

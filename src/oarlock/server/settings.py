@@ -24,8 +24,8 @@ from oarlock.server import flag_table, value_parsers
 from oarlock.server.advertise_urls import reachable, unspecified
 from oarlock.server.config_file import read_config_file
 from oarlock.server.environment import read_environment, unknown_variables
-from oarlock.server.etcd_flags import IGNORED, REJECTED, RENAMED
 from oarlock.server.flag_syntax import parse_bool, parse_flags
+from oarlock.server.unsupported_flags import IGNORED, REJECTED, RENAMED
 from oarlock.server.value_parsers import Address
 from oarlock.tls import Certificates
 

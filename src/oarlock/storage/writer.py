@@ -151,8 +151,7 @@ class LogWriter:
         """Write zeros beyond the write position, and preallocate the next segment once this one is half full.
 
         Raises:
-            OSError: zeros could not be written. A failure to write the zeros is fatal, like a failure in
-                `append`.
+            OSError: zero-filling failed. This is fatal, like a failure in `append`.
         """
         lacks_zeros = False
         if self._zeroed - self._offset < ZEROS_AHEAD // 2:
