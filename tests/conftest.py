@@ -12,12 +12,14 @@ import subprocess
 import sys
 import zlib
 from collections.abc import Generator, Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from oarlock.server import processes
 from oarlock.server.processes import ProcessCluster
 from oarlock.storage import space
 from tests import fork_server
@@ -53,6 +55,11 @@ _SLOW_PATHS = {_TESTS / each for each in SLOW}
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with Ctrl-C ignored, and processes that tests start would inherit it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+if not (NIGHTLY or TIMED):
+    # Go programs, such as etcdctl, need less CPU time without spinning threads and with fewer collections.
+    os.environ.setdefault("GOMAXPROCS", "1")
+    os.environ.setdefault("GOGC", "400")
 
 
 def _etcd_program(name: str) -> str:
@@ -99,25 +106,35 @@ _EXECUTED = {
 }
 """Tests whose members are always new interpreters, with their own memory and full-size log segments."""
 _FORK_SERVERS = fork_server.ForkServers()
+_FORKING = sys.platform == "linux" and not (NIGHTLY or TIMED)
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _start_members_quickly(request: pytest.FixtureRequest) -> Iterator[None]:
     """Fork members and give them small log segments, except in nightly and timed runs."""
     with pytest.MonkeyPatch.context() as patch:
-        if sys.platform == "linux" and request.path not in _EXECUTED and not (NIGHTLY or TIMED):
+        if _FORKING and request.path not in _EXECUTED:
+            patch.setattr(processes, "_POLL_SECONDS", 0.05)  # each poll is a new connection
             fork_server.install(_FORK_SERVERS, patch)
             if not request.path.is_relative_to(_TESTS / "cli"):
-                fork_server.install_for_commands(_FORK_SERVERS, patch)
+                fork_server.install_for_subprocess(_FORK_SERVERS, patch, fork_server.is_oarlock)
             if not request.path.is_relative_to(_TESTS / "storage"):
                 patch.setattr(space, "SEGMENT_BYTES", fork_server.SEGMENT_BYTES)
         yield
+
+
+@pytest.fixture
+def fork_programs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fork the test's Python programs, too. They must not depend on a fresh interpreter."""
+    if _FORKING:
+        fork_server.install_for_subprocess(_FORK_SERVERS, monkeypatch, fork_server.is_python)
 
 
 def pytest_unconfigure() -> None:
     _FORK_SERVERS.close()
 
 
+@cache
 def _is_slow(path: Path) -> bool:
     return not _SLOW_PATHS.isdisjoint((path, *path.parents))
 
@@ -132,11 +149,39 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.slow)
 
 
+_LONGEST = (
+    *("batteries/test_storm.py", "sim/test_determinism.py", "runtime/test_small_disks.py"),
+    *("runtime/test_snapshots.py", "sim/test_seeds.py", "lab/browser/test_novice.py", "test_typing.py"),
+    *("integration/test_lagging.py", "remote/test_faults.py", "integration/test_ordeal.py"),
+    *("integration/test_flow_control.py", "integration/test_majority_lost.py", "storage/test_damage.py"),
+    *("integration/test_leases.py", "integration/test_tls.py", "integration/test_upgrade.py"),
+    *("integration/test_older_release.py", "integration/test_slow_watchers.py", "cli/test_demo.py"),
+    *("compat/test_node_client.py", "integration/test_storm.py", "integration/test_growth.py"),
+)
+"""The modules with the longest tests, which would leave a core idle if they started last."""
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Shuffle the modules of a parallel run in a fixed order, so that some compute while others wait."""
+    """Shuffle the modules of a parallel run in a fixed order, so that some compute while others wait.
+
+    xdist gives each worker an equal slice of the list, and idle workers steal from the end of a slice. Each
+    slice therefore starts with some of the longest modules.
+    """
     if hasattr(config, "workerinput"):
-        items.sort(key=lambda item: zlib.crc32(item.nodeid.partition("::")[0].encode()))
+        workers = config.workerinput["workercount"]
+        slices: list[list[pytest.Item]] = [[] for _ in range(workers)]
+        first = {_TESTS / each: slices[number % workers] for number, each in enumerate(_LONGEST)}
+        rest: list[pytest.Item] = []
+        for item in sorted(items, key=lambda item: zlib.crc32(item.nodeid.partition("::")[0].encode())):
+            first.get(item.path, rest).append(item)
+        total = len(items)
+        items.clear()
+        for number, longest in enumerate(slices):
+            size = (total - len(items)) // (workers - number)
+            others = max(size - len(longest), 0)
+            items += longest + rest[:others]
+            del rest[:others]
 
 
 @pytest.hookimpl(wrapper=True)

@@ -2,26 +2,30 @@
 
 Imports are most of a member's startup time, and the tests start hundreds of members. A forked member is
 still a real process with its own session, environment and log file. `install` makes `MemberProcess` use this
-server for Oarlock's own programs, also of earlier releases. Other programs are executed as usual.
+server for Oarlock's own programs, also of earlier releases, and `install_for_subprocess` does the same for
+`subprocess`. Other programs are executed as usual.
 """
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import importlib
+import inspect
 import os
 import runpy
 import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from multiprocessing.connection import Connection
+from multiprocessing.reduction import recv_handle, send_handle
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -30,10 +34,14 @@ if TYPE_CHECKING:
 PRELOADED = (
     *("oarlock.cli.serve", "oarlock.server.serve", "oarlock.server.settings", "oarlock.library.replica"),
     *("oarlock.cli.maintenance", "oarlock.server.transient_errors", "encodings.idna", "pkgutil", "uvloop"),
+    *("oarlock.cli.kv", "oarlock.cli.inspect", "oarlock.batteries", "oarlock.sync", "email.parser"),
 )
 SEGMENT_BYTES = 4 << 20
 """The size of log segments, as on a small disk. Reading 64 MiB would be half the cost of a restart."""
 _POLL_SECONDS = 0.005
+_PR_SET_CHILD_SUBREAPER = 36
+_EXECUTE_CHILD = inspect.signature(subprocess.Popen._execute_child)
+_ADOPTION_LOCK = threading.Lock()
 
 
 class ForkServer:
@@ -44,7 +52,8 @@ class ForkServer:
         self._lock = threading.Lock()
         self._running: tuple[subprocess.Popen[bytes], Connection] | None = None
 
-    def call(self, *request: object) -> Any:
+    def call(self, *request: object, streams: Sequence[int] = ()) -> Any:
+        """Send a request. A new process gets the descriptors in `streams` as its standard streams."""
         with self._lock:
             if self._running is None:
                 ours, theirs = socket.socketpair()
@@ -56,8 +65,10 @@ class ForkServer:
                         start_new_session=True,
                     )
                 self._running = process, Connection(ours.detach())
-            _, connection = self._running
+            process, connection = self._running
             connection.send(request)
+            for descriptor in streams:
+                send_handle(connection, descriptor, process.pid)
             return connection.recv()
 
     def close(self) -> None:
@@ -91,10 +102,17 @@ def _is_pythons(variable: str) -> bool:
     return variable.startswith("PYTHON")
 
 
+def is_oarlock(command: list[str]) -> bool:
+    return command[:3] == [sys.executable, "-m", "oarlock.cli"]
+
+
+def is_python(command: list[str]) -> bool:
+    """Whether the command runs a script, a module or a string, without options for the interpreter."""
+    return command[0] == sys.executable and (command[1] in ("-c", "-m") or command[1].endswith(".py"))
+
+
 def _can_fork(command: list[str]) -> bool:
-    return command[0] == sys.executable and (
-        command[1:3] == ["-m", "oarlock.cli"] or command[1].endswith(".py")
-    )
+    return is_oarlock(command) or (is_python(command) and command[1].endswith(".py"))
 
 
 class ForkedProcess:
@@ -140,9 +158,9 @@ def install(servers: ForkServers, patch: pytest.MonkeyPatch) -> None:
             return execute(member, environment)
         variables = {**os.environ, **member.environment, **(environment or {})}
         server = servers.get(variables)
-        member.log_file.touch()
-        directory, log = os.path.abspath(member.directory), os.path.abspath(member.log_file)
-        pid = server.call("fork", member.command[1:], variables, directory, log, log)
+        request = "fork", member.command[1:], variables, os.path.abspath(member.directory)
+        with open(os.devnull, "rb") as null, member.log_file.open("ab") as log:
+            pid = server.call(*request, streams=(null.fileno(), log.fileno(), log.fileno()))
         member._process, member.stopped = ForkedProcess(server, pid), False
 
     def freeze(member: Any) -> None:
@@ -157,28 +175,37 @@ def install(servers: ForkServers, patch: pytest.MonkeyPatch) -> None:
     patch.setattr(MemberProcess, "freeze", freeze)
 
 
-def install_for_commands(servers: ForkServers, patch: pytest.MonkeyPatch) -> None:
-    """Make `subprocess.run` fork `oarlock` commands that have no input and whose output is captured."""
-    execute = subprocess.run
+def install_for_subprocess(
+    servers: ForkServers, patch: pytest.MonkeyPatch, accepts: Callable[[list[str]], bool]
+) -> None:
+    """Make `subprocess.Popen` fork the commands for which `accepts` is true.
 
-    def run(command: Any, **options: Any) -> subprocess.CompletedProcess[Any]:
-        given = {name for name, value in options.items() if value} - {"cwd", "env", "timeout"}
-        words = list(map(str, command)) if isinstance(command, list | tuple) else []
-        if words[:3] != [sys.executable, "-m", "oarlock.cli"] or given != {"capture_output", "text"}:
-            return execute(command, **options)
-        variables = dict(options.get("env") or os.environ)
-        server, directory = servers.get(variables), os.path.abspath(options.get("cwd") or ".")
-        with tempfile.NamedTemporaryFile("r") as out, tempfile.NamedTemporaryFile("r") as err:
-            process = ForkedProcess(
-                server, server.call("fork", words[1:], variables, directory, out.name, err.name)
-            )
+    The server orphans the new process, and this process adopts it as a subreaper. `Popen` and asyncio can
+    then wait for it like for any other child.
+    """
+    execute, prctl = subprocess.Popen._execute_child, ctypes.CDLL(None).prctl
+
+    def execute_child(process: Any, *arguments: Any) -> None:
+        given = _EXECUTE_CHILD.bind(process, *arguments).arguments
+        command = list(map(os.fsdecode, given["args"])) if isinstance(given["args"], list | tuple) else [""]
+        if not accepts(command) or any(given[name] for name in ("executable", "preexec_fn", "pass_fds")):
+            return execute(process, *arguments)
+        variables = dict(os.environ if given["env"] is None else given["env"])
+        pipes = [
+            given[name] for name in ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")
+        ]
+        streams = [inherited if end == -1 else end for inherited, end in enumerate(pipes[:1] + pipes[3::2])]
+        request = "fork an orphan", command[1:], variables, os.path.abspath(given["cwd"] or ".")
+        with _ADOPTION_LOCK:
+            assert prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
             try:
-                code = process.wait(options.get("timeout"))
+                process.pid = servers.get(variables).call(*request, streams=streams)
             finally:
-                process.send_signal(signal.SIGKILL)
-            return subprocess.CompletedProcess(command, code, out.read(), err.read())
+                prctl(_PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
+        process._child_created = True
+        process._close_pipe_fds(*pipes)
 
-    patch.setattr(subprocess, "run", run)
+    patch.setattr(subprocess.Popen, "_execute_child", execute_child)
 
 
 # ---- The server's process
@@ -194,10 +221,14 @@ def _serve(connection: Connection) -> list[Any] | None:
             for pid in children:
                 os.kill(pid, signal.SIGKILL)
             return None
-        if request == "fork":
-            if (result := os.fork()) == 0:
-                return arguments
-            children.add(result)
+        if request.startswith("fork"):
+            streams = [recv_handle(connection) for _ in range(3)]
+            if (result := os.fork() if request == "fork" else _fork_orphan()) == 0:
+                return [*arguments, streams]
+            if request == "fork":
+                children.add(result)
+            for descriptor in streams:
+                os.close(descriptor)
         elif request == "reap":
             children.remove(arguments[0])
             result = os.waitstatus_to_exitcode(os.waitpid(arguments[0], 0)[1])
@@ -208,13 +239,29 @@ def _serve(connection: Connection) -> list[Any] | None:
             connection.send(result)
 
 
-def _run(arguments: list[str], environment: dict[str, str], directory: str, out: str, err: str) -> None:
+def _fork_orphan() -> int:
+    """Like `os.fork`, but through an intermediate process that exits immediately."""
+    reader, writer = os.pipe()
+    try:
+        if (intermediate := os.fork()) == 0:
+            if (pid := os.fork()) == 0:
+                return 0
+            os.write(writer, b"%d" % pid)
+            os._exit(0)
+        assert os.waitpid(intermediate, 0)[1] == 0
+        return int(os.read(reader, 32))
+    finally:
+        os.close(reader)
+        os.close(writer)
+
+
+def _run(arguments: list[str], environment: dict[str, str], directory: str, streams: list[int]) -> None:
     """Do what `python ARGUMENTS` does."""
     os.setsid()
     os.chdir(directory)
-    for descriptor, (path, mode) in enumerate(((os.devnull, "rb"), (out, "ab"), (err, "ab"))):
-        with open(path, mode) as file:
-            os.dup2(file.fileno(), descriptor)
+    for standard, descriptor in enumerate(streams):
+        os.dup2(descriptor, standard)
+        os.close(descriptor)
     os.environ.clear()
     os.environ.update(environment)
     # A member unfreezes all objects when it starts. Collecting the inherited ones would copy their pages.
@@ -223,9 +270,16 @@ def _run(arguments: list[str], environment: dict[str, str], directory: str, out:
     sys.orig_argv = [sys.executable, *arguments]
     if arguments[0] == "-m":
         sys.argv = arguments[1:]
+        sys.path.insert(0, directory)
         runpy.run_module(arguments[1], run_name="__main__")
+    elif arguments[0] == "-c":
+        sys.argv = ["-c", *arguments[2:]]
+        sys.path.insert(0, "")
+        main = sys.modules["__main__"] = ModuleType("__main__")
+        exec(arguments[1], vars(main))
     else:
         sys.argv = arguments
+        sys.path.insert(0, os.path.dirname(os.path.abspath(arguments[0])))
         runpy.run_path(arguments[0], run_name="__main__")
 
 

@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parent.parent
 SOURCE = ROOT / "src" / "oarlock"
 
@@ -75,6 +77,14 @@ def parsed(path: Path) -> ast.Module:
 @cache
 def nodes(path: Path) -> list[ast.AST]:
     return list(ast.walk(parsed(path)))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _free_the_trees() -> Iterator[None]:
+    """Spare later garbage collections in this worker the traversal of all syntax trees."""
+    yield
+    parsed.cache_clear()
+    nodes.cache_clear()
 
 
 def imports(path: Path) -> Iterator[tuple[int, str]]:

@@ -25,6 +25,7 @@ KILL_ALL = runpy.run_path(str(ROOT / "benchmarks/kill_all.py"))
 
 @pytest.mark.processes
 @pytest.mark.parametrize("name", KILL_ALL["LINES"])
+@pytest.mark.usefixtures("fork_programs")
 def test_no_answer_is_lost_when_all_members_are_killed(name: str) -> None:
     answered, missing = KILL_ALL["trial"](name, "oarlock", answers=20)
     assert answered >= 20
@@ -34,6 +35,7 @@ def test_no_answer_is_lost_when_all_members_are_killed(name: str) -> None:
 
 @pytest.mark.processes
 @pytest.mark.parametrize("server", ["oarlock", "etcd"])
+@pytest.mark.usefixtures("fork_programs")
 async def test_the_program_for_users_of_etcd3_works(server: str, tmp_path: Path, etcd_binary: str) -> None:
     _, program = blocks(GUIDE / "from-etcd3.md", "python")
     options = {"program": [etcd_binary]} if server == "etcd" else {}

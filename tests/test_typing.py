@@ -237,7 +237,8 @@ def test_mypy_accepts_the_guides_and_finds_wrong_calls(programs: Path) -> None:
         "[mypy-django.*,celery.*]\nignore_missing_imports = true\n"  # they have no annotations
         "[mypy-beat,store.*]\ndisallow_subclassing_any = false\n"
     )
-    options = ["--config-file", str(configuration), "--cache-dir", str(programs / "cache")]
+    # The cache outlives the run, so mypy analyzes only the modules that have changed since.
+    options = ["--config-file", str(configuration), "--cache-dir", str(ROOT / ".mypy_cache/guides")]
     # Without the web servers, whose libraries take mypy long.
     files = [str(path) for path in programs.rglob("*.py") if not path.name.startswith("web_")]
     limit = sys.getrecursionlimit()

@@ -342,29 +342,42 @@ def lines(story: str) -> list[str]:
     return [line.strip() for line in {**STORIES, **ETCDCTLS}[story].strip().splitlines()]
 
 
+_REFERENCES: dict[str, list[tuple[str, str]]] = {}
+
+
+@pytest.fixture
+def reference(
+    story: str, server: Callable[..., str], etcdctl: Program, tmp_path: Path
+) -> list[tuple[str, str]]:
+    """Each line of the scenario, and what etcdctl prints for it with etcd. A worker records it once."""
+    if story not in _REFERENCES:
+        session = Session(etcdctl, server(), tmp_path)
+        _REFERENCES[story] = [(line, session.run(line)) for line in lines(story)]
+    return _REFERENCES[story]
+
+
 @pytest.mark.parametrize("story", STORIES)
 def test_oarlock_prints_what_etcdctl_prints(
-    story: str,
+    reference: list[tuple[str, str]],
     server: Callable[..., str],
-    etcdctl: Program,
     oarlock: Program,
     tmp_path: Path,
     etcd_release: tuple[int, ...],
 ) -> None:
-    theirs, ours = Session(etcdctl, server(), tmp_path), Session(oarlock, server(), tmp_path)
-    for line in lines(story):
+    ours = Session(oarlock, server(), tmp_path)
+    for line, expected in reference:
         if etcd_release > (3, 5, 1) and line.startswith(OLDER_FORMAT):
             continue
-        assert ours.run(line) == theirs.run(line), line
+        assert ours.run(line) == expected, line
 
 
 @pytest.mark.parametrize("story", [*STORIES, *ETCDCTLS])
 def test_etcdctl_prints_of_us_what_it_prints_of_etcd(
-    story: str, server: Callable[..., str], etcdctl: Program, tmp_path: Path
+    reference: list[tuple[str, str]], server: Callable[..., str], etcdctl: Program, tmp_path: Path
 ) -> None:
-    theirs, ours = Session(etcdctl, server(), tmp_path), Session(etcdctl, server(ours=True), tmp_path)
-    for line in lines(story):
-        assert ours.run(line) == theirs.run(line), line
+    ours = Session(etcdctl, server(ours=True), tmp_path)
+    for line, expected in reference:
+        assert ours.run(line) == expected, line
 
 
 @pytest.mark.parametrize("story", ["transactions", "leases", "members"])

@@ -5,6 +5,7 @@ The processes are forked from a server that has imported Oarlock, because a test
 
 from __future__ import annotations
 
+import gc
 import logging
 import multiprocessing
 import time
@@ -21,7 +22,7 @@ from tests.polling import PATIENCE
 
 NAMES = "abc"
 _context = multiprocessing.get_context("forkserver")
-_context.set_forkserver_preload([__name__, "tests.deployments.banks"])
+_context.set_forkserver_preload([__name__, "tests.deployments.banks", "email.parser", "encodings.idna"])
 
 
 class Refusal(Exception):
@@ -29,6 +30,7 @@ class Refusal(Exception):
 
 
 def _serve(pipe: Connection, make: Callable[[], Any], options: dict[str, Any], segment_bytes: int) -> None:
+    gc.freeze()  # collecting the inherited objects would copy their pages
     logging.basicConfig(filename=f"{options['data_dir']}.log", level=logging.INFO, force=True)
     space.SEGMENT_BYTES = segment_bytes  # as in the test's process
     replica = Replica(make(), **options)

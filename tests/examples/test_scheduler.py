@@ -20,7 +20,7 @@ import pytest
 from oarlock.server.processes import PortReservation
 from tests.polling import eventually
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("fork_programs")]
 
 EXAMPLE = Path(__file__).resolve().parent.parent.parent / "examples" / "scheduler.py"
 KILLS = int(os.environ.get("KILLS", "1"))

@@ -17,7 +17,7 @@ from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.server.processes import PortReservation
 from tests.polling import PATIENCE
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("fork_programs")]
 
 SEATS = Path(__file__).resolve().parent.parent.parent / "examples" / "seats.py"
 HOST = "127.0.0.1"

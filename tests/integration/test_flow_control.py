@@ -18,9 +18,11 @@ from tests.integration.conftest import UNSYNCED
 from tests.integration.memory import Memory, rounded
 from tests.integration.traffic import Traffic, agreed_hash, leader_of, write_keys
 from tests.polling import PATIENCE, comes_below
+from tests.settings import NIGHTLY, TIMED
 
 pytestmark = pytest.mark.processes
 
+WARM_UP_KEYS = 25_000 if TIMED or NIGHTLY else 5_000
 WAITING_MIB_MAX = 128
 """`RuntimeLimits.proposal_bytes_max`. A member may have two copies of each byte: one in the command, and one
 that is being written or sent."""
@@ -42,13 +44,13 @@ async def puts(member: MemberProcess, seconds: float) -> Report:
 
 async def test_a_stopped_follower_does_not_slow_the_leader(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path, flags=UNSYNCED) as cluster:
-        await write_keys((await leader_of(cluster.members)).endpoint, range(25_000))
+        await write_keys((await leader_of(cluster.members)).endpoint, range(WARM_UP_KEYS))
 
         async def slowdown() -> float:
             leader = await leader_of(cluster.members)
             follower = next(member for member in cluster.members if member is not leader)
             memory = Memory(leader.pid)
-            before, with_all = memory.now(), await puts(leader, 2)
+            before, with_all = memory.now(), await puts(leader, 2 if TIMED else 0.5)
             async with memory.watched():
                 follower.freeze()
                 without = await puts(leader, 3)

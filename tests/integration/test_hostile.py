@@ -121,7 +121,8 @@ async def random_bytes(port: int, chance: random.Random) -> None:
 
 
 async def endless_first_line(port: int, chance: random.Random) -> None:
-    await asyncio.gather(*(send(port, b"GET /" + b"a" * 20_000_000) for _ in range(10)))
+    line = b"GET /" + b"a" * 20_000_000
+    await asyncio.gather(*(send(port, line) for _ in range(10)))
 
 
 async def lengths_that_promise_gigabytes(port: int, chance: random.Random) -> None:

@@ -27,7 +27,7 @@ from tests.settings import TIMED, scaled
 
 pytestmark = pytest.mark.processes
 
-LEASES = scaled(2_000, nightly=4_000)
+LEASES = scaled(1_000, nightly=4_000)
 TTL = 5
 MAY_BE_LATE = 2.0
 KEEPERS = 50

@@ -75,6 +75,7 @@ def test_a_wrong_history_is_rejected(history: list[Operation], symptom: str) -> 
 
 
 @pytest.mark.processes
+@pytest.mark.usefixtures("fork_programs")
 async def test_real_processes_survive_the_loss_of_the_leader(tmp_path: Path) -> None:
     history = await faults.run(tmp_path, clients=2, rounds=1, seed=1, think=0.05, longest=0.5)
     assert any(each.returned for each in history)

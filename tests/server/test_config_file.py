@@ -79,7 +79,7 @@ def test_etcds_file_is_obeyed(tmp_path: Path, name: str, encoding: str) -> None:
         ("name: !!bool x", "name: line 1: remove the tag '!!bool'"),
         ("name: !!int ''", "remove the tag '!!int'"),
         ("name: !!timestamp x", "remove the tag '!!timestamp'"),
-        ("cors: " + "[" * 2000 + "]" * 2000, "nested too deeply"),
+        ("cors:\n" + "- " * 2000 + "x", "nested too deeply"),
         ("&a {<<: *a}", "nested too deeply"),
         ("snapshot-count: 0x" + "f" * 5000, "must be a whole number"),
         ("snapshot-count: 1e999999999", "must be a whole number"),

@@ -15,6 +15,7 @@ from oarlock.rpc.etcd_pb import kv_pb2
 from oarlock.server.kv import DeleteResult, LeaseExists, LeaseNotFound, LeaseResult, PutResult, Store
 from oarlock.server.kv.apply import leases as lease_execute
 from tests.server.kv.conftest import Feeder, pairs
+from tests.settings import scaled
 
 LONG = b"k" * 500
 
@@ -231,7 +232,7 @@ class LeasesAgainstModel(RuleBasedStateMachine):
 
 TestLeasesAgainstModel = LeasesAgainstModel.TestCase
 TestLeasesAgainstModel.settings = settings(
-    max_examples=40,
+    max_examples=scaled(20, nightly=40),
     stateful_step_count=40,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],  # the machine may be busy

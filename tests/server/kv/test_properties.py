@@ -16,6 +16,7 @@ from oarlock.server.kv import Compacted, CompactResult, FutureRevision, Store
 from oarlock.server.kv.file.defragmentation import ResumePoint
 from oarlock.server.kv.records import record_key
 from tests.server.kv.conftest import Feeder, pairs
+from tests.settings import scaled
 
 # A few keys only, so that they are used repeatedly; some share a stored prefix, or have a length around the
 # limit.
@@ -185,7 +186,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
 TestStoreAgainstModel = StoreAgainstModel.TestCase
 TestStoreAgainstModel.settings = settings(
-    max_examples=60,
+    max_examples=scaled(30, nightly=60),
     stateful_step_count=40,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],  # the machine may be busy

@@ -92,6 +92,7 @@ def test_a_store_installed_from_a_snapshot_continues_an_unfinished_removal(
     other.close()
 
 
+@pytest.mark.usefixtures("fork_programs")
 def test_a_removal_continues_after_a_kill(tmp_path: Path) -> None:
     """A child process puts, compacts and removes in small steps, and is killed somewhere in between."""
     code = textwrap.dedent(
