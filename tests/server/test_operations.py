@@ -79,7 +79,14 @@ async def test_a_long_running_batch_is_counted(store: InstrumentedStore) -> None
     assert (store.operations.deletes, store.count_keys()) == (1, 0)
 
 
-async def test_a_batch_without_commands_waits_for_defragmentation(store: InstrumentedStore) -> None:
+def test_a_bug_in_the_counters_does_not_fail_a_batch(store, caplog, monkeypatch) -> None:
+    monkeypatch.setattr(store.operations, "applied", None)
+    apply(store, put(b"a"))
+    assert store.get(b"a") is not None
+    assert "cannot count a batch" in caplog.text
+
+
+async def test_a_batch_without_commands_waits_for_defragmentation(store: InstrumentedStore, caplog) -> None:
     """A new leader's no-op entry, for example, reaches the store as an empty batch."""
     apply(store, put(b"a"))
     rewrite = asyncio.create_task(store.rewrite())
@@ -88,7 +95,7 @@ async def test_a_batch_without_commands_waits_for_defragmentation(store: Instrum
         store.apply([], 2)
     assert await caught.value.beside(asyncio.to_thread) == []
     await rewrite
-    assert (store.applied_index, store.operations.puts) == (2, 1)
+    assert (store.applied_index, store.operations.puts, caplog.text) == (2, 1, "")
 
 
 async def test_keys_are_counted_in_steps(store: InstrumentedStore, monkeypatch: pytest.MonkeyPatch) -> None:

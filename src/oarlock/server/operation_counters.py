@@ -7,6 +7,7 @@ operations inside transactions; the gRPC server counts standalone Range requests
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from bisect import bisect_left
 from collections import defaultdict
@@ -23,6 +24,8 @@ from oarlock.server.kv import DeleteResult, Expire, KvError, PutResult, RangeRes
 from oarlock.server.kv.commands import GrantToken, decode
 from oarlock.server.kv.records import is_deletion
 from oarlock.server.kv.requests import Put, Transaction
+
+_log = logging.getLogger("oarlock.server")
 
 APPLY_BOUNDS: Final = tuple(0.0001 * 2**power for power in range(20))
 """Bucket bounds in seconds, the same as etcd's."""
@@ -127,16 +130,21 @@ class InstrumentedStore(Store):
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         began = time.monotonic()
-        results = super().apply(commands, applied_index)
-        self.operations.add(commands, results, time.monotonic() - began)
-        return results
+        return self._counted(commands, super().apply(commands, applied_index), began)
 
     async def _apply_in_thread(
         self, commands: Sequence[Command], applied_index: int, in_thread: InThread
     ) -> list[Any]:
         began = time.monotonic()
-        results = await super()._apply_in_thread(commands, applied_index, in_thread)
-        self.operations.add(commands, results, time.monotonic() - began)
+        return self._counted(
+            commands, await super()._apply_in_thread(commands, applied_index, in_thread), began
+        )
+
+    def _counted(self, commands: Sequence[Command], results: list[Any], began: float) -> list[Any]:
+        try:
+            self.operations.add(commands, results, time.monotonic() - began)
+        except Exception:  # a bug in the metrics must not stop every member at the same entry
+            _log.exception("cannot count a batch for the metrics")
         return results
 
     def read_txn(self, request: Transaction, at_most: int = 0, bytes_max: int = 0) -> TxnResult:

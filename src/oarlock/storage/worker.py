@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import queue
+import select
 import threading
-import time
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
@@ -54,8 +54,9 @@ class ThreadWorker(Generic[T]):
         self._queue.put(item)
         if self._idle:
             self._idle = False
-            # Yield the GIL. Otherwise the write would only start after the event loop has applied entries.
-            time.sleep(0)
+            # Release the GIL for some 50 µs. Otherwise the write would only start after the event loop has
+            # applied entries. Some applications forbid `time.sleep` on their event loop.
+            select.select((), (), (), 1e-6)
 
     def start(self, work: Callable[[list[T]], Callable[[], None]], afterwards: Callable[[], None]) -> None:
         self._loop = asyncio.get_running_loop()
