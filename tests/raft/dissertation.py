@@ -83,7 +83,7 @@ CHAPTER_3 = (
     Rule(
         "3.5",
         "entries are accepted only after an entry with the same index and term",
-        "follower.step log.RaftLog.term_at",
+        "follower.append_entries log.RaftLog.term_at",
         raft("test_f2_append_entries_2_the_previous_entry_has_to_match"),
     ),
     Rule(

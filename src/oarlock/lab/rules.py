@@ -81,7 +81,7 @@ _RULES = (
         "3.8",
         "A follower acknowledges an entry only once it is on disk.",
         LEADER_COMPLETENESS,
-        "follower._acknowledge",
+        "follower._reply",
         "stored = min(match_index, raft.log.stored_index)",
         "stored = match_index",
     ),

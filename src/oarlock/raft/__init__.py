@@ -24,7 +24,7 @@ Figure 2 of the paper, rule by rule::
                    2. vote once, for an up-to-date log         votes.request_vote
     All servers    apply committed entries                     log.RaftLog.take_committed
                    adopt a later term                          term_rule.adopt_term
-    Followers      reply to the leader                         follower._acknowledge
+    Followers      reply to the leader                         follower.acknowledge
                    restart the election timer on contact       follower.follow
                    campaign when the timer expires             raft.Raft.timeout, candidate.campaign
     Candidates     start an election                           raft.Raft._start_election

@@ -42,7 +42,7 @@ def accept(raft: Raft, message: AppendEntries) -> None:
     _store_entries(raft, message)
     match_index = message.previous_index + len(message.entries)
     log_changes.commit(raft, min(message.commit_index, match_index))
-    _acknowledge(raft, message, match_index)
+    _reply(raft, message, match_index)
 
 
 def _store_entries(raft: Raft, message: AppendEntries) -> None:
@@ -59,17 +59,12 @@ def _store_entries(raft: Raft, message: AppendEntries) -> None:
     log_changes.append(raft, entries)
 
 
-def _acknowledge(raft: Raft, message: AppendEntries, match_index: Index) -> None:
-    """Reply to the leader: to entries once they are durable, and to a heartbeat immediately.
-
-    The reply to a heartbeat has the index that is already durable, so a slow disk does not make the follower
-    appear to be down. A message that only advances the commit index needs no reply.
-    """
-    stored = min(match_index, raft.log.stored_index)
-    if _is_new_heartbeat(raft, message) or (message.entries and stored == match_index):
-        raft.send(_success(raft, message, stored))
-    if message.entries and stored < match_index:
+def acknowledge(raft: Raft, message: AppendEntries, match_index: Index, stored_index: Index) -> None:
+    """Report success to the leader, but not before the entries up to `match_index` are durable."""
+    if stored_index < match_index:
         raft.send_after_stored(_success(raft, message, match_index))
+    else:
+        raft.send(_success(raft, message, match_index))
 
 
 def follow(raft: Raft, leader_id: NodeId) -> None:
@@ -108,7 +103,7 @@ def _handle_append_entries(raft: Raft, message: AppendEntries) -> None:
     if message.previous_index < raft.log.base_index or raft.durable.disk_full:
         # Acknowledge the committed prefix, which always matches the leader's log: a rejection would make the
         # leader resend everything.
-        _acknowledge(raft, message, raft.commit_index)
+        _reply(raft, message, raft.commit_index)
     elif message.early_after and buffered_entries.must_wait(raft, message):
         raft.send(raft.snapshots.buffer.hold(message, _rejection(raft, message)))
     else:
@@ -143,12 +138,19 @@ def _validate(raft: Raft, message: AppendEntries) -> None:
 # ---- Replies
 
 
-def _is_new_heartbeat(raft: Raft, message: AppendEntries) -> bool:
-    """Record the message's heartbeat round, and return whether this is the first message of that round."""
-    new = message.round > raft.answered_round
-    if new:
+def _reply(raft: Raft, message: AppendEntries, match_index: Index) -> None:
+    """Acknowledge entries, and answer each new heartbeat round without waiting for the disk.
+
+    The early reply has the index that is already durable. A slow disk therefore does not delay reads, or make
+    the follower appear to be down. A message that only advances the commit index needs no reply.
+    """
+    stored = min(match_index, raft.log.stored_index)
+    if message.round > raft.answered_round:
         raft.answered_round = message.round
-    return new
+        if not message.entries or stored < match_index:
+            raft.send(_success(raft, message, stored))
+    if message.entries:
+        acknowledge(raft, message, match_index, stored)
 
 
 def _success(raft: Raft, message: AppendEntries, match_index: Index) -> AppendEntriesReply:
