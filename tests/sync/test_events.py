@@ -49,7 +49,7 @@ def test_a_thread_learns_that_its_member_has_lost_the_leadership(replicas: list[
     successor = leader.transfer_leadership()
     assert lost.wait(PATIENCE)
     for use in (leading.check, lambda: leading.__exit__(None, None, None)):
-        with pytest.raises(oarlock.LeadershipLost, match="no longer leads"):
+        with pytest.raises(oarlock.LeadershipLost, match="no longer the leader"):
             use()
     with pytest.raises(oarlock.RequestTimeout), leader.leadership(timeout=0.05):
         pass
