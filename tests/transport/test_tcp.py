@@ -9,6 +9,7 @@ import os
 import socket
 import ssl
 import subprocess
+import tracemalloc
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -19,8 +20,8 @@ import pytest
 import uvloop
 
 from oarlock.errors import UsageError
-from oarlock.raft.messages import Message, Propose
-from oarlock.raft.types import Member
+from oarlock.raft.messages import AppendEntries, Message, Propose
+from oarlock.raft.types import Entry, EntryKind, Member
 from oarlock.testing.transport_suite import GROUP, FakeSnapshotStore, Inbox, TransportSuite, probe
 from oarlock.transport import PeerStatus, TcpTransport, outbound, tcp
 
@@ -277,6 +278,26 @@ async def test_second_url_is_tried_when_the_first_does_not_answer(refusing_port:
         one.set_members(GROUP, [Member(2, "b", urls)])
         status = await status_with(one, 2, connected=True)
         assert status.address == urls[1]
+
+
+async def test_a_backlog_of_entries_is_copied_only_once() -> None:
+    data = bytes(1 << 20)
+    backlog = [
+        AppendEntries(1, 1, 2, n, 1, 0, (Entry(n + 1, 1, EntryKind.COMMAND, data, 0),)) for n in range(16)
+    ]
+    one, two = await started(1, 1), await started(1, 2)
+    async with closing(one, two):
+        two.register(GROUP, inbox := Inbox())
+        one.set_members(GROUP, [member_of(two)])
+        await status_with(one, 2, connected=True)
+        tracemalloc.start()
+        try:
+            one.send(GROUP, backlog)
+            _, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert await inbox.wait_for(len(backlog)) == backlog
+    assert peak < 1.5 * len(backlog) * len(data)
 
 
 async def test_connection_follows_a_changed_address() -> None:

@@ -18,7 +18,7 @@ from random import Random
 
 from oarlock.errors import UsageError
 from oarlock.host import keep_from_children
-from oarlock.raft.messages import Message
+from oarlock.raft.messages import AppendEntries, Message
 from oarlock.raft.types import Member, NodeId
 from oarlock.tls import Acceptor, stop_listening
 from oarlock.transport.addresses import Address, format_host, parse_peer_url
@@ -240,8 +240,7 @@ class TcpTransport(BaseTransport[_Addresses]):
                 link.dropped(len(batch))
 
     def _send(self, link: Link, group: int, batch: list[Message]) -> None:
-        payload = encode_messages(batch)
-        if len(payload) <= FRAME_BYTES_MAX:
+        if not _is_backlog(batch) and len(payload := encode_messages(batch)) <= FRAME_BYTES_MAX:
             link.send(encode_frame(FrameKind.MESSAGES, group, payload), len(batch))
         elif len(batch) > 1:
             for message in batch:
@@ -395,3 +394,10 @@ def listen_problem(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
         return "the port is in use by another process"
     return os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
+
+
+def _is_backlog(batch: list[Message]) -> bool:
+    """Whether several messages carry entries. One frame for all would need twice their size in memory."""
+    return (
+        len(batch) > 1 and sum(isinstance(each, AppendEntries) and bool(each.entries) for each in batch) > 1
+    )
