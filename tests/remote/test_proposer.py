@@ -16,6 +16,8 @@ from tests.polling import PATIENCE, eventually
 from tests.remote.office import Members
 
 LONG = 3600.0
+STABLE = {"election_timeout": 10.0}
+"""A busy machine must not cause an election, during which clients move to other members."""
 
 
 @pytest.fixture(autouse=True)
@@ -39,7 +41,7 @@ async def take(client: Any) -> str:
 
 
 async def test_an_item_is_put_and_claimed_in_one_batch_by_one_worker(members: Members) -> None:
-    await members.start("abc")
+    await members.start("abc", **STABLE)
     workers = [asyncio.create_task(take(members.connect(name))) for name in "aabbcc"]
     await members.until_waiting(6)
     producer, adapter = members.connect("b"), members.running["b"]._adapter
@@ -54,7 +56,7 @@ async def test_an_item_is_put_and_claimed_in_one_batch_by_one_worker(members: Me
 
 
 async def test_a_worker_of_another_member_is_woken_before_the_item_is_committed(members: Members) -> None:
-    await members.start("abc")
+    await members.start("abc", **STABLE)
     worker = asyncio.create_task(take(members.connect("a")))
     await members.until_waiting(1)
     adapter, producer = members.running["a"]._adapter, members.connect("b")
@@ -97,7 +99,7 @@ async def test_deferred_commands_precede_the_next_command(members: Members) -> N
 
 
 async def test_a_request_for_a_lock_is_not_deferred_when_it_is_next_in_line(members: Members) -> None:
-    member, client = await members.start("bca"), members.connect()
+    member, client = await members.start("bca", **STABLE), members.connect()
     table, elsewhere = member._built_in_locks(), members.running["b"]._built_in_locks()
     for owner in ("holder", "first"):
         await table.submit(LockTable.acquire, "door", owner, LONG, True, 1)
