@@ -63,7 +63,8 @@ async def holds(condition: Callable[[], object]) -> None:
 async def crash_image(replica: oarlock.Replica[Any], directory: Path) -> None:
     """Copy the directory `a` to `crashed`, as SIGKILL would leave it."""
     await (await replica.session()).close()  # the log now says that earlier entries are committed
-    shutil.copytree(directory / "a", directory / "crashed")
+    # The member is running, and may rename a temporary file at any moment.
+    shutil.copytree(directory / "a", directory / "crashed", ignore=shutil.ignore_patterns("*.tmp"))
 
 
 class Quiet(Accounts):

@@ -91,6 +91,6 @@ async def largest(cluster: ProcessCluster) -> int:
     """Return the size of the largest store."""
     sizes = []
     for endpoint in cluster.endpoints:
-        async with Client(endpoint) as client:
+        async with Client(endpoint, timeout=PATIENCE) as client:
             sizes.append((await client.status()).db_size)
     return max(sizes)

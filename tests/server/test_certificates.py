@@ -14,6 +14,7 @@ from oarlock.server.processes import HOST, PortReservation
 from oarlock.server.settings import Settings
 from oarlock.tls import Certificates, client_context
 from oarlock.tls.authority import Authority
+from tests.polling import PATIENCE
 from tests.server.place import Place, client_of, until_voter
 
 
@@ -35,13 +36,14 @@ async def test_self_signed_certificates_are_created_once_and_kept(
     anybody = client_context(Certificates(verify=False), ["h2"])
     first = await place.start(mine := settings("a"))
     secure, plain = mine.advertise_client_urls
-    async with Client(secure, ssl=anybody) as client:
+    async with Client(secure, ssl=anybody, timeout=PATIENCE) as client:
+        await client.get("k")  # waits for the election, because a read is retried
         await client.put("k", "v")
         joiner = settings("b", "--join", mine.advertise_peer_urls[0])
         await client.member_add(joiner.advertise_peer_urls)
         await place.start(joiner)
         await until_voter(client, "b")
-    async with Client(plain) as client:
+    async with Client(plain, timeout=PATIENCE) as client:
         assert (await client.get("k")).kvs[0].value == b"v"
     made = mine.data_dir / "certificates" / "client" / "cert.pem"
     before = made.read_bytes()

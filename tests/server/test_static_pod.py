@@ -9,6 +9,7 @@ import pytest
 from oarlock.client import Client
 from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import HOST, OARLOCK, MemberProcess, PortReservation, http_get
+from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.processes
 
@@ -61,7 +62,7 @@ async def test_a_static_pod_of_kubeadm_runs_a_member(tmp_path: Path, release: st
         for page in probes:
             await member.wait_ready(page=page)
         assert (await http_get(probe, "/metrics"))[0] == 200
-        async with Client(f"{HOST}:{client}", ssl=certificates.context()) as store:
+        async with Client(f"{HOST}:{client}", ssl=certificates.context(), timeout=PATIENCE) as store:
             await store.put("/registry/pods/a", "b")
         assert member.terminate() == 0
         assert "has no effect" not in member.log_file.read_text()
