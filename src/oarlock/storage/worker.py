@@ -41,10 +41,16 @@ class ThreadWorker(Generic[T]):
     """A `Worker` with a dedicated thread.
 
     A dedicated thread is faster than an executor, which needs a future and two locks for each piece of work.
+
+    Args:
+        is_urgent: whether an idle thread should start on an item before the event loop continues.
     """
 
-    def __init__(self, name: str = "oarlock-log") -> None:
+    def __init__(
+        self, name: str = "oarlock-log", is_urgent: Callable[[T], bool] = lambda item: False
+    ) -> None:
         self._name = name
+        self._is_urgent = is_urgent
         self._queue: queue.SimpleQueue[T | None] = queue.SimpleQueue()
         """None stops the thread."""
         self._idle = False
@@ -52,7 +58,7 @@ class ThreadWorker(Generic[T]):
 
     def submit(self, item: T) -> None:
         self._queue.put(item)
-        if self._idle:
+        if self._idle and self._is_urgent(item):
             self._idle = False
             # Release the GIL for some 50 µs. Otherwise the write would only start after the event loop has
             # applied entries. Some applications forbid `time.sleep` on their event loop.
