@@ -58,7 +58,9 @@ CHAPTER_3 = (
         "leader.flush",
         raft("test_3_3_a_leader_asks_all_members_in_parallel_and_repeats_unanswered_requests"),
     ),
-    Rule("3.4", "heartbeats", "leader.heartbeat", raft("test_3_4_heartbeats_are_sent_at_their_interval")),
+    Rule(
+        "3.4", "heartbeats", "leader.tick_heartbeat", raft("test_3_4_heartbeats_are_sent_at_their_interval")
+    ),
     Rule(
         "3.4",
         "each election timeout is drawn uniformly at random",
@@ -667,7 +669,7 @@ CHAPTER_6 = (
     Rule(
         "6.4",
         "a leader begins its term with a no-op, and reads wait until it is committed",
-        "leader.start reads.read",
+        "leader.append_noop reads.read",
         raft(
             "test_6_4_a_leader_begins_its_term_with_a_no_op_that_it_sends_at_once",
             "test_6_4_at_a_new_leader_reads_wait_for_the_first_commit_of_its_term",

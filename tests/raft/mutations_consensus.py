@@ -221,7 +221,7 @@ CONSENSUS = (
     Mutation(
         "no_heartbeats",
         "F2 leaders: heartbeats keep the others from elections",
-        leader.heartbeat,
+        leader.timeout,
         "leading.new_round(raft.now)",
         "pass",
     ),
@@ -258,7 +258,7 @@ CONSENSUS = (
     Mutation(
         "no_noop",
         "6.4, 3.6.2: a leader begins its term with an entry of it",
-        leader._append_noop,
+        leader.append_noop,
         "log_changes.append(raft, (noop,))",
         "pass",
     ),

@@ -26,21 +26,24 @@ Figure 2 of the paper, rule by rule::
                    adopt a later term                          term_rule.adopt_term
     Followers      reply to the leader                         follower.acknowledge
                    restart the election timer on contact       follower.follow
-                   campaign when the timer expires             raft.Raft.timeout, candidate.campaign
+                   campaign when the timer expires             candidate.must_campaign
     Candidates     start an election                           raft.Raft._start_election
+                   request votes                               candidate.request_votes
                    become leader with a majority               candidate.count_vote
                    yield to a new leader                       follower.follow
-                   campaign again when the timer expires       raft.Raft.timeout, candidate.campaign
-    Leaders        send heartbeats                             leader.heartbeat, replication.send_heartbeat
+                   campaign again when the timer expires       candidate.must_campaign
+    Leaders        keep a heartbeat timer                      leader.tick_heartbeat
+                   send heartbeats                             replication.send_heartbeat
                    append commands                             leader.append_commands
                    send entries from nextIndex on              replication.replicate
                    on success, advance matchIndex              progress.Progress.acknowledged
-                   on rejection, lower nextIndex               replication.backtrack
+                   on rejection, lower nextIndex               progress.Progress.rejected
                    commit what a majority has stored           leader.advance_commit
 
 Each extension has its own module: `pre_vote`, `reads`, `transfer`, `reconfiguration`, `snapshots`,
 `buffered_entries` and `send_policy`. The `step` function of each role dispatches each message to the right
-module.
+module. An extension may intervene in the caller of a rule: `Raft.timeout`, for example, runs a pre-vote
+before it starts an election.
 """
 
 from oarlock.raft.config import Config

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from oarlock.raft import follower, pre_vote
+from msgspec.structs import replace
+
+from oarlock.raft import follower
 from oarlock.raft.messages import (
     AppendEntries,
     ChangeMembership,
@@ -24,52 +26,54 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 
-def step(raft: Raft, message: Message) -> None:
-    """Dispatch a message to a candidate or pre-candidate, after its term has been checked."""
-    match message:
-        case AppendEntries() | InstallSnapshot():
-            follower.step(raft, message)  # another member was elected
-        case RequestVoteReply() if raft.role is Role.CANDIDATE:
-            count_vote(raft, message.sender, message.granted)
-        case Propose() | ReadIndex() | ChangeMembership():
-            follower.reject_request(raft, message)
+# ---- Figure 2
 
 
-def campaign(raft: Raft) -> None:
-    """Run for leader, because the election timer of this follower or candidate has expired."""
-    pre_vote.start(raft)  # starts the election if it can be won
+def must_campaign(raft: Raft) -> bool:
+    """Whether this follower or candidate must start an election, because its election timer has expired."""
+    return raft.now >= raft.timer.deadline
 
 
-def request_votes(raft: Raft, **flags: bool) -> None:
+def request_votes(raft: Raft, request: RequestVote) -> None:
     """Send RequestVote to the other voters once this member's own vote is durable.
 
     If a candidate sent RequestVote before its own vote was durable, it could forget its vote in a crash, and
     win the same term again with a shorter log.
     """
     for peer in raft.other_voters:
-        raft.send_after_stored(
-            RequestVote(
-                term=raft.term,
-                sender=raft.id,
-                to=peer,
-                last_log_index=raft.log.last_index,
-                last_log_term=raft.log.last_term,
-                **flags,
-            )
-        )
+        raft.send_after_stored(replace(request, to=peer))
+
+
+def count_vote(raft: Raft, voter: NodeId, granted: bool) -> VoteResult:
+    """Count a vote, and become leader on winning a majority."""
+    raft.votes.setdefault(voter, granted)
+    result = vote_result(raft.configuration, raft.votes)
+    if result is VoteResult.WON and raft.votes.get(raft.id):
+        raft.become_leader()
+    return result
+
+
+# ---- Routing
+
+
+def step(raft: Raft, message: Message) -> None:
+    """Dispatch a message to a candidate or pre-candidate, after its term has been checked."""
+    match message:
+        case AppendEntries() | InstallSnapshot():
+            follower.step(raft, message)  # another member was elected
+        case RequestVoteReply() if raft.role is Role.CANDIDATE:
+            _handle_vote(raft, message.sender, message.granted)
+        case Propose() | ReadIndex() | ChangeMembership():
+            follower.reject_request(raft, message)
 
 
 def count_own_vote(raft: Raft) -> None:
     """Count this member's own vote if it is durable."""
     if (raft.durable.term, raft.durable.voted_for) == (raft.term, raft.id) and raft.id not in raft.votes:
-        count_vote(raft, raft.id, True)
+        _handle_vote(raft, raft.id, True)
 
 
-def count_vote(raft: Raft, voter: NodeId, granted: bool) -> None:
-    """Count a vote. Become leader on winning a majority, or follower if the election is lost."""
-    raft.votes.setdefault(voter, granted)
-    result = vote_result(raft.configuration, raft.votes)
-    if result is VoteResult.WON and raft.votes.get(raft.id):
-        raft.become_leader()
-    elif result is VoteResult.LOST:
+def _handle_vote(raft: Raft, voter: NodeId, granted: bool) -> None:
+    """Count a vote, and become a follower as soon as the election is lost."""
+    if count_vote(raft, voter, granted) is VoteResult.LOST:
         raft.become_follower(raft.term, NOBODY, Reason.ELECTION_LOST)

@@ -139,16 +139,16 @@ def _validate(raft: Raft, message: AppendEntries) -> None:
 
 
 def _reply(raft: Raft, message: AppendEntries, match_index: Index) -> None:
-    """Acknowledge entries, and answer each new heartbeat round without waiting for the disk.
+    """Pass a request to `acknowledge`, early for a new heartbeat round, or not at all for a bare commit.
 
     The early reply has the index that is already durable. A slow disk therefore does not delay reads, or make
-    the follower appear to be down. A message that only advances the commit index needs no reply.
+    the follower appear to be down.
     """
     stored = min(match_index, raft.log.stored_index)
     if message.round > raft.answered_round:
         raft.answered_round = message.round
         if not message.entries or stored < match_index:
-            raft.send(_success(raft, message, stored))
+            acknowledge(raft, message, stored, stored)
     if message.entries:
         acknowledge(raft, message, match_index, stored)
 

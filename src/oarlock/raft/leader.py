@@ -50,16 +50,14 @@ def start(raft: Raft) -> None:
     progress = {peer: Progress(next_index, raft.now) for peer in raft.configuration.ids if peer != raft.id}
     leading = LeaderState(progress, next_index, raft.now, raft.now + raft.config.heartbeat_interval)
     raft.leading = leading
-    _append_noop(raft)
 
 
-def heartbeat(raft: Raft) -> bool:
-    """Start a round of heartbeats if one is due, and return whether one was."""
+def tick_heartbeat(raft: Raft) -> bool:
+    """Return whether heartbeats are due, and if so, restart the heartbeat timer."""
     leading = leading_of(raft)
     if raft.now < leading.heartbeat_due:
         return False
     leading.heartbeat_due = raft.now + raft.config.heartbeat_interval
-    leading.new_round(raft.now)  # `replication.send_heartbeat` sends them
     return True
 
 
@@ -74,14 +72,12 @@ def append_commands(raft: Raft, commands: Sequence[bytes], time: Milliseconds) -
 
 def advance_commit(raft: Raft) -> None:
     """Commit up to the last entry that a quorum has stored, if it is from the current term (3.6.2)."""
-    leading, previous = leading_of(raft), raft.log.commit_index
-    matches = {peer: progress.match_index for peer, progress in leading.progress.items()}
+    matches = {peer: progress.match_index for peer, progress in leading_of(raft).progress.items()}
     matches[raft.id] = raft.log.stored_index
     index = agreed(raft.configuration, matches, 0)
-    if index <= previous or raft.log.term_at(index) != raft.term:
+    if index <= raft.log.commit_index or raft.log.term_at(index) != raft.term:
         return
     log_changes.commit(raft, index)
-    _on_commit(raft, leading, previous)
 
 
 # ---- Routing
@@ -119,7 +115,7 @@ def flush(raft: Raft, leading: LeaderState) -> None:
                 continue
             replication.pipeline(raft, peer, progress)
         if progress.commit_sent < log.commit_index and not policy.delays_commit(raft, progress):
-            replication.send_append(raft, peer, progress, ())
+            replication.send_heartbeat(raft, peer, progress)
     policy.flushed(raft)
     leading.round_flushed = leading.round
     if leading.reconfiguring:
@@ -136,7 +132,8 @@ def timeout(raft: Raft) -> None:
         return
     stamp(raft)
     raft.clock.led_at = _quorum_heard_at(raft)
-    if heartbeat(raft):
+    if tick_heartbeat(raft):
+        leading.new_round(raft.now)  # `flush` sends the heartbeats
         snapshot_sources.seek(raft)
     transfer.timeout(raft)
 
@@ -186,14 +183,18 @@ def _on_match(raft: Raft, peer: NodeId, progress: Progress, match_index: Index) 
             leading_of(raft).permits.pop(peer, None)  # compat: 0.1 may not return its permit after a fetch
         progress.become_replicate()
     if advanced:
-        advance_commit(raft)
+        update_commit(raft)
         if raft.leading is not None:
             reconfiguration.check_learner(raft, peer, progress)
             transfer.advance(raft)
 
 
-def _on_commit(raft: Raft, leading: LeaderState, previous: Index) -> None:
-    index = raft.log.commit_index
+def update_commit(raft: Raft) -> None:
+    """Call `advance_commit`, and release whatever waited for the newly committed entries."""
+    leading, previous = leading_of(raft), raft.log.commit_index
+    advance_commit(raft)
+    if (index := raft.log.commit_index) == previous:
+        return
     leading.uncommitted_bytes -= raft.log.bytes_between(previous + 1, index)
     for progress in leading.progress.values():
         progress.off_quorum = progress.match_index < index
@@ -238,14 +239,14 @@ def _handle_forwarded_change(raft: Raft, message: ChangeMembership) -> None:
 # ---- The no-op entry, backpressure and CheckQuorum
 
 
-def _append_noop(raft: Raft) -> None:
+def append_noop(raft: Raft) -> None:
     """Append the no-op entry that starts the term, so that entries of earlier terms can commit (3.6.2)."""
     log = raft.log
     leading_of(raft).uncommitted_bytes = log.bytes_between(log.commit_index + 1, log.last_index)
     raft.clock.resume(raft.now)
     noop = Entry(log.last_index + 1, raft.term, EntryKind.NOOP, b"", raft.clock.read(raft.now))
     log_changes.append(raft, (noop,))
-    advance_commit(raft)
+    update_commit(raft)
 
 
 def propose(raft: Raft, commands: Sequence[bytes]) -> Index:

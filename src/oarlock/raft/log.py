@@ -103,7 +103,12 @@ class RaftLog:
         return tuple(self._entries[low - self.base_index - 1 : high - self.base_index])
 
     def batch(self, low: Index, high: Index, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
-        """Return entries from `low` to at most `high`, and their size.
+        """Return the entries that `batch_end` selects, and their size."""
+        last_index, size = self.batch_end(low, high, bytes_max)
+        return self.slice(low, last_index), size
+
+    def batch_end(self, low: Index, high: Index, bytes_max: int) -> tuple[Index, int]:
+        """Return the last index and the size of a batch of entries from `low` to at most `high`.
 
         The total size is at most `bytes_max`, unless the first entry alone exceeds that limit.
         """
@@ -111,10 +116,10 @@ class RaftLog:
         totals, begin = self._totals, low - self.base_index - 1
         end = min(high - self.base_index, begin + BATCH_ENTRIES_MAX, len(totals) - 1)
         if end <= begin:
-            return (), 0
+            return low - 1, 0
         if totals[end] - totals[begin] > bytes_max:
             end = max(bisect_right(totals, totals[begin] + bytes_max, begin, end) - 1, begin + 1)
-        return tuple(self._entries[begin:end]), totals[end] - totals[begin]
+        return self.base_index + end, totals[end] - totals[begin]
 
     @property
     def has_committed(self) -> bool:

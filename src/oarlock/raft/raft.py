@@ -280,12 +280,10 @@ class Raft:
     def timeout(self, now: float) -> None:
         """Handle the expiry of `deadline`: a leader sends heartbeats, others campaign. No-op before that."""
         self.now = now
-        if now < self.deadline:
-            return
         if self.role is Role.LEADER:
             leader.timeout(self)
-        else:
-            candidate.campaign(self)
+        elif candidate.must_campaign(self):
+            pre_vote.start(self)  # calls `become_candidate` if the election can be won
 
     def hold_back(self) -> None:
         """Suspend the election timer, so that this member does not campaign until `begin` is called."""
@@ -322,7 +320,7 @@ class Raft:
         self.now = now
         if self.role is Role.LEADER:
             return not leader.has_quorum(self) or self.durable.stalled(now)
-        return now >= self.timer.deadline
+        return candidate.must_campaign(self)
 
     def propose(self, commands: Sequence[bytes], now: float) -> Index:
         """Append commands to the log and replicate them, if this member is the leader.
@@ -470,7 +468,7 @@ class Raft:
         if self.role is Role.CANDIDATE:
             candidate.count_own_vote(self)
         elif self.role is Role.LEADER:
-            leader.advance_commit(self)
+            leader.update_commit(self)
 
     def applied(self, index: Index) -> None:
         """Report that the state machine has applied everything up to `index`."""
@@ -537,17 +535,25 @@ class Raft:
         Args:
             transfer: whether this is a leadership transfer (3.10), which skips the PreVote.
         """
-        self._start_election(Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON, transfer=transfer)
+        self._start_election(Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON)
+        request = RequestVote(
+            term=self.term,
+            sender=self.id,
+            to=NOBODY,
+            last_log_index=self.log.last_index,
+            last_log_term=self.log.last_term,
+            transfer=transfer,
+        )
+        candidate.request_votes(self, request)
 
-    def _start_election(self, reason: Reason, **flags: bool) -> None:
-        """Increment the term, vote for this member, restart the timer, and request the other votes (3.4)."""
+    def _start_election(self, reason: Reason) -> None:
+        """Increment the term, vote for this member, and restart the election timer (3.4)."""
         self._leave_for(Role.CANDIDATE)
         self.term += 1
         self.voted_for = self.id
         self._set_leader(NOBODY)
         self.rearm_election()
         self._trace_role(reason)
-        candidate.request_votes(self, **flags)
 
     def become_leader(self) -> None:
         """Become the leader of the term in which this member was elected."""
@@ -557,6 +563,7 @@ class Raft:
         self._set_leader(self.id)
         self._trace_role(Reason.ELECTED)
         leader.start(self)
+        leader.append_noop(self)
 
     def _leave_for(self, role: Role) -> None:
         invariant(role in TRANSITIONS[self.role], f"no transition from {self.role.value} to {role.value}")

@@ -17,26 +17,14 @@ if TYPE_CHECKING:
 # ---- Figure 2
 
 
-def replicate(raft: Raft, peer: NodeId, progress: Progress) -> bool:
-    """Send a follower the entries from its `next_index` on. Return False if there are none."""
-    if progress.next_index > raft.log.last_index:
-        return False
-    entries, size = raft.log.batch(progress.next_index, raft.log.last_index, raft.config.append_bytes_max)
-    send_append(raft, peer, progress, entries)
-    progress.sent(entries[-1].index, size)
-    return True
+def replicate(raft: Raft, peer: NodeId, progress: Progress, last_index: Index) -> None:
+    """Send a follower the entries from its `next_index` to `last_index`."""
+    _send_append(raft, peer, progress, raft.log.slice(progress.next_index, last_index))
 
 
 def send_heartbeat(raft: Raft, peer: NodeId, progress: Progress) -> None:
-    """Send an empty AppendEntries, unless the follower has had a message since the heartbeat became due."""
-    if progress.round_sent < leading_of(raft).round:
-        send_append(raft, peer, progress, ())
-
-
-def backtrack(raft: Raft, progress: Progress, rejection: AppendEntriesReply) -> None:
-    """Lower a follower's `next_index` after a rejection, so that `replicate` retries with earlier entries."""
-    if not _is_stale(progress, rejection):
-        progress.become_probe(_next_guess(raft, rejection))
+    """Send an AppendEntries without entries."""
+    _send_append(raft, peer, progress, ())
 
 
 # ---- Pipelining and fast backtracking
@@ -44,9 +32,20 @@ def backtrack(raft: Raft, progress: Progress, rejection: AppendEntriesReply) -> 
 
 def pipeline(raft: Raft, peer: NodeId, progress: Progress) -> None:
     """Send as many messages with entries as flow control allows, or else a heartbeat if one is due."""
-    while progress.may_send(raft.config) and replicate(raft, peer, progress):
+    log = raft.log
+    while progress.next_index <= log.last_index and progress.may_send(raft.config):
+        last_index, size = log.batch_end(progress.next_index, log.last_index, raft.config.append_bytes_max)
+        replicate(raft, peer, progress, last_index)
+        progress.sent(last_index, size)
         progress.entries_sent_at = raft.now
-    send_heartbeat(raft, peer, progress)
+    if progress.round_sent < leading_of(raft).round:
+        send_heartbeat(raft, peer, progress)
+
+
+def backtrack(raft: Raft, progress: Progress, rejection: AppendEntriesReply) -> None:
+    """Probe for an earlier matching entry after a rejection, unless the rejection is stale."""
+    if not _is_stale(progress, rejection):
+        progress.become_probe(_next_guess(raft, rejection))
 
 
 def _is_stale(progress: Progress, rejection: AppendEntriesReply) -> bool:
@@ -67,7 +66,7 @@ def _next_guess(raft: Raft, rejection: AppendEntriesReply) -> Index:
 # ---- Messages
 
 
-def send_append(raft: Raft, peer: NodeId, progress: Progress, entries: tuple[Entry, ...]) -> None:
+def _send_append(raft: Raft, peer: NodeId, progress: Progress, entries: tuple[Entry, ...]) -> None:
     """Build and send one AppendEntries."""
     log = raft.log
     # A follower that waits for a snapshot gets heartbeats that refer to the log's base, and rejects them.

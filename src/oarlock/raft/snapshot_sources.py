@@ -63,7 +63,7 @@ def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
             )
         )
     elif progress.round_sent < round_:
-        replication.send_append(raft, peer, progress, ())
+        replication.send_heartbeat(raft, peer, progress)
 
 
 def seek(raft: Raft) -> None:
