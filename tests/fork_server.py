@@ -12,6 +12,7 @@ import ctypes
 import gc
 import importlib
 import inspect
+import itertools
 import os
 import runpy
 import signal
@@ -66,31 +67,40 @@ class ForkServer:
                     )
                 self._running = process, Connection(ours.detach())
             process, connection = self._running
-            connection.send(request)
-            for descriptor in streams:
-                send_handle(connection, descriptor, process.pid)
-            return connection.recv()
+            try:
+                connection.send(request)
+                for descriptor in streams:
+                    send_handle(connection, descriptor, process.pid)
+                return connection.recv()
+            except BaseException:  # after a timeout, the next call would get this call's reply
+                self.close()
+                raise
 
     def close(self) -> None:
         """Stop the server, which kills the members that are still running."""
         if self._running is not None:
-            process, connection = self._running
+            (process, connection), self._running = self._running, None
             connection.close()
             process.wait()
 
 
 class ForkServers:
-    """One fork server for each combination of Python's environment variables, such as PYTHONPATH."""
+    """Two fork servers for each combination of Python's environment variables, such as PYTHONPATH.
+
+    The forks of one server share a hash seed, which would hide any dependence on the order of a set. The two
+    servers therefore take turns.
+    """
 
     def __init__(self) -> None:
         self._environment = {name: value for name, value in os.environ.items() if not _is_pythons(name)}
-        self._servers: dict[frozenset[tuple[str, str]], ForkServer] = {}
+        self._servers: dict[tuple[int, frozenset[tuple[str, str]]], ForkServer] = {}
+        self._turns = itertools.cycle((0, 1))
 
     def get(self, environment: Mapping[str, str]) -> ForkServer:
         """Return the server whose forks behave like a new interpreter with this environment."""
         variables = {name: value for name, value in environment.items() if _is_pythons(name)}
         return self._servers.setdefault(
-            frozenset(variables.items()), ForkServer(self._environment | variables)
+            (next(self._turns), frozenset(variables.items())), ForkServer(self._environment | variables)
         )
 
     def close(self) -> None:

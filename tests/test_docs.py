@@ -203,7 +203,6 @@ def test_the_example_tests_in_the_readme_and_the_guide_pass(tmp_path: Path) -> N
     assert "2 passed" in done.stdout
 
 
-@pytest.mark.usefixtures("fork_programs")
 def test_the_example_of_checking_a_history_works(tmp_path: Path) -> None:
     program = blocks(ROOT / "docs/guide/check-a-history.md", "python")[0]
     (tmp_path / "history.py").write_text(program)
@@ -240,7 +239,6 @@ async def test_the_job_in_the_guide_to_the_leader_continues_after_an_outage(tmp_
             await running.wait()
 
 
-@pytest.mark.usefixtures("fork_programs")
 def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> None:
     code = blocks(ROOT / "docs/guide/embed.md", "python")
     [trial] = [block for block in code if "AsyncExitStack" in block]
@@ -255,7 +253,6 @@ def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> 
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.usefixtures("fork_programs")
 def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
     alone, shop, locks, visitors = blocks(ROOT / "docs/guide/batteries.md", "python")
     with contextlib.closing(PortReservation()) as ports:
@@ -279,7 +276,6 @@ def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
     assert seen == [True, False, True]
 
 
-@pytest.mark.usefixtures("fork_programs")
 async def test_the_programs_in_the_guide_without_asyncio_work(tmp_path: Path) -> None:
     client, locks, watches, replica, leader = blocks(ROOT / "docs/guide/sync.md", "python")
     with contextlib.closing(PortReservation()) as ports:
