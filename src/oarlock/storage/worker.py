@@ -87,6 +87,7 @@ class ThreadWorker(Generic[T]):
                 batch.append(item)
                 if self._queue.empty():
                     break
+            self._idle = False
             stopping = item is None
             if batch:
                 self._deliver(work(batch))
