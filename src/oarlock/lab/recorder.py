@@ -167,7 +167,9 @@ def message_fields(message: Message, text: Callable[[bytes], str] = decoded) -> 
             return {"term": message.term, "commands": [text(command) for command in message.commands]}
         case _:
             content: dict[str, Any] = msgspec.to_builtins(msgspec.structs.asdict(message))
-            return {name: value for name, value in content.items() if name not in ("sender", "to")}
+            return {
+                name: value for name, value in content.items() if name not in ("sender", "to", "unwatched")
+            }
 
 
 def entry_text(entry: Entry, text: Callable[[bytes], str] = decoded) -> str:

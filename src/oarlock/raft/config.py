@@ -36,6 +36,12 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     The delay lets a follower outside the commit quorum (*off-quorum*) store several batches with one disk
     write. Entries are not delayed if the follower has clients that are waiting for them.
     """
+    unwatched_interval: float = 0.0
+    """Seconds over which small batches are merged for a follower whose clients are not waiting for changes.
+
+    Such an *unwatched* follower applies entries at this interval. If it is off-quorum, it also receives them
+    at this interval.
+    """
     append_bytes_max: int = 1024 * 1024
     """Maximum size of the entries in one AppendEntries (10.2.2). An entry that exceeds this limit is sent in
     a message of its own."""
@@ -91,7 +97,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
                 f"heartbeat_interval ({self.heartbeat_interval} s) must be above 0 and below "
                 f"election_timeout ({self.election_timeout} s)"
             )
-        for name in ("commit_delay", "spare_interval"):
+        for name in ("commit_delay", "spare_interval", "unwatched_interval"):
             if not getattr(self, name) >= 0:
                 raise UsageError(f"{name} must be at least 0 s, not {getattr(self, name)}")
         for name in (

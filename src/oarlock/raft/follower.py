@@ -161,6 +161,7 @@ def _success(raft: Raft, message: AppendEntries, match_index: Index) -> AppendEn
         success=True,
         match_index=match_index,
         round=message.round,
+        unwatched=raft.apply_policy.unwatched,
     )
 
 

@@ -158,6 +158,7 @@ def _handle_reply(raft: Raft, message: AppendEntriesReply | InstallSnapshotReply
     progress.heard_at = raft.now
     progress.round = max(progress.round, message.round)
     if isinstance(message, AppendEntriesReply):
+        progress.unwatched = message.unwatched
         if message.success:
             _on_match(raft, message.sender, progress, message.match_index)
         elif progress.state is not ProgressState.SNAPSHOT:

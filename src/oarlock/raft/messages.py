@@ -108,6 +108,9 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
 
     The field is false if the buffer is full, or if entries before the request are missing.
     """
+    unwatched: bool = False
+    """On success, whether none of the follower's clients is waiting for a change. Release 0.1 ignores this
+    hint."""
 
 
 class ReadIndex(_Message, frozen=True, tag=7):

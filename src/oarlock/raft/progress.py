@@ -101,6 +101,8 @@ class Progress:
         """The last index that the follower's own clients are waiting for: see `send_policy`."""
         self.off_quorum = False
         """Whether the latest commit reached its quorum without this follower: see `send_policy`."""
+        self.unwatched = False
+        """Whether the follower's latest reply said that no client waits for changes: see `send_policy`."""
         self.leaving_until = math.inf
         """When the leader stops trying to notify a removed member of its removal."""
         self.catch_up = CatchUpTracker(next_index - 1, now)

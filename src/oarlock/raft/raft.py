@@ -30,6 +30,7 @@ from oarlock.raft import (
     transfer,
     votes,
 )
+from oarlock.raft.apply_policy import ApplyPolicy
 from oarlock.raft.cluster_clock import ClusterClock
 from oarlock.raft.config import Config
 from oarlock.raft.durability import Durability
@@ -139,6 +140,7 @@ class Raft:
         if entries:
             self.clock.stamped(entries[-1].time, now)
         self.outbox = Outbox()
+        self.apply_policy = ApplyPolicy()
         self.role = Role.FOLLOWER
         self.leader_id: NodeId = NOBODY
         self.leaderless_because = ""
@@ -218,7 +220,8 @@ class Raft:
     @property
     def has_more(self) -> bool:
         """Whether `ready` has more to return, even without new input."""
-        return self.log.has_committed or self.durable.has_unwritten_entries or not self.outbox.empty()
+        may_apply = self.log.has_committed and not self.apply_policy.delays(self)
+        return may_apply or self.durable.has_unwritten_entries or not self.outbox.empty()
 
     @property
     def progress(self) -> dict[NodeId, Progress]:
@@ -488,7 +491,7 @@ class Raft:
                 follower.accept(self, message)
         outbox = self.outbox
         hard_state, entries = self.durable.next_write(outbox.number + 1, self.term, self.voted_for, self.now)
-        committed, size = self.log.take_committed(self.config.committed_bytes_max)
+        committed, size = self.apply_policy.take_committed(self)
         if hard_state is None and not committed and outbox.empty():
             return None
         return outbox.take(hard_state, entries, committed, size)

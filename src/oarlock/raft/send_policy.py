@@ -2,7 +2,8 @@
 
 - A new commit index can wait to be piggybacked on the next entries (`Config.commit_delay`).
 - A follower that was not needed for the latest commit (an *off-quorum* follower) can get several batches of
-  entries in one message (`Config.spare_interval`).
+  entries in one message (`Config.spare_interval`). The interval is longer if the follower is unwatched and
+  the batch is small (`Config.unwatched_interval`).
 
 Messages to a follower are never delayed while clients of that follower are waiting for a result. Safety does
 not depend on this module.
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 LARGE_COMMIT = 200
 """If the commit index advances by this many entries, the leader sends it immediately. Followers then apply
 the entries in parallel with the leader, so that their next acknowledgement is not delayed."""
+SMALL_BATCH = 50
+"""Below this many entries, the fixed cost of a message or a transaction exceeds the cost of the entries."""
 
 
 class SendPolicy:
@@ -44,7 +47,10 @@ class SendPolicy:
         """
         if not progress.off_quorum or progress.next_index > raft.log.last_index:
             return False
-        due = progress.entries_sent_at + raft.config.spare_interval
+        interval = raft.config.spare_interval
+        if progress.unwatched and raft.log.last_index - progress.next_index < SMALL_BATCH:
+            interval = max(interval, raft.config.unwatched_interval)
+        due = progress.entries_sent_at + interval
         delays = (
             raft.now < due
             and progress.state is ProgressState.REPLICATE

@@ -64,6 +64,7 @@ class ReadyLoop:
         on_failure: called with the error if this member cannot continue.
         on_fork: called with the leader's ID and the error if the leader lacks committed entries. Without an
             `on_fork` callback, this member stops when it finds that the leader lacks committed entries.
+        is_watched: returns whether clients watch the state machine for changes.
     """
 
     raft: Raft
@@ -80,6 +81,7 @@ class ReadyLoop:
     on_configuration: Callable[[], None]
     on_failure: Callable[[BaseException], None]
     on_fork: Callable[[int, LogForked], None] | None = None
+    is_watched: Callable[[], bool] = lambda: True
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
@@ -159,6 +161,7 @@ class ReadyLoop:
                 self.proposals.send(self.raft, now)
             if self.reads.queued:
                 self.reads.ask(self.raft, now)
+            self.raft.apply_policy.unwatched = not (self.proposals or self.reads or self.is_watched())
             ready = self.raft.ready()
             if ready is not None:
                 self._process(ready)

@@ -68,6 +68,8 @@ class Runtime:
         difference: the first difference between the replicas of the state machine, if one was found.
         machine_status: returns the versions of a user-defined state machine, for the status.
         describe: a hook that adds life cycle information to the status.
+        is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
+            entries in larger batches.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
     """
 
@@ -93,6 +95,7 @@ class Runtime:
         self.difference: Difference | None = None
         self.machine_status: Callable[[], MachineStatus] | None = None
         self.describe: Callable[[Status], Status] = lambda status: status
+        self.is_watched: Callable[[], bool] = lambda: True
         self.snapshot_at_close = False
         self._loop = loop = asyncio.get_running_loop()
         self._machine = machine
@@ -277,6 +280,7 @@ class Runtime:
             conditions=self._conditions,
             observations=self.observations,
             events=self._events,
+            is_watched=lambda: self.is_watched(),
             on_configuration=self._on_configuration,
             on_failure=self._on_failure,
             on_fork=None if self._admission is None else self._admission.forked,

@@ -21,6 +21,8 @@ SPARE_INTERVAL = 0.005
 The fixed overhead of one message, including the disk write and the reply, is about the cost of processing
 fifty entries.
 """
+UNWATCHED_INTERVAL = 0.025
+"""The value that the server uses for `Config.unwatched_interval`."""
 EARLY_BYTES_MAX = 256 * 1024 * 1024
 """The runtime's value for `Config.early_bytes_max`: enough for about 20 seconds of puts at full
 load."""

@@ -34,6 +34,7 @@ from oarlock.runtime import (
     COMMIT_DELAY,
     EARLY_BYTES_MAX,
     SPARE_INTERVAL,
+    UNWATCHED_INTERVAL,
     Host,
     MemberAttributes,
     Runtime,
@@ -269,6 +270,7 @@ class Server(Application):
 
         pages = StatusPages(replica, VERSION, alarms)
         hub = api.WatchHub(store)
+        replica.is_watched = hub.has_synced
         metrics = Metrics(replica, store, server, hub, self._latencies, settings.quota_backend_bytes)
         gateway = api.Gateway(server) if settings.enable_grpc_gateway else pages
         server.http = HttpRouter(gateway, metrics, pages, settings.cors, settings.host_whitelist)
@@ -331,6 +333,7 @@ def node_settings(settings: Settings) -> NodeSettings:
             heartbeat_interval=settings.heartbeat_interval,
             commit_delay=COMMIT_DELAY,
             spare_interval=SPARE_INTERVAL,
+            unwatched_interval=UNWATCHED_INTERVAL,
             early_bytes_max=EARLY_BYTES_MAX,
             lease_reads=settings.lease_reads,
             strict_reconfiguration=settings.strict_reconfig_check,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from oarlock.machine import Command, Machine
 from oarlock.raft import Config, NodeId
 from oarlock.raft.trace import Event
-from oarlock.runtime import COMMIT_DELAY, EARLY_BYTES_MAX, SPARE_INTERVAL, SnapshotPolicy
+from oarlock.runtime import COMMIT_DELAY, EARLY_BYTES_MAX, SPARE_INTERVAL, UNWATCHED_INTERVAL, SnapshotPolicy
 from oarlock.sim.engine.network import Network
 from oarlock.sim.engine.world import World
 from oarlock.sim.plan import Parameters
@@ -71,6 +71,7 @@ class SimContext(NamedTuple):
             heartbeat_interval=self.parameters.heartbeat_interval,
             commit_delay=COMMIT_DELAY,
             spare_interval=SPARE_INTERVAL,
+            unwatched_interval=UNWATCHED_INTERVAL,
             early_bytes_max=EARLY_BYTES_MAX,
             lease_reads=self.parameters.lease_reads,
         )

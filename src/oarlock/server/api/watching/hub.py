@@ -36,6 +36,10 @@ class WatchHub:
         """The revision up to which all changes have been delivered to the synced watchers."""
         return self._revision if self._synced else self.store.revision
 
+    def has_synced(self) -> bool:
+        """Whether any watcher is waiting for the next change."""
+        return self.store.observer is self
+
     def count(self) -> tuple[int, int]:
         """The number of watchers, and how many of them are unsynced."""
         behind = len(self._unsynced)

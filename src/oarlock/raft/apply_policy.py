@@ -1,0 +1,49 @@
+"""Decides when a follower may delay committed entries, to apply them in larger batches.
+
+A follower is *unwatched* if none of its clients is waiting for a change. While more entries are about to be
+committed, an unwatched follower applies entries once per `Config.unwatched_interval`. Its replies also tell
+the leader that it is unwatched: see `send_policy`. Safety does not depend on this module.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from oarlock.raft.roles import Role
+from oarlock.raft.send_policy import SMALL_BATCH
+from oarlock.raft.types import Entry
+
+if TYPE_CHECKING:
+    from oarlock.raft.raft import Raft
+
+
+class ApplyPolicy:
+    """Passes one member's committed entries to the driver, immediately or in batches."""
+
+    def __init__(self) -> None:
+        self.unwatched = False
+        """Set by the driver while no client of this member waits for a command, a read or a watch event."""
+        self._due = -math.inf
+
+    def delays(self, raft: Raft) -> bool:
+        """Whether to delay the committed entries.
+
+        The delay needs no timer: an uncommitted entry ensures that the leader sends another commit index. If
+        the leader cannot commit, its next heartbeat or the election timeout ends the delay.
+        """
+        log = raft.log
+        return (
+            self.unwatched
+            and raft.role is Role.FOLLOWER
+            and raft.now < self._due
+            and log.commit_index < log.last_index
+            and log.commit_index - raft.applied_index < SMALL_BATCH
+        )
+
+    def take_committed(self, raft: Raft) -> tuple[tuple[Entry, ...], int]:
+        """Return the entries to apply now, and their size."""
+        if not raft.log.has_committed or self.delays(raft):
+            return (), 0
+        self._due = raft.now + raft.config.unwatched_interval
+        return raft.log.take_committed(raft.config.committed_bytes_max)

@@ -1,0 +1,101 @@
+"""How a follower without waiting clients receives and applies entries in larger batches."""
+
+from __future__ import annotations
+
+import pytest
+
+from oarlock.errors import UsageError
+from oarlock.raft.config import Config
+from oarlock.raft.messages import AppendEntries, AppendEntriesReply, ReadIndex
+from oarlock.raft.send_policy import SMALL_BATCH
+from oarlock.raft.types import Entry
+from tests.raft.alone import core, established, sent
+from tests.raft.test_off_quorum_followers import entries, propose
+
+SPARE, INTERVAL = 0.005, 0.025
+
+
+def append(raft, count=1, commit=None):
+    """Deliver new entries, by default with a commit index that covers all earlier ones."""
+    last, term = raft.log.last_index, raft.log.last_term
+    new = tuple(Entry(last + 1 + offset, 2) for offset in range(count))
+    raft.step(AppendEntries(2, 2, 1, last, term, commit_index=commit or last, entries=new), raft.now)
+    return sent(raft)
+
+
+def follower(unwatched=True):
+    """Return a follower that has just applied index 2, and has received commit index 3."""
+    raft = core(unwatched_interval=INTERVAL)
+    raft.apply_policy.unwatched = unwatched
+    for _ in range(3):
+        append(raft)
+    return raft
+
+
+def test_a_watched_follower_applies_every_commit():
+    raft = follower(unwatched=False)
+    assert raft.applied_index == raft.commit_index == 3
+    assert [reply.unwatched for reply in append(raft)] == [False]
+
+
+def test_an_unwatched_follower_acknowledges_immediately_and_applies_later():
+    raft = follower()
+    [reply] = append(raft)
+    assert (reply.match_index, reply.unwatched) == (5, True)
+    assert (raft.applied_index, raft.commit_index, raft.has_more) == (2, 4, False)
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        lambda raft: setattr(raft, "now", raft.now + INTERVAL),
+        lambda raft: setattr(raft.apply_policy, "unwatched", False),
+        lambda raft: append(raft, 0),
+        lambda raft: append(raft, SMALL_BATCH + 1, commit=raft.log.last_index + SMALL_BATCH),
+        lambda raft: raft.timeout(raft.deadline),
+    ],
+    ids=["interval", "client", "end of the writes", "large batch", "election timeout"],
+)
+def test_what_ends_the_delay(event):
+    raft = follower()
+    assert raft.applied_index < raft.commit_index
+    event(raft)
+    sent(raft)
+    assert raft.applied_index == raft.commit_index
+
+
+def leader(unwatched=True):
+    """Return a leader whose follower 3 is off-quorum, and has not been sent index 4."""
+    raft = established(spare_interval=SPARE, unwatched_interval=INTERVAL)
+    raft.now += INTERVAL
+    for expected in ({2: [3], 3: [3]}, {2: [4]}):
+        assert propose(raft) == expected
+        for peer, (index,) in expected.items():
+            raft.step(AppendEntriesReply(2, peer, 1, True, index, 1, unwatched=unwatched), raft.now)
+            sent(raft)
+    return raft
+
+
+@pytest.mark.parametrize(("unwatched", "interval"), [(False, SPARE), (True, INTERVAL)])
+def test_an_unwatched_off_quorum_follower_gets_entries_less_often(unwatched, interval):
+    raft = leader(unwatched)
+    assert raft.deadline == pytest.approx(raft.now + interval)
+    raft.timeout(raft.deadline)
+    assert entries(sent(raft)) == {3: [4]}
+
+
+def test_a_large_batch_only_waits_for_the_spare_interval():
+    raft = leader()
+    raft.propose([b"x"] * SMALL_BATCH, raft.now + SPARE)
+    assert len(entries(sent(raft))[3]) == SMALL_BATCH + 1
+
+
+def test_a_read_on_the_follower_ends_the_leaders_delay():
+    raft = leader()
+    raft.step(ReadIndex(2, 3, 1, 7), raft.now)
+    assert entries(sent(raft)) == {3: [4]}
+
+
+def test_the_interval_is_not_negative():
+    with pytest.raises(UsageError, match="unwatched_interval"):
+        Config(id=1, unwatched_interval=-0.1)
