@@ -37,6 +37,7 @@ def change_all(tmp_path, monkeypatch):
     if not os.path.exists("/proc/self/io"):
         pytest.skip("the system does not count changed pages")
     monkeypatch.setattr(write_back, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(write_back, "REST_SECONDS", 0.0)
     with (tmp_path / "data").open("w+b") as file:
         file.truncate(SIZE)
         with mmap.mmap(file.fileno(), SIZE) as mapped:
@@ -107,6 +108,22 @@ def test_a_busy_store_is_flushed_once_its_backlog_is_full(tmp_path, change_all, 
         expected = list(range(step, SIZE + 1, step))
         assert [steps.get(timeout=PATIENCE) for _ in expected] == expected
         assert changed_by(change_all) >= SIZE
+        wait_for_pass(steps)
+
+
+def test_a_resting_thread_flushes_only_a_full_backlog(tmp_path, change_all, steps, monkeypatch):
+    monkeypatch.setattr(write_back, "REST_SECONDS", 10 * PATIENCE)
+    polls, polled = itertools.count(), threading.Event()
+
+    def applied_index():
+        if (poll := next(polls)) > 10:
+            polled.set()
+        return ENTRIES * bool(poll)
+
+    with closing(WriteBack(tmp_path / "data", applied_index, print)):
+        assert polled.wait(PATIENCE)
+        assert steps.empty()
+        monkeypatch.setattr(write_back, "BACKLOG_BYTES", SIZE // 2)
         wait_for_pass(steps)
 
 

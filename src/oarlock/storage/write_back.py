@@ -40,6 +40,11 @@ ENTRIES_PER_SECOND_MAX = 5000
 """Rate above which the thread flushes only a full backlog, because more flushes would slow down clients."""
 POLL_SECONDS = 0.25
 """Minimum interval between two flushes of the whole file."""
+REST_SECONDS = 5.0
+"""For this long after a flush, the thread flushes only a full backlog.
+
+Most dirty pages are reused within seconds, and the first write to a flushed page costs a page fault.
+"""
 FEW_BYTES = 512 << 10
 """The file is flushed only if more than this many bytes are dirty."""
 STEP_SECONDS = 0.001
@@ -98,7 +103,7 @@ class WriteBack:
         if sys.platform != "linux":
             return
         polled_at, polled_index = time.monotonic(), self._first_index
-        written, spent = 0, ENTRY_BYTES_MAX * polled_index
+        written, spent, flushed_at = 0, ENTRY_BYTES_MAX * polled_index, polled_at
         while not self._closing.wait(POLL_SECONDS):
             try:
                 changed, size = changed_bytes(self._writer_thread), self._file.stat().st_size
@@ -107,9 +112,10 @@ class WriteBack:
                 polled_at, polled_index = now, applied
                 dirty = min(changed - written, size)
                 budget = ENTRY_BYTES_MAX * applied + 2 * self._applied_bytes()
-                if (BACKLOG_BYTES if busy else FEW_BYTES) < dirty <= budget - spent:
+                resting = busy or now < flushed_at + REST_SECONDS
+                if (BACKLOG_BYTES if resting else FEW_BYTES) < dirty <= budget - spent:
                     self._pass(size, changed - dirty)
-                    written, spent = changed, budget
+                    written, spent, flushed_at = changed, budget, time.monotonic()
             except WritebackError as error:
                 return self._on_lost(error)
             except OSError as error:
