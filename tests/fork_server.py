@@ -81,6 +81,9 @@ class ForkServer:
         if self._running is not None:
             (process, connection), self._running = self._running, None
             connection.close()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(timeout=30)
+            process.kill()  # in case it is stuck in a request
             process.wait()
 
 

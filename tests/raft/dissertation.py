@@ -804,7 +804,7 @@ CHAPTERS_8_TO_10 = (
     Rule(
         "10.2.2",
         "entries are sent in batches, of about a megabyte so that heartbeats flow",
-        "log.RaftLog.batch config.Config",
+        "log.RaftLog.batch_end config.Config",
         raft("test_10_2_2_a_message_has_as_many_entries_as_fit_but_at_least_one"),
     ),
     Rule(

@@ -107,6 +107,11 @@ def test_the_agreement_hint_never_skips_an_index_at_which_both_logs_agree(
     assert hint_term == ours_at.get(hint, 0)
 
 
+def batch_of(log, low, high, bytes_max):
+    last_index, size = log.batch_end(low, high, bytes_max)
+    return log.slice(low, last_index), size
+
+
 @settings(max_examples=scaled(60, nightly=200), deadline=None)
 @given(st.lists(st.integers(0, 9), min_size=1, max_size=12), st.data())
 def test_a_batch_has_as_many_entries_as_fit_but_at_least_one(sizes: list[int], data: st.DataObject) -> None:
@@ -115,7 +120,7 @@ def test_a_batch_has_as_many_entries_as_fit_but_at_least_one(sizes: list[int], d
     high = data.draw(st.integers(low, len(sizes)))
     limit = data.draw(st.integers(1, 30))
     for _ in range(2):  # the second call returns the cached batch
-        batch, size = log.batch(low, high, limit)
+        batch, size = batch_of(log, low, high, limit)
         assert [entry.index for entry in batch] == list(range(low, low + len(batch)))
         assert size == sum(sizes[low - 1 : low - 1 + len(batch)])
         assert len(batch) == 1 or size <= limit
@@ -126,10 +131,10 @@ def test_a_batch_has_as_many_entries_as_fit_but_at_least_one(sizes: list[int], d
 
 def test_a_truncated_batch_is_not_cached() -> None:
     log = RaftLog(entries(1, 1, 1), 0)
-    assert [entry.term for entry in log.batch(2, 3, 99)[0]] == [1, 1]
+    assert [entry.term for entry in batch_of(log, 2, 3, 99)[0]] == [1, 1]
     log.truncate(3)
     log.append(entries(2, first=3))
-    assert [entry.term for entry in log.batch(2, 3, 99)[0]] == [1, 2]
+    assert [entry.term for entry in batch_of(log, 2, 3, 99)[0]] == [1, 2]
 
 
 @pytest.mark.parametrize(
@@ -181,7 +186,7 @@ def test_uncommitted_and_unstored_entries_are_not_removed() -> None:
 def test_removed_entries_cannot_be_read() -> None:
     log = RaftLog(entries(1, 1, 1), 3)
     log.compact(2)
-    for read in (lambda: log.entry(2), lambda: log.slice(2, 3), lambda: log.batch(2, 3, 10)):
+    for read in (lambda: log.entry(2), lambda: log.slice(2, 3), lambda: batch_of(log, 2, 3, 10)):
         with pytest.raises(InvariantViolated):
             read()
 
@@ -249,7 +254,9 @@ def compare(log: RaftLog, model: list[Entry], base: int) -> None:
         assert log.term_at(index) == expected
     for index in range(base + 1, last + 1):
         assert log.entry(index) is model[index]
-        assert log.batch(index, last, 5)[0] == log.slice(index, index + len(log.batch(index, last, 5)[0]) - 1)
+        assert batch_of(log, index, last, 5)[0] == log.slice(
+            index, index + len(batch_of(log, index, last, 5)[0]) - 1
+        )
         assert log.first_conflict(tuple(model[index:])) == (last - index + 1, False)
 
 

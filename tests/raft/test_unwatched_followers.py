@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
 from oarlock.errors import UsageError
 from oarlock.raft.config import Config
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, ReadIndex
 from oarlock.raft.send_policy import SMALL_BATCH
-from oarlock.raft.types import Entry
+from oarlock.raft.types import Configuration, Entry
 from tests.raft.alone import core, established, sent
 from tests.raft.test_off_quorum_followers import entries, propose
 
@@ -23,9 +25,9 @@ def append(raft, count=1, commit=None):
     return sent(raft)
 
 
-def follower(unwatched=True):
+def follower(unwatched=True, **settings):
     """Return a follower that has just applied index 2, and has received commit index 3."""
-    raft = core(unwatched_interval=INTERVAL)
+    raft = core(unwatched_interval=INTERVAL, **settings)
     raft.apply_policy.unwatched = unwatched
     for _ in range(3):
         append(raft)
@@ -54,7 +56,7 @@ def test_an_unwatched_follower_acknowledges_immediately_and_applies_later():
         lambda raft: append(raft, SMALL_BATCH + 1, commit=raft.log.last_index + SMALL_BATCH),
         lambda raft: raft.timeout(raft.deadline),
     ],
-    ids=["interval", "client", "end of the writes", "large batch", "election timeout"],
+    ids=["interval", "client", "end of the writes", "large batch", "timer"],
 )
 def test_what_ends_the_delay(event):
     raft = follower()
@@ -62,6 +64,14 @@ def test_what_ends_the_delay(event):
     event(raft)
     sent(raft)
     assert raft.applied_index == raft.commit_index
+
+
+def test_a_learner_that_loses_its_leader_applies_what_it_has():
+    raft = follower(configuration=Configuration(voters=(2, 3), learners=(1,)))
+    assert raft.deadline == pytest.approx(raft.now + INTERVAL)
+    raft.timeout(raft.deadline)
+    sent(raft)
+    assert (raft.applied_index, raft.deadline) == (raft.commit_index, math.inf)
 
 
 def leader(unwatched=True):
@@ -78,16 +88,29 @@ def leader(unwatched=True):
 
 @pytest.mark.parametrize(("unwatched", "interval"), [(False, SPARE), (True, INTERVAL)])
 def test_an_unwatched_off_quorum_follower_gets_entries_less_often(unwatched, interval):
-    raft = leader(unwatched)
-    assert raft.deadline == pytest.approx(raft.now + interval)
+    raft, step = leader(unwatched), 0.002
+    began = raft.now
+    while 3 not in propose(raft):
+        raft.step(AppendEntriesReply(2, 2, 1, True, raft.log.last_index, 1), raft.now)
+        sent(raft)
+        raft.now += step
+    assert interval < raft.now - began < interval + step
+
+
+def test_a_stalled_commit_only_waits_for_the_spare_interval():
+    raft = leader()
+    assert propose(raft) == {2: [5]}
+    assert raft.deadline == pytest.approx(raft.now + SPARE)
     raft.timeout(raft.deadline)
-    assert entries(sent(raft)) == {3: [4]}
+    assert entries(sent(raft)) == {3: [4, 5]}
 
 
 def test_a_large_batch_only_waits_for_the_spare_interval():
     raft = leader()
-    raft.propose([b"x"] * SMALL_BATCH, raft.now + SPARE)
-    assert len(entries(sent(raft))[3]) == SMALL_BATCH + 1
+    assert propose(raft) == {2: [5]}
+    raft.step(AppendEntriesReply(2, 2, 1, True, 5, 1), raft.now + SPARE)
+    raft.propose([b"x"] * SMALL_BATCH, raft.now)
+    assert len(entries(sent(raft))[3]) == SMALL_BATCH + 2
 
 
 def test_a_read_on_the_follower_ends_the_leaders_delay():

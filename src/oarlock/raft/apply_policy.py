@@ -27,23 +27,28 @@ class ApplyPolicy:
         self._due = -math.inf
 
     def delays(self, raft: Raft) -> bool:
-        """Whether to delay the committed entries.
-
-        The delay needs no timer: an uncommitted entry ensures that the leader sends another commit index. If
-        the leader cannot commit, its next heartbeat or the election timeout ends the delay.
-        """
+        """Whether there are committed entries that should wait for the next ones."""
         log = raft.log
         return (
             self.unwatched
             and raft.role is Role.FOLLOWER
             and raft.now < self._due
+            and log.has_committed
             and log.commit_index < log.last_index
             and log.commit_index - raft.applied_index < SMALL_BATCH
         )
 
+    def deadline(self, raft: Raft) -> float:
+        """Return when the delayed entries must be applied, or infinity if there are none."""
+        return self._due if self.delays(raft) else math.inf
+
     def take_committed(self, raft: Raft) -> tuple[tuple[Entry, ...], int]:
         """Return the entries to apply now, and their size."""
-        if not raft.log.has_committed or self.delays(raft):
+        log = raft.log
+        if not log.has_committed or self.delays(raft):
             return (), 0
         self._due = raft.now + raft.config.unwatched_interval
-        return raft.log.take_committed(raft.config.committed_bytes_max)
+        first = log.next_to_apply
+        limit, _ = log.batch_end(first, log.last_index, raft.config.committed_bytes_max)
+        committed = log.take_committed(limit)
+        return committed, log.bytes_between(first, committed[-1].index)

@@ -196,6 +196,7 @@ def update_commit(raft: Raft) -> None:
     advance_commit(raft)
     if (index := raft.log.commit_index) == previous:
         return
+    leading.send_policy.committed_at = raft.now
     leading.uncommitted_bytes -= raft.log.bytes_between(previous + 1, index)
     for progress in leading.progress.values():
         progress.off_quorum = progress.match_index < index

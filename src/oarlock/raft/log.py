@@ -102,11 +102,6 @@ class RaftLog:
         invariant(low > self.base_index, "the entries are not in the log any more")
         return tuple(self._entries[low - self.base_index - 1 : high - self.base_index])
 
-    def batch(self, low: Index, high: Index, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
-        """Return the entries that `batch_end` selects, and their size."""
-        last_index, size = self.batch_end(low, high, bytes_max)
-        return self.slice(low, last_index), size
-
     def batch_end(self, low: Index, high: Index, bytes_max: int) -> tuple[Index, int]:
         """Return the last index and the size of a batch of entries from `low` to at most `high`.
 
@@ -126,18 +121,16 @@ class RaftLog:
         """Whether `take_committed` would return entries."""
         return self.commit_index >= self.next_to_apply and self.stored_index >= self.next_to_apply
 
-    def take_committed(self, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
-        """Return the next entries for the state machine, in order and exactly once, and their size.
+    def take_committed(self, limit: Index) -> tuple[Entry, ...]:
+        """Return the next entries for the state machine, up to index `limit`, in order and exactly once.
 
         The returned entries are committed, and also durable on this member, so a state machine is never ahead
         of its own log.
         """
         high = min(self.commit_index, self.stored_index)
-        if high < self.next_to_apply:
-            return (), 0
-        committed, size = self.batch(self.next_to_apply, high, bytes_max)
+        committed = self.slice(self.next_to_apply, min(high, limit))
         self.next_to_apply += len(committed)
-        return committed, size
+        return committed
 
     def up_to_date(self, last_index: Index, last_term: Term) -> bool:
         """Whether a log that ends with this entry is at least as up-to-date as this log (3.6.1)."""

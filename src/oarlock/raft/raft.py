@@ -215,7 +215,9 @@ class Raft:
     @property
     def deadline(self) -> float:
         """When `timeout` has to be called next; infinity if never."""
-        return self.timer.deadline if self.leading is None else self.leading.deadline
+        if self.leading is not None:
+            return self.leading.deadline
+        return min(self.timer.deadline, self.apply_policy.deadline(self))
 
     @property
     def has_more(self) -> bool:

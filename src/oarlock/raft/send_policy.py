@@ -2,8 +2,8 @@
 
 - A new commit index can wait to be piggybacked on the next entries (`Config.commit_delay`).
 - A follower that was not needed for the latest commit (an *off-quorum* follower) can get several batches of
-  entries in one message (`Config.spare_interval`). The interval is longer if the follower is unwatched and
-  the batch is small (`Config.unwatched_interval`).
+  entries in one message (`Config.spare_interval`). While small batches keep committing, an unwatched
+  follower has a longer interval (`Config.unwatched_interval`).
 
 Messages to a follower are never delayed while clients of that follower are waiting for a result. Safety does
 not depend on this module.
@@ -33,6 +33,8 @@ class SendPolicy:
     def __init__(self) -> None:
         self.deadline = math.inf
         """When the earliest delayed message is due."""
+        self.committed_at = -math.inf
+        """When the commit index last advanced."""
         self._commit_due = math.inf
         self._commit_delayed = False
         """Whether the current flush has delayed a commit index."""
@@ -47,10 +49,13 @@ class SendPolicy:
         """
         if not progress.off_quorum or progress.next_index > raft.log.last_index:
             return False
-        interval = raft.config.spare_interval
+        config, sent_at = raft.config, progress.entries_sent_at
+        due = sent_at + config.spare_interval
         if progress.unwatched and raft.log.last_index - progress.next_index < SMALL_BATCH:
-            interval = max(interval, raft.config.unwatched_interval)
-        due = progress.entries_sent_at + interval
+            # If commits stall, the quorum may need this follower.
+            due = max(
+                due, min(sent_at + config.unwatched_interval, self.committed_at + config.spare_interval)
+            )
         delays = (
             raft.now < due
             and progress.state is ProgressState.REPLICATE
