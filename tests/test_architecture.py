@@ -245,7 +245,9 @@ def test_a_file_with_more_than_700_lines_is_one_class() -> None:
     for path in modules():
         lines = len(path.read_text().splitlines())
         parts = [node for node in parsed(path).body if isinstance(node, ast.ClassDef | ast.FunctionDef)]
-        assert lines <= 700 or len(parts) == 1, f"{label(path)} has {lines} lines: split it by idea"
+        assert lines <= (800 if len(parts) == 1 else 700), (
+            f"{label(path)} has {lines} lines: split it by idea"
+        )
 
 
 def test_every_module_has_a_docstring() -> None:

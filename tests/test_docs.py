@@ -58,6 +58,14 @@ def anchors(path: Path) -> set[str]:
     return set(found)
 
 
+def test_the_readme_repeats_the_figures_of_the_performance_page() -> None:
+    number = re.compile(r"\d[\d,.]*\d")
+    _, _, rest = (ROOT / "README.md").read_text().partition("**Performance.**")
+    headlines = set(number.findall(rest.partition("\n\n")[0]))
+    assert len(headlines) >= 6
+    assert headlines <= set(number.findall((ROOT / "docs/reference/performance.md").read_text()))
+
+
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name)
 def test_every_link_has_a_target(path: Path) -> None:
     for target, anchor in LINK.findall(path.read_text()):

@@ -62,10 +62,13 @@ def test_the_state_read_from_a_run_equals_that_of_the_cores(seed: int) -> None:
         assert sorted(state.in_flight) == sorted(engine.network.in_flight)
 
 
-def test_writes_succeed_despite_the_random_faults() -> None:
-    """Otherwise the absence of violations would say little."""
-    events = [event for seed in range(3) for event in advance(storm(seed), 30, seed)["events"]]
-    assert sum(event[1] == "client" and event[3]["outcome"] == "done" for event in events) > 3
+def test_no_property_is_violated_with_all_rules_enabled() -> None:
+    done, seeds = 0, range(100, scaled(105, nightly=120))
+    for seed in seeds:
+        events = advance(storm(seed), 40, seed)["events"]
+        assert [event for event in events if event[1] == "broken"] == [], f"seed {seed}"
+        done += sum(event[1] == "client" and event[3]["outcome"] == "done" for event in events)
+    assert done > len(seeds), "the faults leave the clients nothing"
 
 
 def test_the_same_commands_and_seed_give_the_same_run() -> None:

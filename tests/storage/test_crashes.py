@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from hypothesis import assume, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from oarlock.errors import CorruptLog, DiskFailure
@@ -197,14 +197,14 @@ def test_any_damage_to_any_log_is_repaired_or_reported(batches: list[Batch], dat
     offset = data.draw(st.integers(0, len(contents) - 1))
     junk = data.draw(st.binary(max_size=64))
     # Junk over both the closing record and the record before it looks exactly like a torn write.
-    assume(not (path == max(paths) and offset < contents.rfind(MAGIC) < offset + len(junk)))
+    looks_torn = path == max(paths) and offset < contents.rfind(MAGIC) < offset + len(junk)
     contents[offset : offset + len(junk)] = junk
     files.overwrite(path, bytes(contents))
     try:
         found = loaded(open_storage(files))
     except CorruptLog:
         return
-    assert found == states(batches)[-1]
+    assert found in states(batches) if looks_torn else found == states(batches)[-1]
 
 
 class FailingDisk:

@@ -35,9 +35,9 @@ def lab() -> Iterator[str]:
 class Pages:
     """Opens pages, and collects their errors. All pages use one tab, because a new tab costs a CPU second."""
 
-    def __init__(self, browser: Browser) -> None:
+    def __init__(self, browser: Browser, is_mobile: bool = False) -> None:
         self.errors: list[str] = []
-        self._page = page = browser.new_page(has_touch=True)
+        self._page = page = browser.new_page(has_touch=True, is_mobile=is_mobile)
         self._visits = 0
         page.on("pageerror", lambda error: self.errors.append(str(error)))
         page.on("console", lambda said: self.errors.append(said.text) if said.type == "error" else None)
@@ -69,6 +69,9 @@ class Pages:
         errors, self.errors = self.errors, []
         return errors
 
+    def close(self) -> None:
+        self._page.close()
+
 
 @pytest.fixture(scope="package")
 def pages(browser: Browser) -> Pages:
@@ -80,3 +83,13 @@ def open_page(pages: Pages) -> Iterator[Pages]:
     """Opens pages, and fails the test if one of them reports an error."""
     yield pages
     assert not pages.leave()
+
+
+@pytest.fixture
+def open_on_phone(browser: Browser) -> Iterator[Pages]:
+    """Like `open_page`, in a tab that honours the page's viewport tag."""
+    pages = Pages(browser, is_mobile=True)
+    yield pages
+    errors = pages.leave()
+    pages.close()
+    assert not errors

@@ -23,15 +23,17 @@ def read(page: Page, lesson: Lesson, leave: Callable[[Step], None]) -> None:
     expect(page.locator("#remember li")).to_have_text(list(lesson.remember))
 
 
-def test_a_first_visit_on_a_phone_starts_with_one_server_and_few_controls(lab: str, open_page: Pages) -> None:
-    page = open_page(lab, width=390)
+def test_a_first_visit_on_a_phone_starts_with_one_server_and_few_controls(
+    lab: str, open_on_phone: Pages
+) -> None:
+    page = open_on_phone(lab, width=390)
     expect(page.get_by_role("button")).to_have_text(["‹ Back", "Next ›", "n1"])
     read(page, basics.WHY, lambda step: turn(page, step))
     page.select_option("#lesson", safety.WHO_MAY_WIN.name)
     expect(page.locator("#rules")).to_be_hidden()
     page.get_by_role("button", name="all controls").tap()
     expect(page.locator("#rules")).to_be_visible()
-    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "the page is too wide"
+    assert page.evaluate("document.documentElement.scrollWidth <= 390"), "the page is too wide"
 
 
 def test_by_keyboard_alone(lab: str, open_page: Pages) -> None:

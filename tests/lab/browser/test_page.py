@@ -8,7 +8,7 @@ import random
 from typing import Any
 
 import pytest
-from playwright.sync_api import Route, expect
+from playwright.sync_api import Browser, Route, expect
 
 from oarlock.lab.play import play
 from oarlock.lab.run import State, state_at
@@ -16,6 +16,7 @@ from tests.lab.browser.conftest import Pages
 from tests.lab.browser.reader import go, leader, link, members, violations
 from tests.lab.storms import storm
 from tests.lab.test_release_0_1 import ring
+from tests.settings import TIMED, scaled
 
 Commands = list[tuple[float, str]]
 STORMY: Commands = [
@@ -38,6 +39,16 @@ def test_free_play_starts_a_running_cluster(lab: str, open_page: Pages) -> None:
     page.select_option("#lesson", "cluster 5")
     expect(page.locator("#ring .member")).to_have_count(5)
     expect(page.get_by_role("button", name="pause")).to_be_visible()
+
+
+def test_a_cluster_of_five_is_drawn_within_a_second_of_cpu_time(lab: str, browser: Browser) -> None:
+    with browser.new_page() as page:
+        page.goto(link(lab, [(0, "cluster 5")], 0))
+        session = page.context.new_cdp_session(page)
+        session.send("Performance.enable")
+        expect(page.locator("#ring .member")).to_have_count(5)
+        metrics = {each["name"]: each["value"] for each in session.send("Performance.getMetrics")["metrics"]}
+    assert 0 < metrics["ProcessTime"] < (1 if TIMED else math.inf)
 
 
 def test_stopping_the_leader_brings_another_and_going_back_restores_it(lab: str, open_page: Pages) -> None:
@@ -88,7 +99,7 @@ def test_any_moment_is_the_one_that_the_run_tells(lab: str, open_page: Pages) ->
     """The page's reducer and the reference in Python agree, in whatever order the moments are visited."""
     page = open_page(lab)
     dice = random.Random(12)
-    for seed in range(8):
+    for seed in range(scaled(8, nightly=20)):
         run = play(storm(seed, 10), 10, seed)
         moments = [round(dice.uniform(0, 10), 3) for _ in range(50)]
         drawn = json.loads(page.evaluate(REDUCE, json.dumps([run, moments])))

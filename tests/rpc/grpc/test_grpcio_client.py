@@ -91,14 +91,14 @@ async def test_all_kinds_of_streaming_calls() -> None:
     def work(channel: grpc.Channel) -> Any:
         words = [b"abc", b"", b"x" * 100_000]
         both = list(channel.stream_stream("/t.T/Both")(iter(words), timeout=60))
-        total = channel.stream_unary("/t.T/Sum")(iter([b"x" * 5000] * 600), timeout=60)
-        counted = list(channel.unary_stream("/t.T/Count")(b"1500", timeout=60))
+        total = channel.stream_unary("/t.T/Sum")(iter([b"x" * 1000] * 3000), timeout=60)
+        counted = list(channel.unary_stream("/t.T/Count")(b"5000", timeout=60))
         return both, total, len(counted), counted[-1]
 
     both, total, count, last = (await with_client(work))[0]
     assert both == [b"cba", b"", b"x" * 100_000]
     assert total == b"3000000"
-    assert (count, last) == (1500, b"1499")
+    assert (count, last) == (5000, b"4999")
 
 
 async def test_bug_in_a_stream_only_ends_that_call(caplog: pytest.LogCaptureFixture) -> None:

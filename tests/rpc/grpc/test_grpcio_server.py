@@ -112,16 +112,16 @@ async def test_all_kinds_of_streaming_calls(foreign: tuple[Handler, int]) -> Non
     assert await both.receive() is None
 
     total = channel.stream("/t.T/Sum")
-    for _ in range(400):
-        await total.send(b"x" * 5000)
+    for _ in range(2000):
+        await total.send(b"x" * 1000)
     await total.end_sending()
     assert await total.receive() == b"2000000"
     assert await total.receive() is None
 
     count = channel.stream("/t.T/Count")
-    await count.send(b"1500")
+    await count.send(b"5000")
     await count.end_sending()
-    assert len([message async for message in count.messages()]) == 1500
+    assert len([message async for message in count.messages()]) == 5000
     await channel.close()
 
 
