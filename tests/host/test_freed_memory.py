@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import platform
 import subprocess
 import sys
@@ -25,7 +26,9 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 def new_pages(setting: str) -> int:
     """Return how many new pages a process needs for 100 times four pieces of 1 MiB."""
     command = (sys.executable, "-c", COPY_IN_PIECES, setting)
-    return int(subprocess.run(command, capture_output=True, check=True, text=True).stdout)
+    # glibc's default, but fixed: glibc otherwise adapts it, with results that depend on the heap's layout.
+    environment = os.environ | {"MALLOC_MMAP_THRESHOLD_": str(128 << 10)}
+    return int(subprocess.run(command, env=environment, capture_output=True, check=True, text=True).stdout)
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has these options")

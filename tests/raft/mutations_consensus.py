@@ -336,7 +336,7 @@ CONSENSUS = (
     Mutation(
         "applied_before_durable",
         "Ready 4: a state machine never outruns its own log",
-        RaftLog.take_committed,
+        RaftLog.last_to_apply,
         "min(self.commit_index, self.stored_index)",
         "self.commit_index",
     ),

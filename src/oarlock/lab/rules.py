@@ -99,9 +99,9 @@ _RULES = (
         "3.5",
         "A member applies an entry once it is committed.",
         STATE_MACHINE_SAFETY,
-        "log.RaftLog.take_committed",
-        "high = min(self.commit_index, self.stored_index)",
-        "high = self.stored_index",
+        "log.RaftLog.last_to_apply",
+        "return min(self.commit_index, self.stored_index)",
+        "return self.stored_index",
     ),
     Rule(
         "previous_term_not_checked",

@@ -119,16 +119,18 @@ class RaftLog:
     @property
     def has_committed(self) -> bool:
         """Whether `take_committed` would return entries."""
-        return self.commit_index >= self.next_to_apply and self.stored_index >= self.next_to_apply
+        return self.last_to_apply() >= self.next_to_apply
+
+    def last_to_apply(self) -> Index:
+        """Return the index of the last entry that may be applied: it is committed, and durable here.
+
+        A state machine is therefore never ahead of its own log.
+        """
+        return min(self.commit_index, self.stored_index)
 
     def take_committed(self, limit: Index) -> tuple[Entry, ...]:
-        """Return the next entries for the state machine, up to index `limit`, in order and exactly once.
-
-        The returned entries are committed, and also durable on this member, so a state machine is never ahead
-        of its own log.
-        """
-        high = min(self.commit_index, self.stored_index)
-        committed = self.slice(self.next_to_apply, min(high, limit))
+        """Return the next entries for the state machine, up to index `limit`, in order and exactly once."""
+        committed = self.slice(self.next_to_apply, min(self.last_to_apply(), limit))
         self.next_to_apply += len(committed)
         return committed
 
