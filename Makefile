@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 # More workers than two cores can run, because tests with real processes spend much of their time waiting.
-JOBS ?= 6
+JOBS ?= 4
 PYTEST := $(BIN)/python -m pytest --dist worksteal -q -rsfE
 TESTS ?=
 
@@ -12,7 +12,7 @@ TESTS ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo lint quick test coverage timings check package bench sim site site-check proto clean
+.PHONY: help setup demo lint quick test mutations coverage timings check package bench sim site site-check proto clean
 
 help: ## Show the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -39,9 +39,12 @@ lint: $(READY) ## Lint, spelling and types.
 quick: lint ## Lint, types and the fast tests: about a minute.
 	$(PYTEST) -n 2 -m "not slow"
 
-test: $(READY) ## Run all tests, with fixed seeds.
+test: $(READY) ## Run the product's tests, with fixed seeds. TESTS=tests/raft runs a part.
 	@$(BIN)/python -m compileall -q -j 0 src
-	$(PYTEST) -n $(JOBS) $(TESTS)
+	$(PYTEST) -n $(JOBS) $(or $(TESTS),-m "not mutations and not types")
+
+mutations: $(READY) ## Test the tests: the simulator and the random schedules must find each planted bug.
+	$(PYTEST) -n 2 -m mutations tests/sim/test_planted.py tests/raft/test_schedules.py
 
 coverage: $(READY) ## Measure branch coverage, and write htmlcov/. TESTS=tests/raft runs a part.
 	$(PYTEST) -n $(JOBS) --timeout 1800 --cov --cov-report=term --cov-report=html $(TESTS)
@@ -49,8 +52,8 @@ coverage: $(READY) ## Measure branch coverage, and write htmlcov/. TESTS=tests/r
 timings: $(READY) ## Check the time limits that depend on the machine. It has to be idle.
 	TIMED=1 $(PYTEST) $$(grep -rlE --include='test_*.py' 'comes_below|TIMED' tests | sort)
 
-check: lint ## Lint, types, layering.
-	$(BIN)/python -m pytest -q tests/test_architecture.py
+check: lint ## Lint, types (of the guides' programs, too), layering.
+	$(BIN)/python -m pytest -q tests/test_architecture.py tests/test_typing.py
 
 package: $(READY) ## Build the package, install it elsewhere, and try it.
 	$(BIN)/python scripts/check_package.py

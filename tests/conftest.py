@@ -151,7 +151,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 _LONGEST = (
     *("batteries/test_storm.py", "sim/test_determinism.py", "runtime/test_small_disks.py"),
-    *("runtime/test_snapshots.py", "sim/test_seeds.py", "lab/browser/test_novice.py", "test_typing.py"),
+    *("runtime/test_snapshots.py", "sim/test_seeds.py", "lab/browser/test_novice.py"),
     *("integration/test_lagging.py", "remote/test_faults.py", "integration/test_ordeal.py"),
     *("integration/test_flow_control.py", "integration/test_majority_lost.py", "storage/test_damage.py"),
     *("integration/test_leases.py", "integration/test_tls.py", "integration/test_upgrade.py"),

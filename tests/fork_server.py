@@ -102,8 +102,9 @@ class ForkServers:
     def get(self, environment: Mapping[str, str]) -> ForkServer:
         """Return the server whose forks behave like a new interpreter with this environment."""
         variables = {name: value for name, value in environment.items() if _is_pythons(name)}
+        turn = 0 if "PYTHONPATH" in variables else next(self._turns)  # earlier releases are not under test
         return self._servers.setdefault(
-            (next(self._turns), frozenset(variables.items())), ForkServer(self._environment | variables)
+            (turn, frozenset(variables.items())), ForkServer(self._environment | variables)
         )
 
     def close(self) -> None:

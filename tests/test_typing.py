@@ -15,6 +15,8 @@ from mypy import api
 
 from tests.test_docs import ROOT, blocks
 
+pytestmark = pytest.mark.types
+
 OTHERS = re.compile(r"pysyncobj|import etcd3|kazoo|\(storm\)")
 """Programs for other libraries, and tests without annotations."""
 

@@ -111,6 +111,7 @@ def test_clusters_that_start_small_violate_no_property(size: int) -> None:
                 pytest.fail(f"seed {seed}, {name}, {size} members: {type(error).__name__}: {error}")
 
 
+@pytest.mark.mutations
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=[mutation.name for mutation in MUTATIONS])
 def test_the_schedules_detect_a_broken_rule(mutation: Mutation) -> None:
     with broken(mutation):
@@ -131,6 +132,7 @@ def test_a_mutation_that_is_invalid_code_does_not_count_as_detected() -> None:
         test_the_schedules_detect_a_broken_rule(invalid)
 
 
+@pytest.mark.mutations
 @pytest.mark.parametrize("mutation", HARMLESS, ids=[mutation.name for mutation in HARMLESS])
 def test_harmless_mutations_violate_no_property(mutation: Mutation) -> None:
     with broken(mutation):

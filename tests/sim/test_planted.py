@@ -64,6 +64,7 @@ ASKED_FOR = (
 )
 
 
+@pytest.mark.mutations
 @pytest.mark.parametrize("planted", FOUND, ids=lambda planted: planted.name)
 def test_a_planted_bug_is_caught(planted: Planted, rewrite: bool) -> None:
     report = caught(planted, SEEDS, DRAWS)
