@@ -19,8 +19,9 @@ help: ## Show the targets.
 
 setup: $(READY) ## Create .venv with the pinned development environment.
 
+# An existing environment keeps its interpreter: creating it again with another one would mix the two.
 $(READY): pyproject.toml requirements/dev.txt
-	$(PYTHON) -m venv $(VENV)
+	test -x $(BIN)/pip || $(PYTHON) -m venv --clear $(VENV)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r requirements/dev.txt
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --editable .
 	@touch $(READY)
