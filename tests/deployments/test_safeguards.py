@@ -282,7 +282,8 @@ def test_a_shared_member_restarts_with_the_code_of_new_workers(
 
     def start(release: int) -> subprocess.Popen[str]:
         (directory := tmp_path / places[release]).mkdir(exist_ok=True)
-        (directory / "app.py").write_text(APP.format(release))
+        # Python reuses cached bytecode if the source has the same size and was written in the same second.
+        (directory / "app.py").write_text(APP.format(release) + "\n" * release)
         (directory / "worker.py").write_text(WORKER)
         command = [sys.executable, "-B", directory / "worker.py", tmp_path / "a", url]
         return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
