@@ -45,7 +45,7 @@ test: $(READY) ## Run the product's tests, with fixed seeds. TESTS=tests/raft ru
 	$(PYTEST) -n $(JOBS) $(or $(TESTS),-m "not mutations and not types")
 
 mutations: $(READY) ## Test the tests: the simulator and the random schedules must find each planted bug.
-	$(PYTEST) -n 2 -m mutations tests/sim/test_planted.py tests/raft/test_schedules.py
+	$(PYTEST) -n 2 -m mutations $$(grep -rl --include='test_*.py' 'mark.mutations' tests | sort)
 
 coverage: $(READY) ## Measure branch coverage, and write htmlcov/. TESTS=tests/raft runs a part.
 	$(PYTEST) -n $(JOBS) --timeout 1800 --cov --cov-report=term --cov-report=html $(TESTS)

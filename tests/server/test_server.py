@@ -213,6 +213,7 @@ async def test_a_page_that_the_disk_did_not_store_causes_a_rebuild_of_the_store(
     monkeypatch.setattr(write_back, "write_range", fail)
     monkeypatch.setattr(write_back, "changed_bytes", lambda thread: 2 * write_back.FEW_BYTES)
     monkeypatch.setattr(write_back, "ENTRY_BYTES_MAX", 1 << 30)
+    monkeypatch.setattr(write_back, "REST_SECONDS", 0.0)
     server = Server(replace(settings, unsafe_no_fsync=False))
     await server.start()
     try:

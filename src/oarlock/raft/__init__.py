@@ -13,9 +13,9 @@ provides the clock, disk, network and randomness::
 
 Figure 2 of the paper, rule by rule::
 
-    State          currentTerm, votedFor, log are persistent   types.HardState, raft.Raft.send_after_stored
+    State          currentTerm, votedFor, log are persistent   raft.Raft.term, .voted_for, .log; durability
                    commitIndex, lastApplied                    log.RaftLog.commit_index, .next_to_apply
-                   nextIndex, matchIndex                       leader.start
+                   nextIndex, matchIndex                       progress.Progress.next_index, .match_index
     AppendEntries  1. reject a stale term                      term_rule.reject_stale
                    2. reject if the previous entry differs     follower.append_entries
                    3. delete conflicts, 4. append new entries  follower._store_entries
@@ -26,14 +26,12 @@ Figure 2 of the paper, rule by rule::
                    adopt a later term                          term_rule.adopt_term
     Followers      reply to the leader                         follower.acknowledge
                    restart the election timer on contact       follower.follow
-                   campaign when the timer expires             candidate.must_campaign
+                   campaign when the timer expires             candidate.tick_election
     Candidates     start an election                           raft.Raft._start_election
-                   request votes                               candidate.request_votes
                    become leader with a majority               candidate.count_vote
                    yield to a new leader                       follower.follow
-                   campaign again when the timer expires       candidate.must_campaign
-    Leaders        keep a heartbeat timer                      leader.tick_heartbeat
-                   send heartbeats                             replication.send_heartbeat
+                   campaign again when the timer expires       candidate.tick_election
+    Leaders        send heartbeats, at first and periodically  leader.start, leader.tick_heartbeat
                    append commands                             leader.append_commands
                    send entries from nextIndex on              replication.replicate
                    on success, advance matchIndex              progress.Progress.acknowledged
@@ -42,7 +40,7 @@ Figure 2 of the paper, rule by rule::
 
 Each extension has its own module: `pre_vote`, `reads`, `transfer`, `reconfiguration`, `snapshots`,
 `buffered_entries`, `send_policy` and `apply_policy`. The `step` function of each role dispatches each message
-to the right module. An extension may intervene in the caller of a rule: `Raft.timeout`, for example, runs a
+to the right module. An extension may run before or after a rule: `Raft.campaign`, for example, holds a
 pre-vote before it starts an election.
 """
 

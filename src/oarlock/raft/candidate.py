@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
-
-from msgspec.structs import replace
 
 from oarlock.raft import follower
 from oarlock.raft.messages import (
@@ -29,19 +28,28 @@ if TYPE_CHECKING:
 # ---- Figure 2
 
 
-def must_campaign(raft: Raft) -> bool:
-    """Whether this follower or candidate must start an election, because its election timer has expired."""
-    return raft.now >= raft.timer.deadline
+def tick_election(raft: Raft) -> None:
+    """Campaign if the election timer of this follower or candidate has expired."""
+    if raft.now >= raft.timer.deadline:
+        raft.campaign()
 
 
-def request_votes(raft: Raft, request: RequestVote) -> None:
+def request_votes(raft: Raft, make_request: Callable[..., RequestVote]) -> None:
     """Send RequestVote to the other voters once this member's own vote is durable.
 
     If a candidate sent RequestVote before its own vote was durable, it could forget its vote in a crash, and
     win the same term again with a shorter log.
     """
     for peer in raft.other_voters:
-        raft.send_after_stored(replace(request, to=peer))
+        raft.send_after_stored(
+            make_request(
+                term=raft.term,
+                sender=raft.id,
+                to=peer,
+                last_log_index=raft.log.last_index,
+                last_log_term=raft.log.last_term,
+            )
+        )
 
 
 def count_vote(raft: Raft, voter: NodeId, granted: bool) -> VoteResult:

@@ -36,7 +36,7 @@ from oarlock.raft.messages import (
 from oarlock.raft.progress import Progress, ProgressState
 from oarlock.raft.quorum import agreed
 from oarlock.raft.reasons import Reason
-from oarlock.raft.types import NOBODY, Entry, EntryKind, Index, Milliseconds, NodeId
+from oarlock.raft.types import NOBODY, Entry, EntryKind, Index, NodeId, Term
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
@@ -45,28 +45,28 @@ if TYPE_CHECKING:
 
 
 def start(raft: Raft) -> None:
-    """Initialize the leader's state after an election: each `next_index` points past the end of the log."""
+    """After an election, point each `next_index` past the end of the log, and send the first heartbeats."""
     next_index = raft.log.last_index + 1
     progress = {peer: Progress(next_index, raft.now) for peer in raft.configuration.ids if peer != raft.id}
     leading = LeaderState(progress, next_index, raft.now, raft.now + raft.config.heartbeat_interval)
+    leading.queue_heartbeats(raft.now)
     raft.leading = leading
 
 
 def tick_heartbeat(raft: Raft) -> bool:
-    """Return whether heartbeats are due, and if so, restart the heartbeat timer."""
+    """Send heartbeats to all followers if the heartbeat timer has expired. Return whether it had."""
     leading = leading_of(raft)
     if raft.now < leading.heartbeat_due:
         return False
     leading.heartbeat_due = raft.now + raft.config.heartbeat_interval
+    leading.queue_heartbeats(raft.now)
     return True
 
 
-def append_commands(raft: Raft, commands: Sequence[bytes], time: Milliseconds) -> Index:
+def append_commands(raft: Raft, commands: Sequence[bytes]) -> Index:
     """Append clients' commands to the log as entries of the current term, and return the first index."""
-    first, term, kind = raft.log.last_index + 1, raft.term, EntryKind.COMMAND
-    log_changes.append(
-        raft, [Entry(index, term, kind, command, time) for index, command in enumerate(commands, first)]
-    )
+    first = raft.log.last_index + 1
+    log_changes.append(raft, _new_entries(raft, first, raft.term, commands))
     return first
 
 
@@ -133,7 +133,6 @@ def timeout(raft: Raft) -> None:
     stamp(raft)
     raft.clock.led_at = _quorum_heard_at(raft)
     if tick_heartbeat(raft):
-        leading.new_round(raft.now)  # `flush` sends the heartbeats
         snapshot_sources.seek(raft)
     transfer.timeout(raft)
 
@@ -261,7 +260,13 @@ def propose(raft: Raft, commands: Sequence[bytes]) -> Index:
             f"and the limit is {raft.config.uncommitted_bytes_max}"
         )
     leading.uncommitted_bytes += size
-    return append_commands(raft, commands, stamp(raft))
+    return append_commands(raft, commands)
+
+
+def _new_entries(raft: Raft, first: Index, term: Term, commands: Sequence[bytes]) -> list[Entry]:
+    """Return an entry for each command, stamped with the cluster time."""
+    kind, time = EntryKind.COMMAND, stamp(raft)
+    return [Entry(index, term, kind, command, time) for index, command in enumerate(commands, first)]
 
 
 def has_quorum(raft: Raft) -> bool:

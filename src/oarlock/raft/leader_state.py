@@ -58,12 +58,12 @@ class LeaderState:
         entry is committed (6.4, 4.1)."""
         self.heartbeat_due = heartbeat_due
         self.send_policy = SendPolicy()
-        self.round = 1
+        self.round = 0
         """The latest confirmation round."""
         self.round_flushed = 0
         """The number of the latest heartbeat round that was sent to confirm leadership. A new read must wait
         until a quorum acknowledges a later heartbeat round."""
-        self.rounds_begun: deque[tuple[int, float]] = deque(((1, now),), maxlen=_ROUNDS_MAX)
+        self.rounds_begun: deque[tuple[int, float]] = deque(maxlen=_ROUNDS_MAX)
         """Heartbeat rounds that no quorum has acknowledged yet, as (number, start time). The oldest rounds
         are dropped if there are too many."""
         self.lease_from = -math.inf
@@ -101,10 +101,10 @@ class LeaderState:
         if peer in self.progress:
             self.progress[peer].awaited_index = max(self.progress[peer].awaited_index, index)
 
-    def new_round(self, now: float) -> None:
-        """Start a heartbeat round to confirm leadership.
+    def queue_heartbeats(self, now: float) -> None:
+        """Make the next `leader.flush` send every follower an AppendEntries, with or without entries.
 
-        The next messages to followers carry the round number.
+        Each such round of heartbeats has a number, so that the replies can confirm leadership for reads.
         """
         self.round += 1
         self.rounds_begun.append((self.round, now))

@@ -13,6 +13,7 @@ from __future__ import annotations
 import math
 import random as random_module
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 
 from oarlock.errors import InvariantViolated, NotLeader, invariant
 from oarlock.raft import (
@@ -287,8 +288,8 @@ class Raft:
         self.now = now
         if self.role is Role.LEADER:
             leader.timeout(self)
-        elif candidate.must_campaign(self):
-            pre_vote.start(self)  # calls `become_candidate` if the election can be won
+        else:
+            candidate.tick_election(self)
 
     def hold_back(self) -> None:
         """Suspend the election timer, so that this member does not campaign until `begin` is called."""
@@ -325,7 +326,7 @@ class Raft:
         self.now = now
         if self.role is Role.LEADER:
             return not leader.has_quorum(self) or self.durable.stalled(now)
-        return candidate.must_campaign(self)
+        return now >= self.timer.deadline
 
     def propose(self, commands: Sequence[bytes], now: float) -> Index:
         """Append commands to the log and replicate them, if this member is the leader.
@@ -526,6 +527,10 @@ class Raft:
         if changed:
             self._trace_role(reason, detail)
 
+    def campaign(self) -> None:
+        """Run for leader: hold a pre-vote, which calls `become_candidate` if the election can be won."""
+        pre_vote.start(self)
+
     def become_pre_candidate(self) -> None:
         """Check whether this member could win an election, before a new term disrupts the others (9.6)."""
         self._leave_for(Role.PRE_CANDIDATE)
@@ -540,25 +545,18 @@ class Raft:
         Args:
             transfer: whether this is a leadership transfer (3.10), which skips the PreVote.
         """
-        self._start_election(Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON)
-        request = RequestVote(
-            term=self.term,
-            sender=self.id,
-            to=NOBODY,
-            last_log_index=self.log.last_index,
-            last_log_term=self.log.last_term,
-            transfer=transfer,
-        )
-        candidate.request_votes(self, request)
+        reason = Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON
+        self._start_election(reason, partial(RequestVote, transfer=transfer))
 
-    def _start_election(self, reason: Reason) -> None:
-        """Increment the term, vote for this member, and restart the election timer (3.4)."""
+    def _start_election(self, reason: Reason, make_request: Callable[..., RequestVote]) -> None:
+        """Increment the term, vote for this member, restart the timer, and request the other votes (3.4)."""
         self._leave_for(Role.CANDIDATE)
         self.term += 1
         self.voted_for = self.id
         self._set_leader(NOBODY)
         self.rearm_election()
         self._trace_role(reason)
+        candidate.request_votes(self, make_request)
 
     def become_leader(self) -> None:
         """Become the leader of the term in which this member was elected."""

@@ -55,7 +55,7 @@ def _register(raft: Raft, context: int, requester: NodeId) -> None:
         answer(raft, context, requester, raft.commit_index)
         return
     if leading.round_flushed == leading.round:
-        leading.new_round(raft.now)
+        leading.queue_heartbeats(raft.now)
     leading.reads.append((leading.round, context, requester, raft.commit_index))
 
 
