@@ -44,3 +44,9 @@ def test_the_fixed_seeds_include_every_accident_and_every_kind_of_fault() -> Non
     plans = [plan for workload in WORKLOADS for plan in short_plans(workload, FIRST_SEED)]
     assert {plan.accident for plan in plans} == set(ACCIDENTS)
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS)
+
+
+def test_a_slow_watcher_does_not_read_the_closed_store_of_a_removed_member() -> None:
+    with quiet():
+        outcome = run_plan(draw(26_411_261))
+    assert outcome.passed, outcome.failure

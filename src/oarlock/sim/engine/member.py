@@ -284,7 +284,11 @@ class SimMember(Application):
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         """Run a background task until the process exits. The member must be ready."""
-        self._parts.callback(asyncio.get_running_loop().create_task(task).cancel)
+        self.at_close(asyncio.get_running_loop().create_task(task).cancel)
+
+    def at_close(self, callback: Callable[[], object]) -> None:
+        """Call `callback` before the member closes its state machine. The member must be ready."""
+        self._parts.callback(callback)
 
     async def _run(self, loop: ProcessLoop) -> None:
         """Run the process from start to end, as `oarlock.server.serve` does."""

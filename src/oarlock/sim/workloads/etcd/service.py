@@ -224,6 +224,7 @@ class Service:
     def _listen(self, request: WatchAll) -> Watch:
         self._evidence.watches.append(watch := Watch(self.name, request.revision, request.pause))
         self._hub.add(watch)
+        self._member.at_close(partial(self._hub.remove, watch))  # a server ends its streams first, too
         return watch
 
 
