@@ -176,6 +176,20 @@ async def test_a_call_that_is_cancelled_right_after_its_end_counts_as_successful
     assert (counter.in_flight, sum(counter.failed.values()), repeater.handled) == (0, 0, [])
 
 
+async def test_calls_that_end_together_all_get_their_status(served: Served) -> None:
+    repeater, server, channel = served
+    for _ in range(2):
+        cancelled, *others = streams = [channel.stream(METHOD) for _ in range(3)]
+        for stream in streams:
+            await stream.send(b"one")
+            assert await stream.receive() == b"one"
+        for stream in streams:
+            stream.send_data(b"", end=True)
+        cancelled.cancel()
+        assert [await stream.receive() for stream in others] == [None, None]
+    assert (server.count()[METHOD].in_flight, repeater.handled) == (0, [])
+
+
 async def test_calls_that_are_cancelled_after_their_end_are_no_flood_of_resets() -> None:
     repeater, server = Repeater(), Server(limits=Limits(max_resets=10))
     server.add_stream(METHOD, repeater.handle, repeater.early)

@@ -10,6 +10,7 @@ import socket
 import weakref
 
 import pytest
+from h2.events import ResponseReceived
 
 from oarlock.errors import OarlockError, UsageError
 from oarlock.rpc.grpc import Call, Channel, Limits, RpcError, Server, ServerStream, StatusCode
@@ -273,6 +274,23 @@ async def test_compressed_requests_are_refused_when_they_decompress_to_too_much(
         assert connection.held > 900_000
         refused = dict.fromkeys(range(7, 21, 2), ErrorCode.REFUSED_STREAM)
         assert reset_codes(everything(connection)) == refused, "refused streams are safe to retry"
+
+
+@pytest.mark.parametrize("method", ["Echo", "Both"])
+@pytest.mark.parametrize("encoding", [[], [("grpc-encoding", "gzip")]])
+async def test_the_accepted_encodings_are_listed_for_a_client_that_names_one(
+    method: str, encoding: list[tuple[str, str]]
+) -> None:
+    async with serving() as (_, server, _port):
+        connection, client = server._listener.new_connection(), h2_client()
+        names = {":method": "POST", ":scheme": "http", ":path": f"/t.T/{method}", ":authority": "x"}
+        client.send_headers(1, [*names.items(), ("content-type", "application/grpc"), *encoding])
+        client.send_data(1, bytes(5), end_stream=True)
+        connection.receive_data(client.data_to_send())
+        await asyncio.gather(*server.tasks)
+        events = client.receive_data(everything(connection))
+        [headers] = [dict(event.headers) for event in events if isinstance(event, ResponseReceived)]
+        assert headers.get("grpc-accept-encoding") == ("identity,gzip" if encoding else None)
 
 
 async def test_invalid_metadata_is_refused_at_once() -> None:

@@ -57,6 +57,7 @@ class CallContext:
         self.wheel = TimerWheel()
         self.tasks: dict[asyncio.Task[None], ServedStream] = {}
         self.early: dict[ServedStream, None] = {}
+        self._finishing: list[ServedStream] = []
         self._loop: asyncio.AbstractEventLoop | None = None
 
     @property
@@ -72,6 +73,18 @@ class CallContext:
         self.tasks[task] = stream
         task.add_done_callback(self.tasks.pop)
         return task
+
+    def finish_soon(self, stream: ServedStream) -> None:
+        """End a call with status OK in the next iteration of the event loop, unless it has ended by then."""
+        if not self._finishing:  # one callback for all calls, because callbacks are expensive
+            self.loop.call_soon(self._finish)
+        self._finishing.append(stream)
+
+    def _finish(self) -> None:
+        streams, self._finishing = self._finishing, []
+        for stream in streams:
+            if not stream.over:
+                stream.finish()
 
 
 async def _serve(stream: ServedStream, handler: StreamHandler) -> None:

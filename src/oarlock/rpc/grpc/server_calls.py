@@ -26,15 +26,12 @@ from oarlock.rpc.http2.frames import FrameTemplate
 from oarlock.rpc.http2.hpack import HeaderBlock, encode_stateless
 from oarlock.rpc.http2.stream import Stream
 
-_HEADERS: Final = encode_stateless(
-    [
-        (b":status", b"200"),
-        (b"content-type", b"application/grpc"),
-        (b"grpc-accept-encoding", ACCEPTED_ENCODINGS),
-    ]
-)
+_HEADERS: Final = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+_ENCODINGS: Final = (b"grpc-accept-encoding", ACCEPTED_ENCODINGS)
 _OK_TRAILERS: Final = encode_stateless([(b"grpc-status", b"0")])
-_OK: Final = FrameTemplate(_HEADERS, _OK_TRAILERS)
+_OK: Final = FrameTemplate(encode_stateless(_HEADERS), _OK_TRAILERS)
+_OK_WITH_ENCODINGS: Final = FrameTemplate(encode_stateless([*_HEADERS, _ENCODINGS]), _OK_TRAILERS)
+"""For requests that name an encoding. Other clients would decode the extra header for nothing."""
 _MAX_STATUS_MESSAGE: Final = 4096  # characters of grpc-message; clients limit their header lists to 8 KiB
 SHARE_BYTES_MIN: Final = 16 * 1024  # bytes (one frame); a smaller shared suffix is simply copied
 _INFLATED_PER_STRIKE: Final = 64 * 1024  # bytes whose decompression costs as much as one useless frame
@@ -94,10 +91,14 @@ class GrpcCall(Stream):
             (b"grpc-message", encode_message(message[:_MAX_STATUS_MESSAGE])),
         ]
         if code == StatusCode.UNIMPLEMENTED:
-            trailers.append((b"grpc-accept-encoding", ACCEPTED_ENCODINGS))
+            trailers.append(_ENCODINGS)
         if not self._headers_sent:  # gRPC's "Trailers-Only"
-            trailers[:0] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+            trailers[:0] = _HEADERS
         self.send_headers(encode_stateless(trailers), end=True)
+
+    def _send_initial_headers(self) -> None:
+        self._headers_sent = True
+        self.send_headers((_OK_WITH_ENCODINGS if self.route.encoding else _OK).block)
 
     def crashed(self, error: Exception) -> None:
         """End the call after its handler raised an error."""
@@ -166,7 +167,8 @@ class UnaryCall(GrpcCall):
         if self._bucket or self._kept or self.began:
             self.release()
         output = self.connection.output
-        output.message(self, _OK, PREFIX.pack(0, len(message)), message)
+        template = _OK_WITH_ENCODINGS if self.route.encoding else _OK
+        output.message(self, template, PREFIX.pack(0, len(message)), message)
         if output.queued and output.overflowing:  # check now: one iteration may complete thousands of calls
             self.connection.fail(
                 Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read")
@@ -183,8 +185,7 @@ class UnaryCall(GrpcCall):
         self._kept += held
         self.connection.kept += held
         self._drained = drained = asyncio.Event()
-        self._headers_sent = True
-        self.send_headers(_HEADERS)
+        self._send_initial_headers()
         self.send_data(PREFIX.pack(0, size))
         for part in parts:
             self.send_data(part)
@@ -361,7 +362,7 @@ class StreamingCall(StreamBase, GrpcCall):
                 self._response_pending = False
         elif idle and end and not data and self._headers_sent:
             # etcd's client cancels the call right after this frame, which makes the trailers unnecessary.
-            route.host.loop.call_soon(self.finish)
+            route.host.finish_soon(self)
             return
         self._gather(data, end)
 
@@ -407,10 +408,6 @@ class StreamingCall(StreamBase, GrpcCall):
         else:
             self.send_data(head)
             self.send_data(shared)
-
-    def _send_initial_headers(self) -> None:
-        self._headers_sent = True
-        self.send_headers(_HEADERS)
 
     # ---- Closing
 

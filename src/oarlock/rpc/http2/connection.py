@@ -310,10 +310,10 @@ class Connection:
     def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
             raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM is not four bytes")
-        if not stream_id or self.is_idle(stream_id):
-            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM on idle stream {stream_id}")
         stream = self.streams.get(stream_id)
         if stream is None:
+            if not stream_id or self.is_idle(stream_id):
+                raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM on idle stream {stream_id}")
             self.strike()
             return
         code = int.from_bytes(payload, "big")

@@ -29,12 +29,12 @@ class ErrorCode(IntEnum):
     HTTP_1_1_REQUIRED = 0xD
 
 
+_NAMES = {code.value: code.name for code in ErrorCode}  # much faster than calling the enum
+
+
 def code_name(code: int) -> str:
     """Return the name of an error code, or its number if the code is unknown."""
-    try:
-        return ErrorCode(code).name
-    except ValueError:
-        return f"code {code:#x}"
+    return _NAMES.get(code) or f"code {code:#x}"
 
 
 class Http2Error(OarlockError):
