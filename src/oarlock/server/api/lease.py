@@ -23,7 +23,6 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Call, RpcError, Server, ServerCall, ServerStream
 from oarlock.server.api.errors import LEASE_TTL_TOO_LARGE, NO_SPACE, failure, status_of
 from oarlock.server.api.handlers import awaited, parsed
-from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.api.scheduling.worker import Worker
 from oarlock.server.api.service_base import Service, ServiceContext
@@ -55,7 +54,9 @@ TTL_MAX = 9_000_000_000
 IN_FLIGHT_MAX = 10_000
 """Maximum keepalives in flight per stream. At the limit, the server stops reading from the stream."""
 BATCH_SECONDS = 0.005
-"""Minimum interval between two batches of renewals. A renewal after a longer pause does not wait."""
+"""Minimum interval between two batches of renewals."""
+FILL_SECONDS = 0.05
+"""How long after the previous batch a batch may wait to reach its target size."""
 TIMEOUT_SECONDS = 2.5
 """Timeout of a renewal.
 
@@ -63,11 +64,7 @@ The timeout is short, so that a client can usually retry on another member befor
 election usually finishes within the timeout.
 """
 
-_REQUEST_BYTES = 11
-"""Maximum encoded size of a keepalive request that contains only a lease ID."""
-
 _KeepAliveRequest = rpc_pb2.LeaseKeepAliveRequest.FromString
-_KeepAliveResponse = rpc_pb2.LeaseKeepAliveResponse
 Result = TypeVar("Result")
 OnRenewed = Callable[[int, int, LeaseResult | BaseException], None]
 """The callback for a renewal.
@@ -86,6 +83,8 @@ class LeaseService(Service):
         if self._limits.unlogged_renewals:
             self._unlogged = UnloggedRenewals(self._store, self._replica, self._limits.timeout)
         self._renewals = RenewalBatcher(self._store, self._replica, self._unlogged)
+        self._renewal = rpc_pb2.LeaseKeepAliveResponse()
+        """Reused for every response, which is faster than creating a message."""
         self._worker = Worker()
 
     def register(self, server: Server) -> None:
@@ -122,7 +121,7 @@ class LeaseService(Service):
 
     async def keep_alive(self, stream: ServerStream) -> None:
         """Renew leases. Requests are pipelined, because one client may keep thousands of leases alive."""
-        client: _KeepAliveStream = stream.begun or _KeepAliveStream(stream, self._headers)
+        client: _KeepAliveStream = stream.begun or _KeepAliveStream(stream, self._encode_renewal)
         if client.problem is not None:
             raise RpcError(*status_of(client.problem))
         client.handler = asyncio.current_task()
@@ -143,17 +142,20 @@ class LeaseService(Service):
         """Fast path: start a renewal without a task if auth is disabled. Return whether it was started."""
         if self._store.auth is not None:
             return False  # the caller has to be authorized first
-        client: _KeepAliveStream = stream.begun or _KeepAliveStream(stream, self._headers)
-        if message != client.request:
-            try:
-                client.requested_id = _KeepAliveRequest(message).ID
-            except DecodeError:
-                return False
-            client.request = message if len(message) <= _REQUEST_BYTES else None
+        try:
+            lease_id = _KeepAliveRequest(message).ID
+        except DecodeError:
+            return False
+        client: _KeepAliveStream = stream.begun or _KeepAliveStream(stream, self._encode_renewal)
         stream.begun = client
         client.in_flight += 1
-        self._renewals.add(client.requested_id, client.renewed)
+        self._renewals.add(lease_id, client.renewed)
         return True
+
+    def _encode_renewal(self, lease_id: int, ttl: int, revision: int) -> bytes:
+        response = self._renewal
+        response.ID, response.TTL = lease_id, ttl
+        return self._headers.encode(revision) + response.SerializeToString()
 
     # ---- Queries
 
@@ -217,7 +219,11 @@ class LeaseService(Service):
 
 
 class RenewalBatcher:
-    """Batches the lease renewals of all clients for a few milliseconds.
+    """Batches the lease renewals of all clients.
+
+    A command costs the cluster about as much as a hundred renewals, so a batch waits until it has reached a
+    target size: half of the most renewals that were recently in flight. The members then work on one half
+    while the clients work on the other, and a few clients do not wait for renewals that never come.
 
     Args:
         unlogged: handles the renewals that need not be logged. If `unlogged` is None, every renewal goes
@@ -229,22 +235,35 @@ class RenewalBatcher:
         self._replica = replica
         self._unlogged = unlogged
         self._waiting: list[tuple[int, OnRenewed]] = []
-        self._next_send = -inf
+        self._sent_at = -inf
+        self._in_flight = 0
+        """Number of renewals that were proposed and have no result yet."""
+        self._target = 1
 
     def add(self, lease_id: int, on_done: OnRenewed) -> None:
         waiting = self._waiting
         waiting.append((lease_id, on_done))
-        if len(waiting) == 1:
-            loop = asyncio.get_running_loop()
-            loop.call_later(min(max(self._next_send - loop.time(), 0), BATCH_SECONDS), self._send, waiting)
-        elif len(waiting) == BATCH_MAX:
+        size = len(waiting)
+        if size == BATCH_MAX:
             self._send(waiting)
+        elif size == self._target:
+            self._send_after(BATCH_SECONDS)
+        elif size == 1:
+            self._send_after(FILL_SECONDS)
+
+    def _send_after(self, interval: float) -> None:
+        """Send the current batch once `interval` has passed since the previous one."""
+        loop = asyncio.get_running_loop()
+        delay = min(max(self._sent_at + interval - loop.time(), 0), interval)
+        loop.call_later(delay, self._send, self._waiting)
 
     def _send(self, waiting: list[tuple[int, OnRenewed]]) -> None:
         if waiting is not self._waiting:
             return  # the batch filled up and was already sent
         self._waiting = []
-        self._next_send = asyncio.get_running_loop().time() + BATCH_SECONDS
+        self._sent_at = asyncio.get_running_loop().time()
+        lowest = self._target if len(waiting) >= self._target else self._target // 2
+        self._target = max(lowest, (self._in_flight + len(waiting)) // 2)
         if self._unlogged is None:
             self._log(waiting)
         else:
@@ -271,11 +290,13 @@ class RenewalBatcher:
             self._log(to_log)
 
     def _log(self, waiting: list[tuple[int, OnRenewed]]) -> None:
+        self._in_flight += len(waiting)
         request = KeepAlive(tuple([lease_id for lease_id, _ in waiting]))
         command = LEASE_KEEP_ALIVE + msgspec.msgpack.encode(request)
         self._replica.propose(command, partial(self._done, waiting), request, TIMEOUT_SECONDS)
 
     def _done(self, waiting: list[tuple[int, OnRenewed]], result: Any, error: BaseException | None) -> None:
+        self._in_flight -= len(waiting)
         if type(result) is LeaseResult:
             for (lease_id, on_done), ttl in zip(waiting, result.ttls, strict=True):
                 on_done(lease_id, ttl, result)
@@ -288,28 +309,20 @@ class RenewalBatcher:
 class _KeepAliveStream:
     """One client's keepalive stream, with its number of renewals in flight."""
 
-    def __init__(self, stream: ServerStream, headers: HeaderEncoder) -> None:
+    def __init__(self, stream: ServerStream, encode: Callable[[int, int, int], bytes]) -> None:
         self._stream = stream
-        self._headers = headers
+        self._encode = encode
         self.handler: asyncio.Task[Any] | None = None
         """The task that serves the stream, once there is one."""
         self._idle: asyncio.Future[None] | None = None
         self.in_flight = 0
-        self.request: bytes | None = None
-        """The last request and its decoded lease ID, cached because most clients renew only one lease."""
-        self.requested_id = 0
-        self._lease_id, self._ttl, self._fields = 0, 0, b""
-        """The last response, cached: lease ID, TTL, and their encoded fields."""
         self.problem: BaseException | None = None
         """The error that terminated the stream, if any."""
 
     def renewed(self, lease_id: int, ttl: int, outcome: LeaseResult | BaseException) -> None:
         self.in_flight -= 1
         if isinstance(outcome, LeaseResult):
-            if lease_id != self._lease_id or ttl != self._ttl:
-                self._lease_id, self._ttl = lease_id, ttl
-                self._fields = _KeepAliveResponse(ID=lease_id, TTL=ttl).SerializeToString()
-            self._stream.write(self._headers.encode(outcome.revision) + self._fields)
+            self._stream.write(self._encode(lease_id, ttl, outcome.revision))
         elif self.problem is None:
             self.problem = outcome
             if self.handler is None:
