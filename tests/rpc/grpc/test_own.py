@@ -276,7 +276,7 @@ async def test_compressed_requests_are_refused_when_they_decompress_to_too_much(
         assert reset_codes(everything(connection)) == refused, "refused streams are safe to retry"
 
 
-@pytest.mark.parametrize("method", ["Echo", "Both"])
+@pytest.mark.parametrize("method", ["Echo", "Both", "Fail"])
 @pytest.mark.parametrize("encoding", [[], [("grpc-encoding", "gzip")]])
 async def test_the_accepted_encodings_are_listed_for_a_client_that_names_one(
     method: str, encoding: list[tuple[str, str]]

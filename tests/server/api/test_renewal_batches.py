@@ -7,15 +7,13 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from oarlock.errors import NotLeader
 from oarlock.server.api.lease import BATCH_SECONDS, FILL_SECONDS, RenewalBatcher
+from oarlock.server.api.unlogged_renewals import BATCH_MAX
 from oarlock.server.kv import Store
 from tests.runtime.virtual_time import VirtualLoop
 from tests.server.api.single import LocalReplica
 
-COMMIT_SECONDS = 0.002
 ROUNDING = 1e-6
 
 
@@ -25,12 +23,13 @@ class Renewals(LocalReplica):
     def __init__(self, store: Store) -> None:
         super().__init__(store)
         self.batcher = RenewalBatcher(store, self, None)
+        self.commit_seconds = 0.002
         self.sizes: list[int] = []
 
     def propose(self, data: bytes, on_done: Any, request: Any, timeout: float) -> None:
         loop = asyncio.get_running_loop()
         self.sizes.append(len(request.ids))
-        loop.call_later(COMMIT_SECONDS, super().propose, data, on_done, request, timeout)
+        loop.call_later(self.commit_seconds, super().propose, data, on_done, request, timeout)
 
     async def renew(self) -> float:
         """Renew a lease, and return how long the renewal waited for its batch."""
@@ -38,7 +37,7 @@ class Renewals(LocalReplica):
         done, began = loop.create_future(), loop.time()
         self.batcher.add(1, lambda *outcome: done.set_result(None))
         await done
-        return loop.time() - began - COMMIT_SECONDS
+        return loop.time() - began - self.commit_seconds
 
     async def burst(self, size: int) -> None:
         await asyncio.gather(*(self.renew() for _ in range(size)))
@@ -78,25 +77,38 @@ async def test_steady_renewals_wait_only_for_the_minimum_interval(renewals: Rene
 
 
 @on_virtual_time
-async def test_many_clients_get_large_batches_although_their_renewals_trickle_in(renewals: Renewals) -> None:
-    await renewals.burst(1000)
-    await renewals.steady(5000, 0.00005)  # 100 per minimum interval
-    assert min(renewals.sizes[:-1]) >= 500
-    assert max(renewals.sizes[1:]) < 510
+async def test_renewals_that_trickle_in_between_bursts_form_large_batches(renewals: Renewals) -> None:
+    for _ in range(5):
+        await renewals.burst(1000)
+        await renewals.steady(900, 0.00005)  # 100 per minimum interval
+    assert sorted(renewals.sizes)[5] > 400  # the last batch of a trickle may be smaller
 
 
 @on_virtual_time
-async def test_a_client_that_is_left_alone_soon_stops_waiting_for_others(renewals: Renewals) -> None:
-    await renewals.burst(1000)
-    waits = [await renewals.renew() for _ in range(20)]
-    assert max(waits) < FILL_SECONDS
-    assert max(waits[10:]) < BATCH_SECONDS
+async def test_the_renewals_of_overlapping_batches_add_up(renewals: Renewals) -> None:
+    renewals.commit_seconds = 0.05
+    await renewals.steady(4000, 0.00005)
+    assert max(renewals.sizes) >= 500
 
 
 @on_virtual_time
-async def test_failed_renewals_are_no_longer_in_flight(renewals: Renewals) -> None:
+async def test_a_full_batch_is_sent_at_once(renewals: Renewals) -> None:
+    await renewals.burst(BATCH_MAX + 1)
+    assert renewals.sizes == [BATCH_MAX, 1]
+
+
+@on_virtual_time
+async def test_a_burst_does_not_delay_steady_renewals_for_long(renewals: Renewals) -> None:
+    await renewals.burst(1000)
+    waits = await renewals.steady(4000, 0.001)
+    assert max(waits) < FILL_SECONDS + ROUNDING
+    assert max(waits[1000:]) < BATCH_SECONDS + ROUNDING
+
+
+@on_virtual_time
+async def test_a_burst_is_forgotten_during_a_pause_even_if_it_failed(renewals: Renewals) -> None:
     renewals.failure = NotLeader()
-    await renewals.burst(1000)
+    await renewals.burst(5000)
     renewals.failure = None
-    waits = [await renewals.renew() for _ in range(20)]
-    assert waits[-1] == pytest.approx(BATCH_SECONDS - COMMIT_SECONDS)
+    await asyncio.sleep(3)
+    assert max([await renewals.renew() for _ in range(20)]) < BATCH_SECONDS

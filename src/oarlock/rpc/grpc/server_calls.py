@@ -26,7 +26,7 @@ from oarlock.rpc.http2.frames import FrameTemplate
 from oarlock.rpc.http2.hpack import HeaderBlock, encode_stateless
 from oarlock.rpc.http2.stream import Stream
 
-_HEADERS: Final = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+_HEADERS: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _ENCODINGS: Final = (b"grpc-accept-encoding", ACCEPTED_ENCODINGS)
 _OK_TRAILERS: Final = encode_stateless([(b"grpc-status", b"0")])
 _OK: Final = FrameTemplate(encode_stateless(_HEADERS), _OK_TRAILERS)
@@ -90,7 +90,7 @@ class GrpcCall(Stream):
             (b"grpc-status", b"%d" % code),
             (b"grpc-message", encode_message(message[:_MAX_STATUS_MESSAGE])),
         ]
-        if code == StatusCode.UNIMPLEMENTED:
+        if code == StatusCode.UNIMPLEMENTED or (self.route.encoding and not self._headers_sent):
             trailers.append(_ENCODINGS)
         if not self._headers_sent:  # gRPC's "Trailers-Only"
             trailers[:0] = _HEADERS

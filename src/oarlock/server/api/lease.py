@@ -56,7 +56,11 @@ IN_FLIGHT_MAX = 10_000
 BATCH_SECONDS = 0.005
 """Minimum interval between two batches of renewals."""
 FILL_SECONDS = 0.05
-"""How long after the previous batch a batch may wait to reach its target size."""
+"""Maximum interval between two batches, if the second one is waiting to reach its target size."""
+FILL_SECONDS_PER_RENEWAL = 0.0001
+"""The same interval in proportion to the target size, so that a small target adds no delay."""
+PEAK_HALF_LIFE_SECONDS = 0.25
+"""How quickly the target size of a batch falls after a burst of renewals."""
 TIMEOUT_SECONDS = 2.5
 """Timeout of a renewal.
 
@@ -222,8 +226,8 @@ class RenewalBatcher:
     """Batches the lease renewals of all clients.
 
     A command costs the cluster about as much as a hundred renewals, so a batch waits until it has reached a
-    target size: half of the most renewals that were recently in flight. The members then work on one half
-    while the clients work on the other, and a few clients do not wait for renewals that never come.
+    target size: half the recent peak of logged renewals in flight. With many clients, the members then work
+    on one half while the clients work on the other.
 
     Args:
         unlogged: handles the renewals that need not be logged. If `unlogged` is None, every renewal goes
@@ -235,21 +239,25 @@ class RenewalBatcher:
         self._replica = replica
         self._unlogged = unlogged
         self._waiting: list[tuple[int, OnRenewed]] = []
+        self._target = 0
+        """The target size of the batch in `_waiting`."""
         self._sent_at = -inf
         self._in_flight = 0
         """Number of renewals that were proposed and have no result yet."""
-        self._target = 1
+        self._peak = 0.0
+        """The maximum of `_in_flight`, decaying with time."""
 
     def add(self, lease_id: int, on_done: OnRenewed) -> None:
         waiting = self._waiting
         waiting.append((lease_id, on_done))
         size = len(waiting)
-        if size == BATCH_MAX:
+        if size == 1:
+            self._target = int(self._peak / 2)
+            self._send_after(max(BATCH_SECONDS, min(self._target * FILL_SECONDS_PER_RENEWAL, FILL_SECONDS)))
+        elif size == BATCH_MAX:
             self._send(waiting)
         elif size == self._target:
             self._send_after(BATCH_SECONDS)
-        elif size == 1:
-            self._send_after(FILL_SECONDS)
 
     def _send_after(self, interval: float) -> None:
         """Send the current batch once `interval` has passed since the previous one."""
@@ -261,9 +269,8 @@ class RenewalBatcher:
         if waiting is not self._waiting:
             return  # the batch filled up and was already sent
         self._waiting = []
-        self._sent_at = asyncio.get_running_loop().time()
-        lowest = self._target if len(waiting) >= self._target else self._target // 2
-        self._target = max(lowest, (self._in_flight + len(waiting)) // 2)
+        previous, self._sent_at = self._sent_at, asyncio.get_running_loop().time()
+        self._peak *= 0.5 ** (max(self._sent_at - previous, 0) / PEAK_HALF_LIFE_SECONDS)
         if self._unlogged is None:
             self._log(waiting)
         else:
@@ -291,6 +298,7 @@ class RenewalBatcher:
 
     def _log(self, waiting: list[tuple[int, OnRenewed]]) -> None:
         self._in_flight += len(waiting)
+        self._peak = max(self._peak, self._in_flight)
         request = KeepAlive(tuple([lease_id for lease_id, _ in waiting]))
         command = LEASE_KEEP_ALIVE + msgspec.msgpack.encode(request)
         self._replica.propose(command, partial(self._done, waiting), request, TIMEOUT_SECONDS)
