@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from oarlock.errors import NotLeader
+from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.api.lease import BATCH_SECONDS, FILL_SECONDS, RenewalBatcher
-from oarlock.server.api.unlogged_renewals import BATCH_MAX
-from oarlock.server.kv import Store
+from oarlock.server.api.unlogged_renewals import BATCH_MAX, UnloggedRenewals
+from oarlock.server.kv import LEASE_GRANT, Store
 from tests.runtime.virtual_time import VirtualLoop
 from tests.server.api.single import LocalReplica
 
@@ -22,6 +23,7 @@ class Renewals(LocalReplica):
 
     def __init__(self, store: Store) -> None:
         super().__init__(store)
+        self.store = store
         self.batcher = RenewalBatcher(store, self, None)
         self.commit_seconds = 0.002
         self.sizes: list[int] = []
@@ -39,8 +41,9 @@ class Renewals(LocalReplica):
         await done
         return loop.time() - began - self.commit_seconds
 
-    async def burst(self, size: int) -> None:
-        await asyncio.gather(*(self.renew() for _ in range(size)))
+    async def burst(self, size: int) -> float:
+        """Start `size` renewals at once, and return the longest wait."""
+        return max(await asyncio.gather(*(self.renew() for _ in range(size))))
 
     async def steady(self, count: int, interval: float) -> list[float]:
         """Start a renewal every `interval` seconds, and return how long each waited."""
@@ -64,7 +67,7 @@ def on_virtual_time(test: Callable[[Renewals], Awaitable[None]]) -> Callable[[Pa
 @on_virtual_time
 async def test_a_renewal_after_a_pause_does_not_wait(renewals: Renewals) -> None:
     assert await renewals.renew() < ROUNDING
-    await renewals.burst(1000)
+    await renewals.burst(5000)
     await asyncio.sleep(FILL_SECONDS)
     assert await renewals.renew() < ROUNDING
 
@@ -82,6 +85,29 @@ async def test_renewals_that_trickle_in_between_bursts_form_large_batches(renewa
         await renewals.burst(1000)
         await renewals.steady(900, 0.00005)  # 100 per minimum interval
     assert sorted(renewals.sizes)[5] > 400  # the last batch of a trickle may be smaller
+
+
+@on_virtual_time
+async def test_a_batch_that_reaches_its_target_waits_no_longer(renewals: Renewals) -> None:
+    await renewals.burst(1000)
+    assert await renewals.burst(500) < BATCH_SECONDS
+    assert await renewals.burst(400) > FILL_SECONDS / 2
+
+
+@on_virtual_time
+async def test_failed_unlogged_renewals_do_not_affect_later_batches(renewals: Renewals) -> None:
+    leader = LocalReplica(renewals.store)
+    unlogged = UnloggedRenewals(renewals.store, leader, 5.0)
+    renewals.batcher = RenewalBatcher(renewals.store, renewals, unlogged)
+    await leader.submit(LEASE_GRANT + rpc_pb2.LeaseGrantRequest(ID=1, TTL=60).SerializeToString())
+    await unlogged._poll(leader.term)
+    leader.failure = NotLeader()
+    await renewals.burst(1000)
+    assert not renewals.sizes
+    leader.leader_id = 0  # a follower logs all renewals
+    renewals.applied_index = leader.applied_index
+    await renewals.burst(1000)
+    assert await renewals.burst(400) > FILL_SECONDS / 2
 
 
 @on_virtual_time

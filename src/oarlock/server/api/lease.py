@@ -58,7 +58,7 @@ BATCH_SECONDS = 0.005
 FILL_SECONDS = 0.05
 """Maximum interval between two batches, if the second one is waiting to reach its target size."""
 FILL_SECONDS_PER_RENEWAL = 0.0001
-"""The same interval in proportion to the target size, so that a small target adds no delay."""
+"""How long a batch may wait per renewal of its target size, so that a small target adds no delay."""
 PEAK_HALF_LIFE_SECONDS = 0.25
 """How quickly the target size of a batch falls after a burst of renewals."""
 TIMEOUT_SECONDS = 2.5
@@ -267,7 +267,7 @@ class RenewalBatcher:
 
     def _send(self, waiting: list[tuple[int, OnRenewed]]) -> None:
         if waiting is not self._waiting:
-            return  # the batch filled up and was already sent
+            return  # the batch was already sent, because it reached its target or `BATCH_MAX`
         self._waiting = []
         previous, self._sent_at = self._sent_at, asyncio.get_running_loop().time()
         self._peak *= 0.5 ** (max(self._sent_at - previous, 0) / PEAK_HALF_LIFE_SECONDS)
@@ -301,10 +301,13 @@ class RenewalBatcher:
         self._peak = max(self._peak, self._in_flight)
         request = KeepAlive(tuple([lease_id for lease_id, _ in waiting]))
         command = LEASE_KEEP_ALIVE + msgspec.msgpack.encode(request)
-        self._replica.propose(command, partial(self._done, waiting), request, TIMEOUT_SECONDS)
+        self._replica.propose(command, partial(self._logged, waiting), request, TIMEOUT_SECONDS)
+
+    def _logged(self, waiting: list[tuple[int, OnRenewed]], result: Any, error: BaseException | None) -> None:
+        self._in_flight -= len(waiting)
+        self._done(waiting, result, error)
 
     def _done(self, waiting: list[tuple[int, OnRenewed]], result: Any, error: BaseException | None) -> None:
-        self._in_flight -= len(waiting)
         if type(result) is LeaseResult:
             for (lease_id, on_done), ttl in zip(waiting, result.ttls, strict=True):
                 on_done(lease_id, ttl, result)
