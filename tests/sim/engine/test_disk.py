@@ -37,6 +37,17 @@ def test_operations_take_as_long_as_the_disk_says() -> None:
     assert disk.seconds() < 0.1
 
 
+def test_free_space_is_a_property_of_the_disk_and_not_of_its_files() -> None:
+    disk = new_disk()
+    original, free = disk.files, disk.files.space(FILE).free
+    disk.leave_room(100)
+    disk.replace(original.copy())
+    assert disk.files.space(FILE).free == 100
+    disk.heal()
+    disk.replace(original)
+    assert disk.files.space(FILE).free == free
+
+
 def test_no_operation_ends_while_a_disk_stalls() -> None:
     clock = Clock()
     disk = new_disk(clock=clock)

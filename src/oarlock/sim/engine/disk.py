@@ -62,7 +62,7 @@ class Disk:
         failing: whether the next fsync fails and drops the dirty data. Later fsyncs succeed.
         slow_by: additional seconds for every operation.
         stalled_until: virtual time before which no operation completes.
-        small: whether other programs have filled the disk, leaving space for only a few log segments.
+        room: the bytes that other programs left free when they filled the disk, or None if they have not.
         errors: number of operations that failed because of `full` or `failing`.
         flips: the bytes that `flip` has corrupted.
     """
@@ -74,7 +74,7 @@ class Disk:
         self.failing = False
         self.slow_by = 0.0
         self.stalled_until = 0.0
-        self.small = False
+        self.room: int | None = None
         self.errors = 0
         self.flips: list[BitFlip] = []
         self.random = random
@@ -112,13 +112,14 @@ class Disk:
 
     def leave_room(self, room: int | None) -> None:
         """Fill the disk except for `room` bytes, as other programs might. None frees the space again."""
-        self.small = room is not None
-        self.errors += self.small
+        self.room = room
+        self.errors += room is not None
         self.files.leave_room(room)
 
     def replace(self, files: MemoryFiles) -> None:
-        """Replace all files. The process that used the disk must have exited."""
+        """Replace all files, but keep the disk's faults. The process that used the disk must have exited."""
         self.files = files
+        files.leave_room(self.room)
         self.flips.clear()
 
     def lose_power(self) -> None:

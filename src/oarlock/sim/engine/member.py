@@ -174,7 +174,7 @@ class SimMember(Application):
         loop.set_clock(self._clock_rate)
         self.host.process = loop
         self._mount = self.disk.mount(fuse, lambda: self._fuse_blown(loop))
-        self._errors_before = self.disk.errors - self.disk.small
+        self._errors_before = self.disk.errors - (self.disk.room is not None)
         self._rotten_before = list(self.disk.rotten())
         loop.enter(lambda: loop.create_task(self._run(loop)))
 
