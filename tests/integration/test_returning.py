@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
@@ -12,6 +12,7 @@ import pytest
 from oarlock.client import Client
 from oarlock.errors import OarlockError
 from oarlock.server.processes import MemberProcess, ProcessCluster
+from tests.integration.accidents import oarlock
 from tests.integration.conftest import UNSYNCED
 from tests.polling import PATIENCE, comes_true
 
@@ -143,3 +144,48 @@ async def test_the_last_founder_returns_although_its_flags_name_no_other_member(
         async with Client(last.endpoint, timeout=PATIENCE) as client:
             assert (await client.get("k", prefix=True)).count == 1
         assert last.log_file.read_text().count("this member rejoins as") == losses
+
+
+async def bootstrap_again(cluster: ProcessCluster, root: Path) -> None:
+    """Leave the last member with the data of a second bootstrap, and the one before it without data."""
+    *intact, victim, _ = cluster.members
+    cluster.kill()
+    for member in cluster.members:
+        (root / member.name).rename(root / f"{member.name}.volume")
+    cluster.start()
+    await cluster.wait_ready()
+    await put(cluster, "second bootstrap")
+    for member in (*intact, victim):
+        member.kill()
+        lose(root / member.name)
+    for member in intact:
+        (root / f"{member.name}.volume").rename(root / member.name)
+        member.start()
+
+
+async def recover_by_mistake(cluster: ProcessCluster, root: Path) -> None:
+    """Force the recovery of the last member although a majority is running, and stop the one before it."""
+    *_, victim, stray = cluster.members
+    victim.kill()
+    stray.kill()
+    await oarlock("member", "recover", "--force", "--data-dir", root / stray.name)
+    stray.start()
+    await stray.wait_ready()
+
+
+@pytest.mark.parametrize("accident", [bootstrap_again, recover_by_mistake])
+async def test_a_member_keeps_its_new_id_although_a_peer_has_another_history(
+    tmp_path: Path, accident: Callable[[ProcessCluster, Path], Awaitable[None]]
+) -> None:
+    async with ProcessCluster(tmp_path, 5, flags=UNSYNCED) as cluster:
+        await put(cluster, "k1")
+        await accident(cluster, tmp_path)
+        victim = cluster.members[3]
+        victim.start()
+
+        async def has_returned() -> None:
+            async with Client(victim.endpoint, timeout=1) as client:
+                assert (await client.get("k", prefix=True)).count == 1
+
+        await comes_true(has_returned, OarlockError)
+        assert victim.log_file.read_text().count("this member rejoins as") == 1

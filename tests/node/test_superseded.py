@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from oarlock.errors import DataLost
-from oarlock.node.admission import Admission
+from oarlock.node.admission import JOINED_SECONDS, Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.raft.types import Configuration
 from oarlock.storage import Incarnations
@@ -21,9 +21,9 @@ OLD = History(77, 1001, Origin.BOOTSTRAP)
 NEW = History(78, 1002, Origin.RECOVERY, parent=(77, 1001))
 
 
-def guard(transport: TcpTransport, history: History) -> Admission:
+def guard(transport: TcpTransport, history: History, *, joined: bool = False) -> Admission:
     keeper = HistoryTracker(transport.node_id, history)
-    return Admission(Incarnations(None, ()), transport, patience=30, history=keeper)
+    return Admission(Incarnations(None, ()), transport, patience=30, history=keeper, joined=joined)
 
 
 async def started(cluster_id: int, node_id: int) -> TcpTransport:
@@ -32,11 +32,13 @@ async def started(cluster_id: int, node_id: int) -> TcpTransport:
     return transport
 
 
-async def begin(transport: TcpTransport, *, has_leader: bool) -> asyncio.Future[BaseException]:
+async def begin(
+    transport: TcpTransport, *, has_leader: bool, joined: bool = False
+) -> asyncio.Future[BaseException]:
     """Let a member with data take part, unless it has lost them. Return how it fails later."""
     loop = asyncio.get_running_loop()
     participated, failure = loop.create_future(), loop.create_future()
-    await guard(transport, OLD).begin(
+    await guard(transport, OLD, joined=joined).begin(
         lambda: Configuration(voters=(1, 2, 3)),
         position=lambda: (5, 50),
         has_leader=lambda: has_leader,
@@ -66,3 +68,20 @@ async def test_a_member_that_takes_part_stays_only_if_its_cluster_has_a_leader(h
         await until(lambda: "has replaced without this member" in old.peer_status()[1].last_error)
         await asyncio.sleep(0)
         assert failure.done() is not has_leader
+
+
+async def test_a_member_that_has_just_joined_yields_only_after_waiting_for_its_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    old, new = await started(77, 2), await started(78, 1)
+    async with closing(old, new):
+        guard(new, NEW)
+        old.set_members(GROUP, [member_of(new)])
+        failure = await begin(old, has_leader=False, joined=True)
+        assert "has replaced without this member" in old.peer_status()[1].last_error
+        assert not failure.done()
+        loop = asyncio.get_running_loop()
+        clock = loop.time
+        monkeypatch.setattr(loop, "time", lambda: clock() + 30 + JOINED_SECONDS)
+        await until(failure.done)
+        assert "was replaced by a new one" in str(failure.result())

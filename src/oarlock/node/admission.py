@@ -49,6 +49,9 @@ WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
 """Grace period in which an empty initial member may still bootstrap after it learns that the cluster has
 added a member."""
+JOINED_SECONDS = 10.0
+"""How long a member that has just received its ID waits for its leader before it yields to another history,
+in addition to one election timeout."""
 _DIALERS_MAX = 16
 _SKIP = (
     "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_founding_check=True` (a Replica)"
@@ -123,6 +126,7 @@ class Admission(HandshakePolicy):
             member has lost its data.
         history: this member's history. If it is None, history IDs are not compared in handshakes.
         peer_urls: this member's own peer URLs.
+        joined: whether a cluster has just given this member its ID.
 
     Attributes:
         on_admitted: called when this member starts to participate.
@@ -140,6 +144,7 @@ class Admission(HandshakePolicy):
         skip: bool = False,
         history: HistoryTracker | None = None,
         peer_urls: tuple[str, ...] = (),
+        joined: bool = False,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.admitted = False
@@ -171,6 +176,10 @@ class Admission(HandshakePolicy):
         self._quorum: BootstrapQuorum | None = None
         self._grace_deadline = math.inf
         """The time by which the other initial members must confirm that this member is new."""
+        self._yields_from = (
+            asyncio.get_running_loop().time() + patience + JOINED_SECONDS if joined else -math.inf
+        )
+        """The time from which this member may leave its cluster for a peer's."""
         self._dialers: dict[NodeId, tuple[str, ...]] = {}
         """Peer URLs of the members that have dialed this member's address."""
         self._changed = asyncio.Event()
@@ -393,6 +402,9 @@ class Admission(HandshakePolicy):
     def _yield_to(self, peer: HandshakeParty) -> None:
         """Mark this member's data as unusable if a peer's log conflicts with it and takes precedence."""
         if self._history is None or self._skip:
+            return
+        if asyncio.get_running_loop().time() < self._yields_from:
+            # It lacks data and a leader only because it is new. Its cluster would give it yet another ID.
             return
         own = HandshakeParty(self._transport.node_id, self._history.current(), self._has_leader())
         if rules.relation(own, peer, known=True) is HistoryRelation.OTHER:

@@ -134,6 +134,7 @@ class MemberInstance:
             skip=settings.skip_bootstrap_check,
             history=self.history,
             peer_urls=settings.peer_urls,
+            joined=join_response is not None,
         )
         if directory is not None and directory.extended:
             self.admission.reject_0_1()
