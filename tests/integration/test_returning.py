@@ -168,6 +168,8 @@ async def recover_by_mistake(cluster: ProcessCluster, root: Path) -> None:
     *_, victim, stray = cluster.members
     victim.kill()
     stray.kill()
+    async with Client(cluster.endpoints[:3], timeout=PATIENCE) as client:
+        await client.get("k1")  # the others would yield to the recovered member if they had no leader
     await oarlock("member", "recover", "--force", "--data-dir", root / stray.name)
     stray.start()
     await stray.wait_ready()
@@ -177,7 +179,8 @@ async def recover_by_mistake(cluster: ProcessCluster, root: Path) -> None:
 async def test_a_member_keeps_its_new_id_although_a_peer_has_another_history(
     tmp_path: Path, accident: Callable[[ProcessCluster, Path], Awaitable[None]]
 ) -> None:
-    async with ProcessCluster(tmp_path, 5, flags=UNSYNCED) as cluster:
+    flags = (*UNSYNCED, "--election-timeout", "5000")  # a busy machine must not cause an election
+    async with ProcessCluster(tmp_path, 5, flags=flags) as cluster:
         await put(cluster, "k1")
         await accident(cluster, tmp_path)
         victim = cluster.members[3]
