@@ -819,6 +819,8 @@ async def test_a_member_that_lost_its_data_returns_and_no_acknowledged_command_i
     await team.start("a", "b", "c")
     leader = await team.leader()
     absent, forgetful = (name for name, member in team.members.items() if member is not leader)
+    # Only a member that knows of a committed entry can tell the other that their cluster is not new.
+    assert await team.members[absent].query(Counter.read) == 0
     await team.members.pop(absent).close()
     assert await leader.submit(Counter.add, 10) == 10
     await team.stop()
