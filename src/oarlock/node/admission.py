@@ -50,8 +50,8 @@ GRACE_SECONDS = 5.0
 """Grace period in which an empty initial member may still bootstrap after it learns that the cluster has
 added a member."""
 JOINED_SECONDS = 10.0
-"""How long a member that has just received its ID waits for its leader before it yields to another history,
-in addition to one election timeout."""
+"""A member that has just received its ID yields to no other history for this long, plus one election timeout,
+so that its leader can reach it."""
 _DIALERS_MAX = 16
 _SKIP = (
     "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_founding_check=True` (a Replica)"
@@ -404,7 +404,7 @@ class Admission(HandshakePolicy):
         if self._history is None or self._skip:
             return
         if asyncio.get_running_loop().time() < self._yields_from:
-            # It lacks data and a leader only because it is new. Its cluster would give it yet another ID.
+            # A new member has no data and no leader yet. If it yielded, it would request ID after ID.
             return
         own = HandshakeParty(self._transport.node_id, self._history.current(), self._has_leader())
         if rules.relation(own, peer, known=True) is HistoryRelation.OTHER:
