@@ -143,7 +143,7 @@ def connect(
             discovers the remaining members automatically.
         tls: For https URLs: the `trusted_ca_file` that verifies members and, for mutual TLS, the client's
             certificate. By default, the system's certificate authorities are trusted.
-        token_file: A file whose first line is a token that the members accept.
+        token_file: A file whose first token the members accept. `#` starts a comment.
         request_timeout: The timeout in seconds for each request, including failovers.
 
     Raises:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hmac
 import os
+import re
 from pathlib import Path
 
 import msgspec
@@ -20,12 +21,20 @@ from oarlock.transport import Address, parse_peer_url
 
 TOKEN_LENGTHS = range(16, 1025)
 """Limits on token length: the minimum makes guessing infeasible, and the maximum bounds the handshake."""
+_COMMENT = re.compile(r"\ufeff?\s*(#|(;+|//+|--)(\s|$))")
+"""The start of a comment line. Concatenated files may have a byte-order mark on any line."""
 
 
 def read_tokens(path: str) -> list[str]:
-    """Return the tokens in a file, one per line. Raises `UsageError`."""
-    tokens = [token for line in read_text(path).splitlines() if (token := line.strip())]
-    if not tokens or any(len(token) not in TOKEN_LENGTHS for token in tokens):
+    """Return the lines of a token file, without blank lines and comment lines. Raises `UsageError`."""
+    lines = [line.strip() for line in read_text(path).splitlines()]
+    tokens = [line for line in lines if line and not _COMMENT.match(line)]
+    if not tokens:
+        raise UsageError(
+            f"{path}: there is no token, and a line that starts with # is a comment: create a token with "
+            "`openssl rand -hex 32`"
+        )
+    if any(len(token) not in TOKEN_LENGTHS for token in tokens):
         raise UsageError(
             f"{path}: each line must be a token of {TOKEN_LENGTHS[0]} to {TOKEN_LENGTHS[-1]} characters: "
             "create one with `openssl rand -hex 32`"
@@ -84,7 +93,8 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
             token_file=absolute(token_file),
             admin_token_file=absolute(admin_token_file),
         )
-        tokens = [set(read_tokens(path)) for path in (settings.token_file, settings.admin_token_file) if path]
+        paths = filter(None, (settings.token_file, settings.admin_token_file))
+        tokens = [set(map(_secret, read_tokens(path))) for path in paths]
         if len(tokens) == 2 and tokens[0] & tokens[1]:
             raise UsageError("token_file and admin_token_file share a token: every client could administer")
         return settings
@@ -104,8 +114,14 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
         return False
 
 
+def _secret(line: str) -> bytes:
+    """Remove a comment after a token. Clients send the whole line, which members of 0.2 compare."""
+    token = re.split(r"\s#", line.removeprefix("\ufeff"), maxsplit=1)[0].rstrip()
+    return (token if len(token) in TOKEN_LENGTHS else line).encode()
+
+
 def _matches(token: str, path: str) -> bool:
-    return any([hmac.compare_digest(token.encode(), each.encode()) for each in read_tokens(path)])  # noqa: C419
+    return any([hmac.compare_digest(_secret(token), _secret(each)) for each in read_tokens(path)])  # noqa: C419
 
 
 def check_endpoint(address: Address, certificates: Certificates) -> str:
