@@ -7,6 +7,7 @@ from typing import TypeVar, cast
 from weakref import WeakValueDictionary
 
 from oarlock.errors import UsageError
+from oarlock.host.callbacks import require_blocking
 from oarlock.library.access import WRITE_SECONDS, Access
 from oarlock.library.changes import StateChanges
 from oarlock.library.members import change_with_new_voters, id_of, ids_of, new_member
@@ -205,6 +206,7 @@ class ClusterHandle(Requests[M]):
         Raises:
             ChangeRefused, RequestTimeout, Stopped: See `add_member`.
         """
+        require_blocking(progress)
         configuration = await self._access.configuration()
         step = Change(
             promote=ids_of(configuration, promote),

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from oarlock.batteries.queue import Queue, Task
 from oarlock.errors import LockLost, OarlockError, OutcomeUnknown, RequestError, RequestTimeout, UsageError
+from oarlock.host.callbacks import NeverRuns, call_async
 from oarlock.library.lease import ABANDON_SECONDS, Lease
 from oarlock.library.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
 from oarlock.machine import encode_query
@@ -77,7 +78,7 @@ class Job(Lease, Generic[T]):
             job = self._another()
             try:
                 async with job:
-                    await handle(job)
+                    await call_async(handle, job)
             except Exception as error:
                 if not job._survives(error):
                     return
@@ -87,6 +88,8 @@ class Job(Lease, Generic[T]):
 
     def _survives(self, error: Exception) -> bool:
         """Return whether `run` continues after an exception. Re-raise it if no item was being processed."""
+        if isinstance(error, NeverRuns):
+            raise error
         if self.token:
             _log.error("attempt %d of job %d has failed", self.attempt, self.token, exc_info=error)
         elif not self._drained:
@@ -216,4 +219,4 @@ def _is_worker_stopping(kind: type[BaseException]) -> bool:
     if issubclass(kind, asyncio.CancelledError):  # a handler also gets one by awaiting a cancelled future
         task = asyncio.current_task()
         return task is not None and task.cancelling() > 0
-    return issubclass(kind, KeyboardInterrupt)
+    return issubclass(kind, KeyboardInterrupt | NeverRuns)

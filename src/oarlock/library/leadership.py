@@ -21,6 +21,7 @@ from types import TracebackType
 from typing import TypeVar
 
 from oarlock.errors import Busy, LeadershipLost, LockLost, OutcomeUnknown, RequestTimeout, Stopped, UsageError
+from oarlock.host.callbacks import call_async
 from oarlock.library.access import MemberAccess
 from oarlock.raft import Role
 from oarlock.runtime import Runtime
@@ -72,7 +73,7 @@ class ReplicaLeadership:
         while True:
             try:
                 async with ReplicaLeadership(self._access) as leading:
-                    return await job(leading)
+                    return await call_async(job, leading)
             except Exception as error:
                 if not is_interruption(error):
                     raise

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from oarlock.batteries.locks import Locks
 from oarlock.errors import OarlockError, RequestTimeout, UsageError
+from oarlock.host.callbacks import call_async
 from oarlock.library.leadership import is_interruption
 from oarlock.library.lease import ABANDON_SECONDS, RENEW_AFTER, Lease
 from oarlock.library.waits import EARLY
@@ -67,7 +68,7 @@ class Lock(Lease):
             lock = self._another()
             try:
                 async with lock:
-                    return await job(lock)
+                    return await call_async(job, lock)
             except Exception as error:
                 if not (lock.token and is_interruption(error)):
                     raise

@@ -21,6 +21,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from oarlock.errors import OarlockError, RequestTimeout, UsageError
+from oarlock.host.callbacks import call_blocking, require_blocking
 from oarlock.host.threads import Messenger, messenger
 from oarlock.sync.background import GRACE_SECONDS, hold, soon, wait
 
@@ -63,6 +64,8 @@ class Held(ABC):
         Args:
             timeout: Seconds to wait for the resource; None: indefinitely.
         """
+        if on_lost is not None:
+            require_blocking(on_lost)
         self._timeout = timeout
         self._on_lost = on_lost
         self._process = 0
@@ -172,4 +175,4 @@ def _poll_exit(method: weakref.ref[MethodType], left: asyncio.Event) -> None:
 
 
 def _report(on_lost: OnLost) -> None:
-    threading.Thread(target=on_lost, name="oarlock.on_lost", daemon=True).start()
+    threading.Thread(target=call_blocking, args=[on_lost], name="oarlock.on_lost", daemon=True).start()

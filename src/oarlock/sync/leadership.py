@@ -18,6 +18,7 @@ from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 from oarlock.errors import LeadershipLost
+from oarlock.host.callbacks import call_blocking, require_blocking
 from oarlock.library.leadership import PAUSE_SECONDS, is_interruption
 from oarlock.library.leadership import ReplicaLeadership as AsyncReplicaLeadership
 from oarlock.library.replica import Replica as AsyncReplica
@@ -52,10 +53,11 @@ class ReplicaLeadership(Held):
         before the job returns, the job's result is discarded, and the job is restarted when this member is
         elected again.
         """
+        require_blocking(job, self._instead)
         while True:
             try:
                 with ReplicaLeadership(self._replica, None, self._on_lost) as leading:
-                    return job(leading)
+                    return call_blocking(job, leading)
             except Exception as error:
                 if not is_interruption(error):
                     raise

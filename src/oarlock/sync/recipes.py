@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 from typing import Generic, TypeVar
 
 from oarlock.errors import LockLost, RequestTimeout
+from oarlock.host.callbacks import call_blocking, require_blocking
 from oarlock.library.job import Job as AsyncJob
 from oarlock.library.leadership import is_interruption
 from oarlock.library.lease import Lease as AsyncLease
@@ -100,11 +101,12 @@ class ReplicaLock(_HeldLease[AsyncLock]):
         to call `check` on its argument before each step. If the lock is lost before the job returns, the
         job's result is discarded, and the job is restarted when this process has the lock again.
         """
+        require_blocking(job, INSTEAD)
         while True:
             lock = ReplicaLock(self._lease._another(), self._on_lost)
             try:
                 with lock:
-                    return job(lock)
+                    return call_blocking(job, lock)
             except Exception as error:
                 if not (lock.token and is_interruption(error)):
                     raise
@@ -125,11 +127,12 @@ class Job(_HeldLease[AsyncJob[T]], Generic[T]):
 
     def run(self, handle: Callable[[Job[T]], object]) -> None:
         """Process items from the queue sequentially: see `oarlock.Job.run`."""
+        require_blocking(handle, INSTEAD)
         while True:
             job = Job(self._lease._another(), self._on_lost)
             try:
                 with job:
-                    handle(job)
+                    call_blocking(handle, job)
             except Exception as error:
                 if not job._lease._survives(error):
                     return
