@@ -24,6 +24,7 @@ if TYPE_CHECKING:
         IncompatibleCode,
         LeadershipLost,
         LockLost,
+        Lost,
         NoRoom,
         NotLeader,
         OarlockError,
@@ -74,6 +75,7 @@ __all__ = [
     "LeadershipLost",
     "Lock",
     "LockLost",
+    "Lost",
     "MemberInfo",
     "NoRoom",  # compat: 0.1
     "NotLeader",

@@ -29,15 +29,16 @@
     │   ├── WrongVersion           the cluster's state machine version does not allow the request
     │   ├── ChangeRefused          a membership change or leadership transfer is not allowed
     │   └── Stopped                this member is stopping or has stopped
-    ├── LeadershipLost             this member may no longer be the leader: see `Replica.leadership`
-    ├── LockLost                   the lease of a lock, a semaphore or a task may have expired
+    ├── Lost                       another process may have taken over
+    │   ├── LeadershipLost         this member may no longer be the leader: see `Replica.leadership`
+    │   ├── LockLost               the lease of a lock, a semaphore or a task may have expired
+    │   └── LeaseLost              a lease has ended, along with its lock or leadership (in oarlock.client)
     ├── RpcError                   a gRPC call failed (in oarlock.rpc.grpc)
     ├── Full                       a replicated collection is full (in oarlock.batteries)
     ├── CaptureFailed              the state could not be captured for a snapshot (in oarlock.machine)
     ├── StormFailed                a state machine has failed its test (in oarlock.sim)
-    ├── Compacted                  a watch needs compacted revisions (in oarlock.client)
-    │   └── ClusterRestored        a watch cannot resume, because the cluster was restored or replaced
-    └── LeaseLost                  a lease has ended, along with its lock or leadership (in oarlock.client)
+    └── Compacted                  a watch needs compacted revisions (in oarlock.client)
+        └── ClusterRestored        a watch cannot resume, because the cluster was restored or replaced
 
 Exceptions expose their details as attributes, so that no program has to parse error messages. For example,
 `outcome_unknown` of a `RequestError` says whether the command may still be applied.
@@ -165,11 +166,15 @@ class WireError(OarlockError):
     """A peer sent bytes that break the protocol. Only the connection to that peer is closed."""
 
 
-class LeadershipLost(OarlockError):
+class Lost(OarlockError):
+    """Base class of `LockLost`, `LeaseLost` and `LeadershipLost`: another process may have taken over."""
+
+
+class LeadershipLost(Lost):
     """This member has stepped down, or can no longer confirm that it is the leader."""
 
 
-class LockLost(OarlockError):
+class LockLost(Lost):
     """The lease on a lock, a semaphore or a task may have expired, so another process may be the holder."""
 
 

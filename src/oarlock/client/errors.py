@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oarlock.errors import OarlockError
+from oarlock.errors import Lost, OarlockError
 
 
 class Compacted(OarlockError):
@@ -35,7 +35,7 @@ class ClusterRestored(Compacted):
         self.args = (f"the cluster was restored or replaced ({why}): read the keys again",)
 
 
-class LeaseLost(OarlockError):
+class LeaseLost(Lost):
     """A lease has expired or was revoked, or the client could not renew it in time.
 
     When a lease ends, the server deletes the keys attached to it. A lock or leadership that depends on the
