@@ -297,7 +297,7 @@ def test_the_text_of_an_exception_does_not_affect_the_state(monkeypatch: pytest.
         )
     assert results[0] == results[1] == [CommandFailed] * 5 + [Refused] * 3
     assert members[0].adapter._sessions.size == members[1].adapter._sessions.size
-    assert len(str(members[1].apply(call(Ledger.refuse, "", session=1, serial=1, lowest=1)))) == 500
+    assert len(str(members[1].apply(call(Ledger.refuse, text, session=1, serial=1, lowest=1)))) == 500
 
 
 def test_closed_sessions_use_no_memory(member: Member) -> None:

@@ -68,7 +68,8 @@ async def test_commands_run_once_while_the_client_fails_over_to_members_that_it_
     async with client.lock("door", ttl=3600):
         adding = [asyncio.create_task(hits.submit(Counter.add, "a")) for _ in range(300)]
         await adding[0]
-        client._access._link._ready.result().abort()  # the other responses are lost
+        link = client._access.link
+        link.loop.call_soon_threadsafe(link._ready.result().abort)  # the other responses are lost
         await members.stop("a")
         assert sorted(await asyncio.gather(*adding)) == list(range(1, 301))
         await hits.submit(Counter.add, "end")
@@ -158,7 +159,7 @@ async def test_with_a_token_file_only_its_tokens_are_accepted(members: Members, 
     await operator.remove("b")
     assert await operator.snapshot() > 0
     with pytest.raises(oarlock.UsageError, match="cannot write a backup"):
-        await operator._access._link.ask(lambda left: WriteSnapshot(bytes(tmp_path / "backup"), left), 60)
+        await operator._access.ask(lambda left: WriteSnapshot(bytes(tmp_path / "backup"), left), 60)
 
     write(tokens, f"{TOKEN}\n{'w' * 32}\n")  # a rotation needs no restart
     assert await members.connect(tls=tls, token_file=wrong).query(Office.total) == 0
@@ -219,7 +220,7 @@ def test_a_remote_client_only_rebuilds_exceptions_that_it_expects() -> None:
 
 async def test_requests_that_would_bypass_the_log_or_stop_the_members_are_rejected(members: Members) -> None:
     replica = await members.start(kind=Dict[str, Any])
-    link = (await members.connect(kind=Dict[str, Any]))._access._link
+    link = (await members.connect(kind=Dict[str, Any]))._access
     deep = msgspec.msgpack.encode(("set", ["a", msgspec.Raw(b"\x91" * 400 + b"\x00")]))
     for request, message in (
         (Query(encode_call(Dict.set, ("a", 1), {}, replica.machine), 0.0, 60), "no query 'set'"),
@@ -241,10 +242,12 @@ async def test_connections_sessions_waits_and_versions_are_bounded(
     monkeypatch.setattr(service, "WAITS_MAX", 0)
     await members.start()
     one, other = await members.connect(), await members.connect()
-    third = members.connect()._access._here()
+    third = members.connect()
+    with pytest.raises(oarlock.RequestTimeout):
+        await third.wait_for_leader(0.01)
 
     async def turned_away() -> bool:
-        return "too many connections from this host" in third.obstacle()
+        return "too many connections from this host" in third._access.link.obstacle()
 
     await eventually(turned_away)
     sessions = [await each.session() for each in (one, one, other)]

@@ -2,29 +2,19 @@
 
 from __future__ import annotations
 
-import os
-import signal
-from functools import partial
-from typing import Any
-
-import msgspec
 import pytest
 
 import oarlock
-from oarlock.batteries import Dict, Queue
+from oarlock.batteries import Dict
 from oarlock.errors import OarlockError
 from oarlock.library.checked_machine import state_sums
-from oarlock.library.remote.messages import StatusUpdate
-from oarlock.library.shared.access import SharedLink
 from oarlock.machine.lock_table import LockTable
 from oarlock.node.rules import LossCause
 from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion
-from oarlock.server.processes import HOST
 from oarlock.storage import DataDir, RealFiles
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected
-from tests.polling import PATIENCE, eventually
+from tests.polling import eventually
 from tests.remote.office import Members, Office
-from tests.shared_member import has_ended, member_in
 
 
 class Cache(Office):
@@ -72,39 +62,6 @@ async def test_enabling_immediately_changes_the_data_format_and_rejects_old_peer
     assert DataDir.identity(path).format_version == 3
     await members.start(serve=None)
     assert observed() == (3, HelloRejected, HelloRejected)
-
-
-@pytest.mark.processes
-async def test_no_extension_is_sent_to_a_shared_member_of_0_1(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    on_notice, directory = SharedLink._on_notice, members.directory / "own"
-
-    def without_version(link: SharedLink, channel: Any, notice: Any) -> None:
-        old = msgspec.structs.replace(notice, version=0) if isinstance(notice, StatusUpdate) else notice
-        on_notice(link, channel, old)
-
-    monkeypatch.setattr(SharedLink, "_on_notice", without_version)
-    peers, office = {"a": f"http://{HOST}:{members.ports.take()}"}, Office()
-    options: dict[str, Any] = {"shared": True, "request_timeout": PATIENCE}
-    try:
-        async with oarlock.Replica(
-            office, name="a", data_dir=directory, initial_cluster=peers, **options
-        ) as replica:
-            settings, session = replica.part(office.settings), await replica.session()
-            for call in (
-                partial(settings.submit, Dict.set, "k", 1, 3600.0),
-                partial(session.part(office.jobs).submit, Queue.put, "x", delay=1),
-                replica.lock("door").__aenter__,
-            ):
-                with pytest.raises(oarlock.WrongVersion, match="runs the shared member"):
-                    await call()
-            await settings.submit(Dict.set, "plain", 1)
-            assert await settings.query(Dict.copy) == {"plain": 1}
-    finally:
-        if process := member_in(directory):
-            os.kill(process, signal.SIGTERM)
-            await eventually(partial(has_ended, directory))
 
 
 async def test_a_member_that_cannot_apply_still_changes_the_data_format(members: Members) -> None:

@@ -157,6 +157,10 @@ class Access(ABC):
     def check(self) -> None:
         """If the member is unusable, raise the same exception that a request would raise."""
 
+    def loop(self) -> asyncio.AbstractEventLoop | None:
+        """Return the loop to which all loops relay their requests, or None if only one loop may call."""
+        return None
+
     def new_owner(self) -> str:
         """Return a unique name for the holder of a lock."""
         return f"{socket.gethostname()}/{os.getpid()}/{secrets.token_hex(8)}"

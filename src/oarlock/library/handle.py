@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import TypeVar, cast
 from weakref import WeakValueDictionary
 
@@ -226,6 +227,7 @@ class ClusterHandle(Requests[M]):
             timeout=timeout,
             patience=self._timeout,
             alive=self._sessions,
+            loop=self._access.loop(),
         )
 
     async def _id_of(self, who: str | int) -> int:
@@ -234,5 +236,6 @@ class ClusterHandle(Requests[M]):
     async def _close(self) -> None:
         self._access.refuse()
         for session in list(self._sessions):
-            await session.leave()
+            with suppress(UsageError):  # it belongs to the parent process
+                await session.leave()
         await self._access.close()

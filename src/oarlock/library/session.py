@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from oarlock.errors import (
@@ -27,6 +28,7 @@ from oarlock.errors import (
     WrongVersion,
 )
 from oarlock.host import LoopAffinity
+from oarlock.host.relay import relay
 from oarlock.library.requests import TakesBytes
 from oarlock.machine import (
     OUTSTANDING_MAX,
@@ -60,7 +62,8 @@ class Session(Generic[M]):
 
     `Replica.session` opens one, and `Replica.resume_session` resumes it. Use the session with ``async with``,
     or call `close`. A background task keeps the session alive while its replica runs. Commands may be
-    submitted concurrently.
+    submitted concurrently. The session of a remote client or a shared member serves all threads and event
+    loops of the process that opened it.
 
     Attributes:
         id: The session's ID, for `Replica.resume_session`.
@@ -77,6 +80,7 @@ class Session(Generic[M]):
         timeout: float,
         patience: float,
         alive: dict[Session[M], None],
+        loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         """Called by `Replica`.
 
@@ -84,8 +88,12 @@ class Session(Generic[M]):
             send: Submits an encoded command with a timeout in seconds, and returns the result.
             patience: The timeout in seconds for a command, including all retries.
             alive: The replica's open sessions, from which this session removes itself when it ends.
+            loop: The loop that owns the session, and to which other loops relay their calls. None: only
+                the running loop may use the session.
         """
         self._own_loop = LoopAffinity("this session", "session.submit(…)", _RESUME)
+        self._loop = loop or asyncio.get_running_loop()
+        self._check_caller = self._own_loop.check if loop is None else self._own_loop.check_process
         self.id = id_
         self.next_serial = next_serial
         self.machine = machine
@@ -99,7 +107,14 @@ class Session(Generic[M]):
         self._used = True
         """Whether a command was sent since `_keep_alive` last checked."""
         self._ended: RequestError | None = None
-        self._keeping_alive = asyncio.get_running_loop().create_task(self._keep_alive(timeout / 3))
+        self._keeping_alive: asyncio.Task[None]
+        if self._loop is asyncio.get_running_loop():
+            self._start(timeout)
+        else:
+            self._loop.call_soon_threadsafe(self._start, timeout)
+
+    def _start(self, timeout: float) -> None:
+        self._keeping_alive = self._loop.create_task(self._keep_alive(timeout / 3))
 
     @overload
     async def submit(
@@ -137,7 +152,7 @@ class Session(Generic[M]):
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> Any:
-        self._own_loop.check()
+        self._check_caller()
         # Encode first, so that invalid arguments do not consume a serial number.
         if isinstance(command, bytes):
             call = encode_bytes(machine, command, args, kwargs)
@@ -146,8 +161,8 @@ class Session(Generic[M]):
             spec_of_command(command, machine)
             method = getattr(type(machine), command.__name__)  # the method that will run may be an override
             call = encode_call(method, args, kwargs, machine, prefix=prefix)
-        deadline = asyncio.get_running_loop().time() + self._request_timeout
-        return await self._run(call, self._request_timeout, deadline)
+        deadline = self._loop.time() + self._request_timeout
+        return await relay(self._loop, partial(self._run, call, self._request_timeout, deadline))
 
     async def _run(self, call: bytes, request_timeout: float, deadline: float) -> Any:
         """Run an encoded command exactly once.
@@ -187,7 +202,10 @@ class Session(Generic[M]):
 
     async def leave(self) -> None:
         """Stop using the session but leave it open, so that another member can resume it. Idempotent."""
-        self._own_loop.check()
+        self._check_caller()
+        await relay(self._loop, self._leave)
+
+    async def _leave(self) -> None:
         self._alive.pop(self, None)
         self._keeping_alive.cancel()
         await asyncio.wait([self._keeping_alive])

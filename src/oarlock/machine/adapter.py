@@ -26,7 +26,17 @@ from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.parts import parts_of
 from oarlock.machine.ports import Capture, CaptureFailed, Command
-from oarlock.machine.sessions import CLOSE, FAILED, MANAGEMENT, OPEN, VALUE, WRONG_RESULT, Outcome, Sessions
+from oarlock.machine.sessions import (
+    CLOSE,
+    FAILED,
+    MANAGEMENT,
+    OPEN,
+    VALUE,
+    WRONG_RESULT,
+    Outcome,
+    Sessions,
+    checksum_of,
+)
 from oarlock.machine.snapshot import DecodedSnapshot, SnapshotMethods, StateCapture
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
@@ -457,19 +467,25 @@ class MachineAdapter:
             return self._manage(call, command.index)
         id_, serial = call.session, call.serial
         known = self._sessions.enter(id_, serial, call.lowest)
+        checksum = checksum_of(call)
         if known is not None:
+            if known.call not in (0, checksum):
+                raise UsageError(
+                    f"session {id_}: serial number {serial} was used for another command, so this one was "
+                    "not executed: use a session in one place at a time, and resume it with its next_serial"
+                )
             return None if command.request is None else self._cached_result(call, known)
         try:
             spec, result = self._execute(call, command)
             encoded = spec.encode_result(result)
         except CommandFailed as failure:
-            self._sessions.leave(id_, serial, Outcome.of_error(FAILED, failure))
+            self._sessions.leave(id_, serial, Outcome.of_error(FAILED, failure, checksum))
             raise
         except UsageError as error:
-            self._sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error))
+            self._sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, checksum))
             raise
         exact = spec.exact_result(result, encoded)
-        self._sessions.leave(id_, serial, Outcome(VALUE, encoded, exact))
+        self._sessions.leave(id_, serial, Outcome(VALUE, encoded, exact, checksum))
         return None if command.request is None else spec.decode_result(exact or encoded)
 
     def _cached_result(self, call: Call, outcome: Outcome) -> Any:

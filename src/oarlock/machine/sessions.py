@@ -39,11 +39,13 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable
+from zlib import adler32, crc32
 
 import msgspec
 
 from oarlock.errors import Busy, CommandFailed, OarlockError, SessionExpired, UsageError, invariant
 from oarlock.machine.calls import Call, encode_decoded
+from oarlock.machine.unordered_checksum import unordered
 
 SESSIONS_MAX = 10_000
 """Maximum number of open sessions."""
@@ -72,6 +74,10 @@ MANAGEMENT = frozenset({OPEN, KEEP_ALIVE, CLOSE})
 
 _STALE_MAX = 100
 """How many stale entries `Sessions._due` tolerates before the heap is rebuilt."""
+_CONTAINERS = frozenset((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
+"""The first bytes of MessagePack's arrays and maps."""
+_DECODED_BYTES_MAX = 128
+"""Larger containers get a weaker checksum, which needs no decoding."""
 _REFUSAL = "too many results wait to be acknowledged by clients: the command was not executed"
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -105,6 +111,21 @@ def encode_close(session: int) -> bytes:
     return encode_decoded(Call(CLOSE, session=session))
 
 
+def checksum_of(call: Call) -> int:
+    """Return the checksum by which a member tells a retry from another command with the same serial number.
+
+    It ignores the order in containers: a process that resumes a session may encode a set in another order.
+    """
+    total = crc32(call.name.encode())
+    for data in map(bytes, call.arguments):
+        if data[0] not in _CONTAINERS:
+            total = crc32(data, total)
+        else:  # the low half of Adler-32 is the sum of the bytes
+            content = unordered(data) if len(data) <= _DECODED_BYTES_MAX else adler32(data) & 0xFFFF
+            total = crc32(b"%d %d" % (len(data), content), total)
+    return total or 1
+
+
 def check_timeout(timeout_ms: int) -> None:
     """Raise `UsageError` for an invalid timeout."""
     if type(timeout_ms) is not int or not 0 < timeout_ms <= TIMEOUT_MAX_MS:
@@ -127,10 +148,12 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
 
     Oarlock 0.1 lacks this field, so the field is excluded from `size` and from snapshots.
     """
+    call: int = 0
+    """The `checksum_of` the command; 0 if a snapshot of 0.2 has supplied the outcome."""
 
     @classmethod
-    def of_error(cls, kind: int, error: Exception) -> Outcome:
-        return cls(kind, str(error)[:ERROR_CHARACTERS_MAX].encode("utf-8", "replace"))
+    def of_error(cls, kind: int, error: Exception, call: int = 0) -> Outcome:
+        return cls(kind, str(error)[:ERROR_CHARACTERS_MAX].encode("utf-8", "replace"), b"", call)
 
     @property
     def size(self) -> int:
@@ -161,6 +184,8 @@ class SessionRecord(msgspec.Struct, array_like=True, frozen=True):
     lowest: int
     outcomes: list[tuple[int, tuple[int, bytes]]]
     """The kind and data of each cached outcome, by serial number."""
+    calls: list[int] = []
+    """`Outcome.call` of each outcome. Release 0.2 ignores it."""
 
 
 class _Session:
@@ -337,6 +362,7 @@ class Sessions:
             SessionRecord(
                 *(one.id, one.timeout, one.used, one.lowest),
                 [(serial, (outcome.kind, outcome.data)) for serial, outcome in sorted(one.outcomes.items())],
+                [outcome.call for _, outcome in sorted(one.outcomes.items())],
             )
             for _, one in sorted(self._sessions.items())
         ]
@@ -349,7 +375,8 @@ class Sessions:
         for record in records:
             session = _Session(record.id, record.timeout, record.used)
             session.lowest = record.lowest
+            calls = iter(record.calls)
             for serial, outcome in record.outcomes:
-                sessions._remember(session, serial, Outcome(*outcome))
+                sessions._remember(session, serial, Outcome(*outcome, call=next(calls, 0)))
             sessions._add(session)
         return sessions

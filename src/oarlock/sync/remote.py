@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -12,7 +11,7 @@ from typing import Self, TypeVar
 from oarlock.errors import RequestError
 from oarlock.library.remote import client as remote
 from oarlock.machine import StateMachine
-from oarlock.sync.background import hold, wait
+from oarlock.sync.background import wait
 from oarlock.sync.handle import ClusterHandle
 from oarlock.sync.recipes import INSTEAD
 from oarlock.tls import Certificates
@@ -30,8 +29,6 @@ class RemoteClient(ClusterHandle[M]):
         super().__init__(client)
         self._client = client
         self._process = os.getpid()
-        self._open: asyncio.Task[None] | None = None
-        client._access.on_link = self._close_at_exit
 
     def __repr__(self) -> str:
         return repr(self._client)
@@ -53,7 +50,7 @@ class RemoteClient(ClusterHandle[M]):
 
     def close(self) -> None:
         """Disconnect. Pending requests fail with `Stopped`, and held locks are lost. Idempotent."""
-        wait(self._close, INSTEAD)
+        wait(self._client.close, INSTEAD)
 
     def __enter__(self) -> Self:
         self.start()
@@ -67,21 +64,6 @@ class RemoteClient(ClusterHandle[M]):
         with suppress(RequestError):
             wait(self._client.start, INSTEAD, self._timeout)
         return self._client
-
-    def _close_at_exit(self) -> None:
-        if self._open is None or self._open.get_loop() is not asyncio.get_running_loop():
-            self._open = hold(self._until_closed(), last=True)
-
-    async def _until_closed(self) -> None:
-        try:
-            await asyncio.Event().wait()
-        finally:
-            await self._client.close()
-
-    async def _close(self) -> None:
-        await self._client.close()
-        if self._open is not None and self._open.get_loop() is asyncio.get_running_loop():
-            self._open.cancel()
 
 
 def connect(

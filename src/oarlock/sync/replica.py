@@ -145,7 +145,7 @@ class Replica(ClusterHandle[M]):
 
     async def _close(self) -> None:
         await self._replica.close()
-        if self._open is not None:
+        if self._open is not None and self._open.get_loop() is asyncio.get_running_loop():
             self._open.cancel()
 
     async def _until_closed(self) -> None:

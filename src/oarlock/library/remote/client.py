@@ -3,29 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
 import msgspec
 
-from oarlock.errors import OarlockError, UsageError
+from oarlock.errors import UsageError
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.failover import Endpoints, FailoverLink
 from oarlock.library.remote.failures import known_to
-from oarlock.library.remote.messages import EncodeCall, GetConfiguration, Submit, decode_configuration
+from oarlock.library.remote.messages import EncodeCall, GetConfiguration, decode_configuration
 from oarlock.library.remote.security import absolute
-from oarlock.library.session import Session
-from oarlock.machine import MachineAdapter, StateMachine, encode_close
+from oarlock.machine import MachineAdapter, StateMachine
 from oarlock.raft import Configuration
 from oarlock.tls import Certificates
 
 M = TypeVar("M", bound=StateMachine)
-
-_CLOSE_SECONDS = 1.0
-"""How long `close` tries to end the client's session. Otherwise, the session expires."""
 
 
 class RemoteAccess(LinkAccess[FailoverLink]):
@@ -34,37 +29,25 @@ class RemoteAccess(LinkAccess[FailoverLink]):
     def __init__(self, machine: MachineAdapter, endpoints: Endpoints, timeout: float) -> None:
         super().__init__(machine, timeout)
         self.endpoints = endpoints
-        self.on_link: Callable[[], None] = lambda: None
-        """Called when a process, or an event loop, makes its first request."""
         self._find_class = known_to(self.methods.machines.values())
 
-    def _new_link(self, former_session: Session[Any] | None) -> FailoverLink:
-        self.on_link()
-        return FailoverLink(self.endpoints, self._find_class, former_session)
+    def _new_link(self) -> FailoverLink:
+        return FailoverLink(self.endpoints, self._find_class, self._seen, self.methods)
 
     async def start(self) -> None:
         await self._connect(self._timeout)
 
-    async def close(self) -> None:
-        link = self._own_link()
-        try:
-            if link is not None and link.own_loop.is_here and link.session is not None and link.is_connected:
-                # Short-lived clients, such as cron jobs, must not use up the cluster's sessions.
-                with suppress(OarlockError):
-                    await link.ask(partial(Submit, encode_close(link.session.id)), _CLOSE_SECONDS)
-        finally:
-            await super().close()
-
     def applied_index(self) -> int:
-        link = self._here()
-        return link.index if link.was_connected else -1
+        self.check()
+        link = self.link
+        return self._seen.index if link is not None and link.was_connected else -1
 
     async def configuration(self) -> Configuration:
-        return decode_configuration(await self._here().ask(GetConfiguration, self._timeout, repeat=True))
+        return decode_configuration(await self.ask(GetConfiguration, self._timeout, repeat=True))
 
     async def call_with_json(self, name: str, args: list[bytes], kwargs: dict[str, bytes]) -> str:
         """Call a method by name, without the state machine's class, and return the result as JSON."""
-        encoded = await self._here().ask(partial(EncodeCall, name, args, kwargs), self._timeout, repeat=True)
+        encoded = await self.ask(partial(EncodeCall, name, args, kwargs), self._timeout, repeat=True)
         is_command, call = msgspec.msgpack.decode(encoded, type=tuple[bool, bytes])
         if is_command:
             result = await self.submit(call, self._timeout)
@@ -89,7 +72,7 @@ class RemoteClient(ClusterHandle[M]):
     @property
     def endpoint(self) -> str | None:
         """The URL of the member to which the client is connected, or None."""
-        link = self._access._own_link()
+        link = self._access.link
         return str(link.address) if link is not None and link.is_connected else None
 
     async def start(self) -> None:
@@ -134,7 +117,7 @@ def connect(
             await client.submit(Inventory.add, "oar", 5)
 
     The client connects with its first request, fails over between members, and runs each command exactly
-    once. The client may be created at import time: a forked child gets its own connection.
+    once. It may be created at import time, and shared by all threads, event loops and forked children.
 
     Args:
         machine: The class of the state machine, or a new instance. The class only provides the method

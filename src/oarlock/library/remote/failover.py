@@ -13,13 +13,13 @@ import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from random import Random
-from typing import Any
+from random import Random, SystemRandom
 
 from oarlock.errors import Stopped, UsageError, WireError
+from oarlock.library.methods import Methods
 from oarlock.library.monitoring import is_loopback
 from oarlock.library.remote.failures import Failure, FindClass
-from oarlock.library.remote.link import Channel, Link
+from oarlock.library.remote.link import Channel, Link, Seen
 from oarlock.library.remote.messages import (
     HEARTBEAT_SECONDS,
     OLDEST_VERSION,
@@ -31,7 +31,6 @@ from oarlock.library.remote.messages import (
 )
 from oarlock.library.remote.security import check_endpoint, read_tokens
 from oarlock.library.remote.service import REQUEST_BYTES_MAX
-from oarlock.library.session import Session
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.tls import Certificates, client_context, reason
 from oarlock.transport import Address, parse_peer_url
@@ -52,7 +51,7 @@ Dial = Callable[[Address, Channel], Awaitable[object]]
 
 
 class Endpoints:
-    """A client's endpoints and credentials. Unlike a connection, they are not tied to one event loop.
+    """A client's endpoints and credentials. Unlike a connection, a forked child inherits them.
 
     Raises:
         UsageError: An endpoint, a certificate or the token file is unusable.
@@ -75,7 +74,7 @@ class Endpoints:
         self.learned: list[Address] = []
         self.cluster_id = self.history_id = 0
         self.dial = dial or self._dial
-        self.random = random or Random()
+        self.random = random or SystemRandom()  # forked children would share the state of any other generator
         self._certificates = certificates
         self._context = client_context(certificates)
         self._token_file = token_file
@@ -127,10 +126,8 @@ class FailoverLink(Link):
 
     request_bytes_max = REQUEST_BYTES_MAX
 
-    def __init__(
-        self, endpoints: Endpoints, find_class: FindClass, former_session: Session[Any] | None
-    ) -> None:
-        super().__init__(find_class, former_session)
+    def __init__(self, endpoints: Endpoints, find_class: FindClass, seen: Seen, methods: Methods) -> None:
+        super().__init__(find_class, seen, methods)
         self.address: Address | None = None
         self._endpoints = endpoints
         self._urls: tuple[str, ...] | None = None
@@ -233,7 +230,7 @@ class FailoverLink(Link):
                 channel.abort(ConnectionError("another member responded first"))
             if not channel.closed.done():
                 endpoints.history_id = notice.history_id
-                self.index = max(self.index, notice.index)
+                self.seen.index = max(self.seen.index, notice.index)
 
 
 def _describe(error: Exception) -> str:

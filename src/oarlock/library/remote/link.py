@@ -1,4 +1,8 @@
-"""`Link`: a client's connection to a member, which is re-established whenever it ends."""
+"""`Link`: one process's connection to a member, and its client session.
+
+If the connection is lost, the pending commands are retried on the next one, possibly to another member. The
+session ensures that no command is executed twice.
+"""
 
 from __future__ import annotations
 
@@ -6,20 +10,62 @@ import asyncio
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any, cast
 
-from oarlock.errors import DECODE_ERRORS, OutcomeUnknown, RequestTimeout, Stopped, WireError
-from oarlock.host import LoopAffinity, keep_connection_from_children
-from oarlock.library.access import CLOSED, ONE_LOOP
+from oarlock.errors import (
+    DECODE_ERRORS,
+    OarlockError,
+    OutcomeUnknown,
+    RequestTimeout,
+    SessionExpired,
+    Stopped,
+    WireError,
+)
+from oarlock.host import keep_connection_from_children
+from oarlock.library.access import CLOSED
 from oarlock.library.changes import StateChange
+from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure, FindClass
-from oarlock.library.remote.messages import Cancel, Request, Response, Result, Wait, decode_response, frame
+from oarlock.library.remote.messages import (
+    Cancel,
+    NextChange,
+    Request,
+    Response,
+    Result,
+    Submit,
+    Wait,
+    decode_change,
+    decode_response,
+    frame,
+)
 from oarlock.library.session import Session
 from oarlock.library.waits import time_out
+from oarlock.machine import Refused, encode_close, encode_open
 from oarlock.wire.framing import FRAME_BYTES_MAX, FrameReader
 
 _GRACE_SECONDS = 0.5
 """Grace period after a timeout, in which the member can still report whether the outcome is unknown."""
+_SESSION_SECONDS = 60.0
+"""How long the cluster keeps the session of a client that has exited or is disconnected."""
+_CHANGE_SECONDS = 60.0
+"""How long the member waits for a state change before the client has to renew the request."""
+_PAUSE_SECONDS = 0.05
+"""Delay before a rejected command is retried."""
+_CLOSE_SECONDS = 1.0
+"""How long `close` tries to end the session. Otherwise, the session expires."""
+
+
+class Seen:
+    """What a client has seen of its cluster. Only its `Link` writes here, and a forked child inherits it.
+
+    Attributes:
+        index: The highest log index that a member has reported.
+    """
+
+    def __init__(self) -> None:
+        self.index = 0
 
 
 class Channel(asyncio.Protocol):
@@ -44,6 +90,7 @@ class Channel(asyncio.Protocol):
         self._frames = FrameReader()
         self._transport: asyncio.Transport | None = None
         self._number = 0
+        self._output: list[bytes] = []
         self._pending: dict[int, asyncio.Future[Response | None]] = {}
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -86,46 +133,60 @@ class Channel(asyncio.Protocol):
             self.abort()
             return None
         self._number = number = self._number + 1
-        self._transport.write(frame(number, request, bytes_max))
+        self._write(frame(number, request, bytes_max))
         future: asyncio.Future[Response | None] = self._loop.create_future()
         self._pending[number] = future
         timer = self._loop.call_later(seconds, time_out, future)
         try:
             return await future
         except asyncio.CancelledError:
-            if isinstance(request, Wait) and self._transport is not None and not self.closed.done():
-                self._transport.write(frame(number, Cancel()))
+            if isinstance(request, Wait):
+                self._write(frame(number, Cancel()))
             raise
         finally:
             timer.cancel()
             del self._pending[number]
 
+    def _write(self, data: bytes) -> None:
+        """Send data. Concurrent requests share a system call, because each one hands over the GIL."""
+        self._output.append(data)
+        if not self._pending:
+            self._flush()
+        elif len(self._output) == 1:
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        output, self._output = self._output, []
+        if output and self._transport is not None and not self.closed.done():
+            self._transport.write(b"".join(output))
+
 
 class Link(ABC):
-    """This process's connection to a member, on the event loop that created it.
+    """This process's connection to a member, which is re-established whenever it ends.
+
+    Only the event loop that created the link uses it.
 
     Attributes:
-        index: The highest log index that a member has reported.
         session: The client session in which this process's commands run, if it is open.
-        former_session: The session of the process's previous event loop, to be resumed. Some programs have an
-            event loop for each request, and the cluster limits the number of sessions.
+        callers: How many requests are in progress.
         changes: The pending requests for a state change, keyed by the log index after which the change must
             occur.
     """
 
     request_bytes_max = FRAME_BYTES_MAX
 
-    def __init__(self, find_class: FindClass, former_session: Session[Any] | None) -> None:
-        self.own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
+    def __init__(self, find_class: FindClass, seen: Seen, methods: Methods) -> None:
         self.process = os.getpid()
         self.loop = loop = asyncio.get_running_loop()
-        self.index = 0
+        self.seen = seen
+        self.callers = 0
         self.was_connected = False
         self.session: Session[Any] | None = None
-        self.former_session = former_session
-        self.opening_session = asyncio.Lock()
+        self._methods = methods
+        self._opening_session = asyncio.Lock()
         self.changes: dict[int, asyncio.Task[StateChange]] = {}
         self._find_class = find_class
+        self._closing: asyncio.Task[None] | None = None
         self._ready: asyncio.Future[Channel] = loop.create_future()
         """This future is done while a connection is usable, or once connecting has failed permanently."""
         self._staying = loop.create_task(self._stay_connected())
@@ -148,6 +209,22 @@ class Link(ABC):
 
     async def close(self) -> None:
         """Close the connection. Pending requests fail with `Stopped`. Idempotent."""
+        self._closing = self._closing or self.loop.create_task(self._close())
+        await asyncio.shield(self._closing)
+
+    async def close_when_cancelled(self) -> None:
+        """Wait until the link is closed, and close it if this call is cancelled first."""
+        try:
+            await asyncio.wait([self._staying])
+        except asyncio.CancelledError:
+            await self.close()
+
+    async def _close(self) -> None:
+        if (session := self.session) is not None:
+            await session.leave()
+            if self.is_connected:  # short-lived clients, such as cron jobs, must not use up the sessions
+                with suppress(OarlockError):
+                    await self.send(encode_close(session.id), _CLOSE_SECONDS)
         self._staying.cancel()
         await asyncio.wait([self._staying])
         self._reject(Stopped(CLOSED))
@@ -170,7 +247,7 @@ class Link(ABC):
                 if not ready.done():
                     raise RequestTimeout(timeout or 0.0, False, self.obstacle())
             if error := ready.exception():
-                raise error.with_traceback(None)
+                raise Failure.of(error).exception()  # a copy, because callers in many threads may get it
             if not ready.result().closed.done():
                 return ready.result()
             self._disconnected(ready.result())
@@ -193,7 +270,7 @@ class Link(ABC):
             left = max(deadline - self.loop.time(), 0.001)
             response = await channel.exchange(request(left), left + _GRACE_SECONDS, self.request_bytes_max)
             if isinstance(response, Result):
-                self.index = max(self.index, response.index)
+                self.seen.index = max(self.seen.index, response.index)
                 return response.value
             error = response.exception(self._find_class) if isinstance(response, Failure) else None
             timed_out = error is None and not channel.closed.done()
@@ -205,6 +282,78 @@ class Link(ABC):
                 raise RequestTimeout(timeout, outcome_unknown=not repeat)
             if not repeat:
                 raise OutcomeUnknown("the connection to the member ended before it responded")
+
+    # ---- Commands
+
+    async def send(self, command: bytes, timeout: float) -> Any:
+        """Send a command once, and return its result."""
+        return self._methods.decode_result(command, await self.ask(partial(Submit, command), timeout))
+
+    async def submit(self, command: bytes, timeout: float) -> Any:
+        """Run a command exactly once, and return its result."""
+        deadline = self.loop.time() + timeout
+        while True:
+            if self._closing is not None:
+                raise Stopped(CLOSED)
+            session = self.session or await self.open_session(timeout, deadline)
+            try:
+                return await session._run(command, timeout, deadline)
+            except Refused:  # perhaps because this process receives many large results concurrently
+                if self.loop.time() + _PAUSE_SECONDS >= deadline:
+                    raise
+                await asyncio.sleep(_PAUSE_SECONDS)
+            except SessionExpired as error:
+                if self.session is session:
+                    self.session = None
+                if error.outcome_unknown:
+                    raise OutcomeUnknown(f"the response is lost, and {error}") from None
+            except RequestTimeout as error:
+                if self.is_connected:
+                    raise
+                raise RequestTimeout(timeout, error.outcome_unknown, self.obstacle()) from None
+
+    async def open_session(self, timeout: float, deadline: float) -> Session[Any]:
+        """Return the session, and open it if necessary. Raises `RequestTimeout` at the deadline."""
+        try:
+            async with asyncio.timeout_at(deadline), self._opening_session:
+                while self.session is None:
+                    with suppress(OutcomeUnknown):  # an unused session expires
+                        id_ = await self.send(encode_open(round(_SESSION_SECONDS * 1000)), timeout)
+                        self.session = Session[Any](
+                            None, self.send, id_, 1, timeout=_SESSION_SECONDS, patience=timeout, alive={}
+                        )
+                return self.session
+        except (RequestTimeout, TimeoutError):
+            why = "there is no leader" if self.is_connected else self.obstacle()
+            raise RequestTimeout(timeout, False, why) from None
+
+    # ---- Changes
+
+    async def next_change(self, after: int) -> StateChange:
+        """Wait for a state change after a log index, or after the first connection if `after` is -1."""
+        request = self.changes.get(after)
+        if request is None:
+            for index in [index for index, each in self.changes.items() if each.done()]:
+                del self.changes[index]  # nobody has fetched it
+            self.changes[after] = request = self.loop.create_task(self._request_change(after))
+            request.add_done_callback(lambda done: done.cancelled() or done.exception())  # perhaps unwanted
+        try:
+            return await asyncio.shield(request)
+        finally:
+            if request.done():
+                self.changes.pop(after, None)
+
+    async def _request_change(self, after: int) -> StateChange:
+        """Wait for a state change. The request outlives a timeout, so that a later call can reuse it."""
+        while True:
+            with suppress(RequestTimeout):
+                if after < 0:
+                    await self.connected()
+                    after = self.seen.index
+                if change := await self.ask(partial(NextChange, after), _CHANGE_SECONDS, repeat=True):
+                    return decode_change(change)
+
+    # ---- For subclasses
 
     def _accept(self, channel: Channel) -> None:
         """Make a newly connected channel available for requests."""

@@ -5,26 +5,26 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import msgspec
 
-from oarlock.errors import OarlockError, Stopped, UsageError, WrongVersion
+from oarlock.errors import OarlockError, Stopped, UsageError
 from oarlock.library.access import NOT_STARTED, ClusterView, MemberAccess
 from oarlock.library.assembly import Assembly
+from oarlock.library.methods import Methods
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.failures import Failure, any_imported
-from oarlock.library.remote.link import Channel, Link
-from oarlock.library.remote.messages import Response, StatusUpdate, Submit, encode, frame
-from oarlock.library.session import Session
+from oarlock.library.remote.link import Channel, Link, Seen
+from oarlock.library.remote.messages import Response, StatusUpdate, encode, frame
 from oarlock.library.shared import type_reference
 from oarlock.library.shared.messages import Hello, Start
 from oarlock.library.shared.rendezvous import connect
 from oarlock.library.shared.type_reference import Program, TypeReference
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
-from oarlock.machine.calls import decode_call
 from oarlock.raft import Configuration
 from oarlock.runtime import Status
 from oarlock.runtime.status import ended
@@ -39,7 +39,12 @@ _ATTEMPTS_MAX = 6
 """Limit on connection attempts that end without a response, as happens while the member process exits."""
 _EXITING_SECONDS = 0.1
 """How long to wait for an exiting member process to stop listening. The wait grows with each attempt."""
-_OLD_MEMBER = "Oarlock 0.1 runs the shared member: stop all its workers, and start them again"
+
+_started: set[SharedAccess] = set()
+"""A program may start a member only to keep it running, and drop the `Replica`."""
+
+Removals = dict[asyncio.AbstractEventLoop, asyncio.Future[str]]
+"""The future of `Replica.removed` on each loop that has asked for it."""
 
 
 class SharedLink(Link):
@@ -50,11 +55,13 @@ class SharedLink(Link):
         updated_at: When that report arrived, on the event loop's clock.
     """
 
-    def __init__(self, directory: Path, start: Start, former_session: Session[Any] | None) -> None:
-        super().__init__(any_imported, former_session)
+    def __init__(
+        self, directory: Path, start: Start, seen: Seen, methods: Methods, removals: Removals
+    ) -> None:
+        super().__init__(any_imported, seen, methods)
         self.update: StatusUpdate | None = None
         self.updated_at = 0.0
-        self.removed: asyncio.Future[str] = self.loop.create_future()
+        self._removals = removals
         self._directory = directory
         self._start = encode(start)
         self._greeting = frame(0, start.greeting)
@@ -100,10 +107,17 @@ class SharedLink(Link):
     def _on_notice(self, channel: Channel, notice: Response) -> None:
         if isinstance(notice, Failure):
             channel.abort(notice.exception())
+        elif isinstance(notice, StatusUpdate) and not notice.version:
+            channel.abort(
+                UsageError(
+                    "Oarlock 0.1 runs the shared member: upgrade to 0.2 first, or stop all its workers"
+                )
+            )
         elif isinstance(notice, StatusUpdate):
             self.update, self.updated_at = notice, self.loop.time()
-            if notice.removed and not self.removed.done():
-                self.removed.set_result(notice.removed)
+            for loop, future in self._removals.copy().items() if notice.removed else ():
+                with suppress(RuntimeError):  # the loop is closed
+                    loop.call_soon_threadsafe(_resolve, future, notice.removed)
             if self._accepted is not channel:
                 self._accepted = channel
                 self._accept(channel)
@@ -124,21 +138,27 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         self._directory = assembly.data_dir
         greeting = Hello.of(TypeReference.of(machine.machine), assembly, code_of(source_files(machine)))
         self._start = Start(os.fsencode(self._directory), greeting, Program.current())
+        self._removals: Removals = {}
         super().__init__(machine, assembly.limits.request_timeout)
 
-    def _new_link(self, former_session: Session[Any] | None) -> SharedLink:
+    def _new_link(self) -> SharedLink:
         if type_reference.in_member:
             raise UsageError(
                 "this program uses its shared Replica while it is imported, but the member imports the "
                 "program before it starts: move such calls into functions, or below `if __name__ == "
                 '"__main__":`'
             )
-        return SharedLink(self._directory, self._start, former_session)
+        return SharedLink(self._directory, self._start, self._seen, self.methods, self._removals)
 
     async def start(self) -> None:
         """Wait until the member has started. Do nothing when called inside the member's own process."""
         if not type_reference.in_member:
             await self._connect(None)
+            _started.add(self)
+
+    async def close(self) -> None:
+        _started.discard(self)
+        await super().close()
 
     @property
     def failed(self) -> asyncio.Future[BaseException]:
@@ -147,43 +167,27 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
 
     @property
     def removed(self) -> asyncio.Future[str]:
-        if type_reference.in_member:
-            return asyncio.get_running_loop().create_future()
-        link = self._here()
-        if link.removed.cancelled():  # by `wait_for`; the next update resolves the new future
-            link.removed = link.loop.create_future()
-        return link.removed
-
-    async def send(self, command: bytes, timeout: float) -> Any:
-        link = self._here()
-
-        def request(left: float) -> Submit:
-            if not _latest(link).version:  # compat: 0.1. Such a member logs any command without checking it.
-                call = decode_call(command)
-                found = self.commands.by_name.get(call.name)
-                if found is not None and len(call.arguments) > found.spec.plain_arguments:
-                    raise WrongVersion(f"this call of {call.name} needs Oarlock 0.2, but {_OLD_MEMBER}")
-            return Submit(command, left)
-
-        return self.methods.decode_result(command, await link.ask(request, timeout))
-
-    async def wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
-        link = self._here()
-        await link.connected(timeout)
-        if not _latest(link).version:  # compat: 0.1
-            raise UsageError(_OLD_MEMBER)
-        return await super().wait(call, known, rationed, timeout)
+        self.check()
+        loop, link = asyncio.get_running_loop(), self.link
+        for each in self._removals.copy():
+            if each.is_closed():
+                self._removals.pop(each, None)
+        if loop not in self._removals or self._removals[loop].cancelled():  # by `wait_for`
+            self._removals[loop] = loop.create_future()
+        if link is not None and link.update is not None and link.update.removed:
+            _resolve(self._removals[loop], link.update.removed)
+        return self._removals[loop]
 
     def applied_index(self) -> int:
-        return _latest(self._here()).status.applied_index
+        self.check()
+        return _latest(self.link).status.applied_index
 
     async def configuration(self) -> Configuration:
-        link = self._here()
-        await link.connected(self._timeout)
-        return _latest(link).view.configuration
+        await self._on_link(lambda link: link.connected(self._timeout))
+        return _latest(self.link).view.configuration
 
     def view(self) -> ClusterView | None:
-        link = self._own_link()
+        link = self.link
         if link is None or link.update is None:
             return None
         view = link.update.view
@@ -191,7 +195,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
 
     def status(self, timeout: float) -> Status:
         """Return the status that the member last reported, usually at most a second ago."""
-        link = self._own_link()
+        link = self.link
         status = _latest(link).status
         if self._closed:
             return ended(status, "it was closed")
@@ -210,3 +214,8 @@ def _latest(link: SharedLink | None) -> StatusUpdate:
     if link is None or link.update is None:
         raise Stopped(NOT_STARTED)
     return link.update
+
+
+def _resolve(future: asyncio.Future[str], reason: str) -> None:
+    if not future.done():
+        future.set_result(reason)

@@ -54,9 +54,15 @@ def plan_of(seed: int) -> Plan:
 
 
 class _SimulatedAccess(RemoteAccess):
-    """Has deterministic owner names."""
+    """Runs on the simulated loop, and has deterministic owner names."""
 
     new_owner: Callable[[], str]
+
+    def loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()
+
+    def _close_with_owner(self, link: object) -> None:
+        pass  # the garbage collector's timing would differ between runs
 
 
 class RecipesWorkload:

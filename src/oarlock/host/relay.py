@@ -1,0 +1,85 @@
+"""`relay`: awaits a coroutine on the event loop of another thread."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from typing import Any, TypeVar
+
+R = TypeVar("R")
+
+
+class _Mailbox:
+    """Passes callbacks from one loop to another, in order.
+
+    The target is woken once per iteration of the source, because each wake-up hands over the GIL.
+    """
+
+    def __init__(self, source: asyncio.AbstractEventLoop, target: asyncio.AbstractEventLoop) -> None:
+        self.source, self.target = source, target
+        self._callbacks: deque[Callable[[], object]] = deque()
+        self._news = False
+
+    def put(self, callback: Callable[[], object]) -> None:
+        self._callbacks.append(callback)
+        self._news = True
+        self.source.call_soon(self.wake)  # each time, in case a signal handler has interrupted an earlier one
+
+    def wake(self) -> None:
+        if self._news:
+            with suppress(RuntimeError):  # the target is closed, so nobody waits there
+                self.target.call_soon_threadsafe(self._deliver, context=Context())
+            self._news = False
+
+    def _deliver(self) -> None:
+        for _ in range(len(self._callbacks)):
+            self._callbacks.popleft()()
+
+
+class _Route(threading.local):
+    """The mailboxes from this thread's loop to the other loop, and back."""
+
+    mailboxes: tuple[_Mailbox, _Mailbox] | None = None
+
+
+_route = _Route()
+
+
+async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitable[R]]) -> R:
+    """Run an asynchronous function on `loop`, from any loop. Calls and cancellations keep their order."""
+    here = asyncio.get_running_loop()
+    if here is loop:
+        return await function()
+    mailboxes = _route.mailboxes
+    if mailboxes is None or mailboxes[0].source is not here or mailboxes[0].target is not loop:
+        mailboxes = _route.mailboxes = _Mailbox(here, loop), _Mailbox(loop, here)
+    out, back = mailboxes
+    future: asyncio.Future[R] = here.create_future()
+    tasks: list[asyncio.Task[None]] = []
+
+    async def run() -> None:
+        try:
+            back.put(partial(_settle, future, future.set_result, await function()))
+        except asyncio.CancelledError:
+            back.put(future.cancel)
+        except Exception as error:
+            back.put(partial(_settle, future, future.set_exception, error))
+        tasks.clear()
+
+    out.put(lambda: tasks.append(loop.create_task(run())))
+    try:
+        return await future
+    except asyncio.CancelledError:
+        out.put(lambda: tasks and tasks.pop().cancel())
+        out.wake()  # this may be the loop's last iteration
+        raise
+
+
+def _settle(future: asyncio.Future[Any], settle: Callable[[Any], None], outcome: object) -> None:
+    if not future.done():
+        settle(outcome)
