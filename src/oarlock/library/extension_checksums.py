@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from zlib import crc32
 
 import msgspec
 
-from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine import MachineAdapter
 from oarlock.machine.extensions import BUILT_IN
-from oarlock.machine.parts import parts_of
+from oarlock.machine.parts import by_prefix
 from oarlock.machine.snapshot import StateSums
 from oarlock.raft import NodeId
 
@@ -24,7 +23,9 @@ def extension_sums(adapter: MachineAdapter) -> StateSums:
     if not extensions.enabled:
         return {}
     sums = {_LOCKS: crc32(encode((extensions.locks.last_token, extensions.locks.semaphores)))}
-    for prefix in _expiring(adapter.machine, ""):
+    for prefix, part in by_prefix(adapter.machine).items():
+        if not hasattr(part, "__oarlock_expire__"):
+            continue
         deadlines = extensions.deadlines.get(prefix)
         times = {} if deadlines is None else deadlines.by_key
         # Equal keys can differ in their order and encoding, so only the times count.
@@ -42,11 +43,3 @@ def mark_disabled(stated: dict[NodeId, StateSums]) -> dict[NodeId, StateSums]:
     if not any(_LOCKS in sums for sums in stated.values()):
         return stated
     return {member: {_LOCKS: _DISABLED} | sums for member, sums in stated.items()}
-
-
-def _expiring(machine: StateMachine, prefix: str) -> Iterator[str]:
-    """Yield the attribute path of each replicated collection whose keys can expire."""
-    if hasattr(machine, "__oarlock_expire__"):
-        yield prefix
-    for name, part in parts_of(machine).items():
-        yield from _expiring(part, f"{prefix}{name}.")

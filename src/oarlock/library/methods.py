@@ -13,9 +13,8 @@ from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.machine import MachineAdapter, StateMachine
 from oarlock.machine.calls import MethodSignature, decode_call, spec_of
 from oarlock.machine.declare import commands_of, kind_of, queries_of
-from oarlock.machine.extensions import LOCKS
+from oarlock.machine.extensions import BUILT_IN, LOCKS
 from oarlock.machine.generics import hints_of
-from oarlock.machine.parts import parts_of
 from oarlock.machine.pydantic_models import from_fields
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -50,8 +49,7 @@ class Methods:
     """
 
     def __init__(self, adapter: MachineAdapter) -> None:
-        parts = {f"{name}.": part for name, part in parts_of(adapter.machine).items()}
-        self.machines = {"": adapter.machine, **parts, LOCKS: adapter.extensions.locks}
+        self.machines = {name: each for name, each in adapter.commands.machines.items() if name != BUILT_IN}
         self._label = adapter.commands.label
         self._by_name: dict[str, _Method] = {}
         for prefix, each in self.machines.items():

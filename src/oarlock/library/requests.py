@@ -79,12 +79,12 @@ class Requests(Generic[M]):
 
         Args:
             part: An attribute of the replica's state machine: a built-in collection such as `Dict`, or
-                another nested state machine (see `Parts`).
+                another nested state machine (see `Parts`). It may also be a part of a part.
 
         Raises:
             UsageError: `part` is not nested in the replica's state machine.
         """
-        prefix = f"{name_of_part(self.machine, part)}."
+        prefix = f"{self._prefix}{name_of_part(self.machine, part)}."
         return Requests(self._access, part, self._timeout, self._max_staleness, prefix)
 
     @overload

@@ -24,7 +24,7 @@ from oarlock.machine.commands import CommandTable
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.fingerprints import Fingerprints
-from oarlock.machine.parts import parts_of
+from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, CaptureFailed, Command
 from oarlock.machine.sessions import (
     CLOSE,
@@ -83,7 +83,7 @@ class MachineAdapter:
             what = f"the class {machine.__name__}" if isinstance(machine, type) else repr(machine)[:100]
             raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
         self.machine = machine
-        parts = parts_of(machine)
+        parts = parts_by_path(machine)
         self.parts: Sequence[Any] = list(parts.values())
         self.inside = False
         self.last_run: dict[str, int] = {}

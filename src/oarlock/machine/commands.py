@@ -47,6 +47,7 @@ class CommandTable:
 
     Attributes:
         by_name: The commands, under their current and former names.
+        machines: The state machine, its parts and the built-in ones, by the prefix of their commands.
         extensions: The built-in lock and TTL state, whose commands are also in the table.
         upgrades: The state migration methods, each with its target version.
 
@@ -59,8 +60,15 @@ class CommandTable:
         self.declared = declared_by(type(machine))
         self.by_name: dict[str, BoundCommand] = {}
         self.upgrades: list[tuple[int, Callable[[], Any]]] = []
-        for name, part in parts.items():
-            self._add(part, f"{name}.")
+        self.machines: dict[str, StateMachine] = {}
+        self._unusable: dict[str, str] = {}
+        for path, part in parts.items():
+            try:
+                self._add(part, f"{path}.")
+            except UsageError as error:
+                if "." not in path:
+                    raise
+                self._unusable[path] = str(error)  # a program need not call a part of a part
         self._add(machine, "")
         self.extensions = Extensions(machine)
         self._add(self.extensions, BUILT_IN)
@@ -77,7 +85,9 @@ class CommandTable:
             for each in (name, *target.spec.former_names):
                 if self.by_name.setdefault(prefix + each, target) is not target:
                     raise UsageError(f"{kind.__qualname__}: two commands have or had the name {each!r}")
-        for version, function in upgrades_of(kind):
+        self.machines[prefix] = machine
+        # Version switches that are already logged have not run the upgrades of a part of a part.
+        for version, function in upgrades_of(kind) if prefix.count(".") < 2 else ():
             check_version(version, f"{function.__qualname__}: to", highest)
             self.upgrades.append((version, MethodType(function, machine)))
 
@@ -85,7 +95,8 @@ class CommandTable:
         """Return the command with this name. Raises `UsageError`."""
         found = self.by_name.get(name)
         if found is None:
-            raise UsageError(f"{self.label} has no command {name!r:.100}")
+            why = self._unusable.get(name.rpartition(".")[0])
+            raise UsageError(why or f"{self.label} has no command {name!r:.100}")
         return found
 
     def check_retired(self, name: str, version: int) -> None:

@@ -17,7 +17,7 @@ from __future__ import annotations
 import heapq
 import math
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -29,7 +29,7 @@ from oarlock.machine import clock
 from oarlock.machine.declare import StateMachine, command
 from oarlock.machine.generics import hints_of
 from oarlock.machine.lock_table import LockTable, Semaphore
-from oarlock.machine.parts import parts_of
+from oarlock.machine.parts import by_prefix
 from oarlock.machine.pydantic_models import fields_of, from_fields
 
 BUILT_IN = "oarlock/"
@@ -127,7 +127,7 @@ class Extensions(StateMachine):
 
         Raises `UsageError` if the collection is neither the state machine nor one of its attributes.
         """
-        for prefix, each in _with_parts(self._machine, ""):
+        for prefix, each in by_prefix(self._machine).items():
             if each is battery:
                 self.deadlines[prefix] = Deadlines(partial(self._find, prefix))
                 return self.deadlines[prefix]
@@ -169,12 +169,6 @@ class Extensions(StateMachine):
         for name in prefix.split(".")[:-1]:
             found = getattr(found, "__dict__", {}).get(name)
         return found if hasattr(found, "__oarlock_expire__") else None
-
-
-def _with_parts(machine: StateMachine, prefix: str) -> Iterator[tuple[str, StateMachine]]:
-    yield prefix, machine
-    for name, part in parts_of(machine).items():
-        yield from _with_parts(part, f"{prefix}{name}.")
 
 
 # ---- For the commands of batteries

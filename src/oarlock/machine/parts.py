@@ -68,12 +68,32 @@ def parts_of(machine: object) -> dict[str, Any]:
     }
 
 
+def parts_by_path(machine: object, *outer: object) -> dict[str, Any]:
+    """Return the parts of a state machine and all their parts, by paths such as "branch.stock".
+
+    Args:
+        outer: The state machines that contain this one. References back to them are not followed.
+    """
+    outer = (*outer, machine)
+    parts = {
+        name: part for name, part in parts_of(machine).items() if all(part is not each for each in outer)
+    }
+    for name, part in list(parts.items()):
+        parts |= {f"{name}.{path}": each for path, each in parts_by_path(part, *outer).items()}
+    return parts
+
+
+def by_prefix(machine: object) -> dict[str, Any]:
+    """Return a state machine and all its parts, by the prefix of their commands: "", "stock." and so on."""
+    return {"": machine} | {f"{path}.": part for path, part in parts_by_path(machine).items()}
+
+
 def name_of_part(machine: object, part: StateMachine) -> str:
-    """Return the attribute name of a nested state machine.
+    """Return the path of a part, such as "stock" or "branch.stock".
 
     Raises `UsageError` if `part` is not nested in `machine`.
     """
-    parts = parts_of(machine)
+    parts = parts_by_path(machine)
     for name, each in parts.items():
         if each is part:
             return name

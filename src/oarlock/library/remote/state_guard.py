@@ -8,12 +8,12 @@ from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine import StateMachine
-from oarlock.machine.parts import parts_of
+from oarlock.machine.parts import by_prefix, parts_of
 
 
 def hide_state(machine: StateMachine) -> None:
     """Make direct reads of a machine's state raise `UsageError`. Nested state machines stay accessible."""
-    for each in (*parts_of(machine).values(), machine):
+    for each in by_prefix(machine).values():
         kind: Any = type(each)
         object.__setattr__(each, "__class__", _hidden(kind))
 
