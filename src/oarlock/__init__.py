@@ -39,16 +39,16 @@ if TYPE_CHECKING:
         WrongVersion,
     )
     from oarlock.library.changes import StateChange
-    from oarlock.library.job import Job
-    from oarlock.library.leadership import ReplicaLeadership
-    from oarlock.library.lock import Lock
+    from oarlock.library.consistency.replay import replay
     from oarlock.library.members import MemberInfo
+    from oarlock.library.recipes.job import Job
+    from oarlock.library.recipes.leadership import ReplicaLeadership
+    from oarlock.library.recipes.lock import Lock
+    from oarlock.library.recipes.watch import Watch
     from oarlock.library.remote.client import RemoteClient, connect
-    from oarlock.library.replay import replay
     from oarlock.library.replica import Replica
     from oarlock.library.restore import restore
     from oarlock.library.session import Session
-    from oarlock.library.watch import Watch
     from oarlock.machine import StateMachine, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
     from oarlock.node.force_new_cluster import RecoveredMember, Survivor, recover
@@ -116,12 +116,12 @@ __all__ = [
 _HOMES = {
     "Certificates": "oarlock.tls",
     "Health": "oarlock.monitoring.health",
-    "Job": "oarlock.library.job",
-    "Lock": "oarlock.library.lock",
+    "Job": "oarlock.library.recipes.job",
+    "Lock": "oarlock.library.recipes.lock",
     "MemberInfo": "oarlock.library.members",
     "RemoteClient": "oarlock.library.remote.client",
     "Replica": "oarlock.library.replica",
-    "ReplicaLeadership": "oarlock.library.leadership",
+    "ReplicaLeadership": "oarlock.library.recipes.leadership",
     "RuntimeLimits": "oarlock.runtime",
     "Session": "oarlock.library.session",
     "SnapshotPolicy": "oarlock.runtime",
@@ -130,14 +130,14 @@ _HOMES = {
     "Status": "oarlock.runtime",
     "RecoveredMember": "oarlock.node.force_new_cluster",
     "Survivor": "oarlock.node.force_new_cluster",
-    "Watch": "oarlock.library.watch",
+    "Watch": "oarlock.library.recipes.watch",
     "command": "oarlock.machine",
     "connect": "oarlock.library.remote.client",
     "machine_version": "oarlock.machine",
     "now": "oarlock.machine",
     "query": "oarlock.machine",
     "recover": "oarlock.node.force_new_cluster",
-    "replay": "oarlock.library.replay",
+    "replay": "oarlock.library.consistency.replay",
     "restore": "oarlock.library.restore",
     "upgrade": "oarlock.machine",
 }

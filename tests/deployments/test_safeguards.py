@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.library import replica_check, watchdog
-from oarlock.library.checked_machine import CheckedMachine, state_sums
-from oarlock.library.checksum_files import ChecksumFiles, RecordedChecksums, read_checksums
+from oarlock.library.consistency import replica_check, watchdog
+from oarlock.library.consistency.checked_machine import CheckedMachine, state_sums
+from oarlock.library.consistency.checksum_files import ChecksumFiles, RecordedChecksums, read_checksums
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation

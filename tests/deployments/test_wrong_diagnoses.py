@@ -11,7 +11,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Counter, Dict, Parts
-from oarlock.library import replica_check
+from oarlock.library.consistency import replica_check
 from oarlock.server.processes import HOST, PortReservation
 from tests.deployments.test_safeguards import holds
 from tests.polling import PATIENCE

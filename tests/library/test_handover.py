@@ -46,7 +46,7 @@ async def test_a_new_worker_takes_over_when_the_old_one_has_ended(
             await eventually(is_waiting)
             assert not starting.done()
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("oarlock.library.handover.HANDOVER_SECONDS", 0.1)
+                patch.setattr("oarlock.library.member.handover.HANDOVER_SECONDS", 0.1)
                 with pytest.raises(oarlock.DataDirError, match=r"in use by process .* shared=True"):
                     await replica().start()
         finally:

@@ -13,7 +13,7 @@ import pytest
 from tests.polling import eventually
 
 import oarlock
-from oarlock.library import replica_check
+from oarlock.library.consistency import replica_check
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation

@@ -20,12 +20,12 @@ from tests.shared_member import has_ended, member_in
 
 import oarlock
 from oarlock.batteries import Dict, Full, Parts
-from oarlock.library import handover
+from oarlock.library import type_reference
 from oarlock.library.changes import StateChanges
+from oarlock.library.member import handover
+from oarlock.library.member.service import REQUESTS_MAX
 from oarlock.library.remote.failures import Failure
-from oarlock.library.remote.service import REQUESTS_MAX
-from oarlock.library.shared import type_reference
-from oarlock.library.shared.type_reference import TypeReference
+from oarlock.library.type_reference import TypeReference
 from oarlock.server.processes import PortReservation
 
 if type_reference.in_member:  # its process imports this file

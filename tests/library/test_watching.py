@@ -23,8 +23,9 @@ from tests.shared_member import has_ended, member_in
 import oarlock
 from oarlock.batteries import Counter
 from oarlock.cli import run
+from oarlock.host.addresses import advertised_urls
 from oarlock.lab.live import Live
-from oarlock.library.monitoring import advertised_urls, page_address
+from oarlock.library.member.monitoring import page_address
 from oarlock.library.shared import access as shared_access
 from oarlock.runtime.cluster_events import EventHistory
 from oarlock.server.processes import HOST, PortReservation, http_get

@@ -14,7 +14,7 @@ import pytest
 
 from oarlock import StateMachine, UsageError
 from oarlock.batteries import Dict
-from oarlock.library.checked_machine import state_sums
+from oarlock.library.consistency.checked_machine import state_sums
 from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call
 from oarlock.machine.calls import DEPTH_MAX
 

@@ -9,12 +9,12 @@ from functools import partial
 import pytest
 
 from oarlock.errors import ChangeReason, ChangeRefused, UsageError
+from oarlock.host.addresses import Address
 from oarlock.node import replacement
 from oarlock.node.replacement import JoinHandler, retry_join
 from oarlock.raft.membership import after_joint, planned
 from oarlock.raft.types import Change, Configuration, Member
 from oarlock.runtime.replacement import add_replacement, complete_replacement
-from oarlock.transport.addresses import Address
 from oarlock.transport.joining import ask_to_join
 from oarlock.wire.handshake import HelloRejected, Join, JoinResponse, RejectionCode
 

@@ -14,7 +14,8 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Dict
 from oarlock.cli import run
-from oarlock.library.remote import failover, listener, service
+from oarlock.library.member import listener, service
+from oarlock.library.remote import failover
 from oarlock.library.remote.failures import Failure, known_to
 from oarlock.library.remote.messages import Query, Submit, WriteSnapshot
 from oarlock.machine import encode_call

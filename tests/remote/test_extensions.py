@@ -7,7 +7,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Dict
 from oarlock.errors import OarlockError
-from oarlock.library.checked_machine import state_sums
+from oarlock.library.consistency.checked_machine import state_sums
 from oarlock.machine.lock_table import LockTable
 from oarlock.node.rules import LossCause
 from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion
@@ -86,8 +86,8 @@ async def test_a_member_that_cannot_apply_still_changes_the_data_format(members:
 async def test_a_member_with_other_locks_or_ttls_is_repaired(
     members: Members, damage: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oarlock.library.replica_check.INTERVAL", 0.05)
-    monkeypatch.setattr("oarlock.library.replica_check.STATE_INTERVAL", 0.05)
+    monkeypatch.setattr("oarlock.library.consistency.replica_check.INTERVAL", 0.05)
+    monkeypatch.setattr("oarlock.library.consistency.replica_check.STATE_INTERVAL", 0.05)
     await members.start("abc")
     leader = members.running[members.running["c"].leader]
     follower = next(each for each in members.running.values() if each is not leader)

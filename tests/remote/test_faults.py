@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from oarlock.library import lease
+from oarlock.library.recipes import lease
 from oarlock.machine.sessions import Sessions
 from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.workloads.recipes.history import Operation, problems

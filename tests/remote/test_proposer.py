@@ -9,7 +9,8 @@ import msgspec
 import pytest
 
 from oarlock.batteries import Counter, Queue
-from oarlock.library import proposer, waits
+from oarlock.library.long_polls import ZERO
+from oarlock.library.member import proposer, waits
 from oarlock.machine import encode_keep_alive
 from oarlock.machine.lock_table import LockTable
 from tests.polling import PATIENCE, eventually
@@ -72,7 +73,7 @@ async def test_a_put_does_not_wait_long_for_a_worker_that_is_stuck(
     monkeypatch.setattr(waits, "_RATION_SECONDS", 0.01)
     member, client = await members.start(), members.connect()
     call = msgspec.msgpack.encode(("jobs.waiting", ()))
-    stuck = asyncio.create_task(member._access.wait(call, waits.ZERO, True, LONG))
+    stuck = asyncio.create_task(member._access.wait(call, ZERO, True, LONG))
     await members.until_waiting(1)
     worker = asyncio.create_task(take(client))
     await members.until_waiting(2)

@@ -15,7 +15,7 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Counter, Dict, Locks, PriorityQueue, Queue
-from oarlock.library import waits
+from oarlock.library.member import waits
 from oarlock.machine.lock_table import LockTable
 from oarlock.server.processes import HOST
 from tests.polling import PATIENCE, eventually, insist

@@ -13,12 +13,12 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.errors import DataDirError, DataLost, UsageError
+from oarlock.host.addresses import parse_peer_url
 from oarlock.node import replacement
 from oarlock.server.processes import HOST, http_get
 from oarlock.server.server import Server
 from oarlock.storage import DataDir
 from oarlock.transport import TcpTransport
-from oarlock.transport.addresses import parse_peer_url
 from oarlock.transport.joining import ask_member, ask_to_join
 from oarlock.wire.handshake import HelloRejected, Join
 from tests.polling import PATIENCE, comes_true, eventually

@@ -110,7 +110,7 @@ def _as_json(text: str) -> bytes:
 @_timeout
 def _snapshot(data_dir: Path, timeout: float) -> None:
     """Make the member that is running in DATA_DIR write a snapshot."""
-    from oarlock.library.admin_requests import send_request
+    from oarlock.library.member.admin_requests import send_request
 
     click.echo(f"The member has a snapshot up to index {send_request(data_dir, 'snapshot', timeout)}.")
 
@@ -125,9 +125,9 @@ def _backup(data_dir: Path, file: Path, timeout: float) -> None:
     If the member is running, the backup includes every command acknowledged so far. If the member was stopped
     cleanly, the backup includes every command that the member had applied.
     """
-    from oarlock.library.admin_requests import is_running, send_request
     from oarlock.library.backups import check_target, read_backup, write_backup
-    from oarlock.library.replay import newest_snapshot, read_log
+    from oarlock.library.consistency.replay import newest_snapshot, read_log
+    from oarlock.library.member.admin_requests import is_running, send_request
 
     check_target(file)
     if is_running(data_dir):
@@ -162,7 +162,7 @@ def _upgrade(data_dir: Path) -> None:
 
     The version switch cannot be undone.
     """
-    from oarlock.library.admin_requests import send_request
+    from oarlock.library.member.admin_requests import send_request
 
     click.echo(f"The cluster is at version {send_request(data_dir, 'upgrade', 60.0)}.")
 
@@ -187,7 +187,7 @@ def show_commands(data_dir: Path, first: int | None, limit: int) -> None:
 
     The list starts at index `first`, or shows the latest commands if `first` is None.
     """
-    from oarlock.library.replay import is_call, listing, read_log
+    from oarlock.library.consistency.replay import is_call, listing, read_log
 
     log = read_log(data_dir)
     if not any(map(is_call, islice(log.commands(), 1))):

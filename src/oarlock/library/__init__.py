@@ -1,8 +1,7 @@
 """The library: replicates a state machine inside the processes of an application.
 
-`replica` defines `Replica`, the entry point. `requests` submits commands and queries, and `session` retries
-commands safely. `leadership` runs work only on the leader, and `changes` reports state changes. `access` runs
-the member in-process, and `shared` runs it in a separate process that several processes can use. `members`
-describes and changes the membership, `identity` derives a member's IDs, and `assembly` wires a member
-together.
+`replica` and `remote` have the entry points, `Replica` and `connect`. Both offer the calls of `handle`,
+`requests` and `session`, and the `recipes`. These calls reach a member through the interface in `access`:
+`member` runs one in this process, `shared` in a process of its own, and `remote` finds one over the network.
+`consistency` checks a member's state. A remote client imports neither `member` nor `consistency`.
 """

@@ -1,51 +1,32 @@
 """`Access`: the interface between a `Replica` and its member, in this process or in another.
 
-`LocalAccess` runs the member in this process. `oarlock.library.shared` runs it in a separate process.
+The implementations are in `member.local`, `shared.access` and `remote.client`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import secrets
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
-from types import MethodType
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from oarlock.errors import DataLost, RequestTimeout, Stopped, UsageError, WrongVersion
-from oarlock.host import LoopAffinity
-from oarlock.library.assembly import Assembly
-from oarlock.library.backups import back_up, check_target
 from oarlock.library.changes import StateChange
-from oarlock.library.checked_machine import CheckedMachine
-from oarlock.library.frontend import Frontend
 from oarlock.library.methods import Methods
-from oarlock.library.safeguards import Safeguards
-from oarlock.library.source_code import code_of, source_files
-from oarlock.machine import MachineAdapter, prepare_query, run_query
-from oarlock.machine.calls import decode_call
-from oarlock.machine.clock import QueryClock
 from oarlock.machine.commands import CommandTable
-from oarlock.raft import Configuration, NodeId, Role
+from oarlock.raft import Configuration, NodeId
 from oarlock.raft.types import Change
-from oarlock.runtime import Runtime, Status
-from oarlock.runtime.proposals import settle
 
-T = TypeVar("T")
-
-_log = logging.getLogger("oarlock.library")
+if TYPE_CHECKING:
+    from oarlock.runtime import Runtime, Status
 
 NOT_STARTED = "the replica was not started: use `async with`"
 CLOSED = "the replica was closed"
-ONE_LOOP = "start, use and close a Replica within one asyncio.run, in one process"
 WRITE_SECONDS = 3600.0
 """Default timeout for a snapshot or a backup."""
 
@@ -190,250 +171,3 @@ class MemberAccess(Access):
     @abstractmethod
     def running(self) -> Runtime:
         """Return the runtime of an in-process member. The caller must be on the member's event loop."""
-
-
-class LocalAccess(MemberAccess):
-    """A member that runs in this process, on the event loop that started it.
-
-    A forked child has no running member: its requests raise `UsageError`.
-
-    Attributes:
-        sources: The source files of the state machine.
-        code: The checksum of those files at startup.
-        frontend: Executes the requests, once the member has started.
-    """
-
-    def __init__(self, machine: MachineAdapter, assembly: Assembly) -> None:
-        self._machine = machine
-        self.commands = machine.commands
-        self.methods = Methods(machine)
-        self.frontend: Frontend
-        declared = machine.commands.declared
-        self._versioned = declared.version > 1 or bool(declared.retired)
-        self._safeguards: Safeguards
-        self.sources = source_files(machine)
-        self.code = code_of(self.sources)
-        self._assembly = assembly
-        self._starting: asyncio.Task[None] | None = None
-        self._parts = AsyncExitStack()
-        self._runtime: Runtime | None = None
-        self._own_loop: LoopAffinity
-        self._closed = False
-        self._failed: asyncio.Future[BaseException] | None = None
-        self._removed: asyncio.Future[str] | None = None
-
-    async def start(self) -> None:
-        if self._starting is not None:
-            raise UsageError("a Replica can be started only once: create a new one, with a new state machine")
-        self._starting = starting = asyncio.create_task(self._start())
-        try:
-            await starting
-        except asyncio.CancelledError:
-            if self._closed and not cast(asyncio.Task[None], asyncio.current_task()).cancelling():
-                raise Stopped(CLOSED) from None
-            raise
-
-    async def _start(self) -> None:
-        async with AsyncExitStack() as parts:
-            parts.callback(self._machine.close)
-            self._machine.guard()
-            parts.callback(self._machine.unguard)
-            data_dir = self._assembly.data_dir
-            try:
-                runtime, checked = await self._open(parts)
-            except DataLost:
-                if not (self._machine.applied_index and self._machine.can_snapshot):
-                    raise
-                self._machine.reset()  # it has loaded a snapshot of the data that is now quarantined
-                runtime, checked = await self._open(parts)
-            self._safeguards = Safeguards(
-                runtime, checked, data_dir, auto_upgrade=self._assembly.auto_upgrade
-            )
-            self.frontend = Frontend(
-                runtime, self._machine, self._safeguards.rollout, self._safeguards.check.trusted
-            )
-            await self._safeguards.start(parts, self._admin_handlers())
-            self._safeguards.spawn(parts, self.frontend.waits.run)
-            if self._assembly.serving is not None:
-                from oarlock.library.remote.listener import RemoteService  # it imports this module
-
-                service = RemoteService(self.frontend, self._assembly.serving, self)
-                self._safeguards.spawn(parts, service.run)
-                await service.listen(parts)
-            self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
-            self._runtime = runtime
-            self._parts = parts.pop_all()
-
-    async def _open(self, parts: AsyncExitStack) -> tuple[Runtime, CheckedMachine]:
-        checked = CheckedMachine(self._machine, self._assembly.data_dir)
-        parts.callback(checked.close)
-        return await self._assembly.start(checked, parts), checked
-
-    def refuse(self) -> None:
-        if self._runtime is not None and not self._closed:
-            self._own_loop.check()
-        self._closed = True
-
-    async def close(self) -> None:
-        if self._starting is not None and not self._starting.done():
-            self._starting.cancel()  # startup may wait for other members indefinitely
-            await asyncio.wait([self._starting])
-        await self._parts.aclose()
-
-    @property
-    def failed(self) -> asyncio.Future[BaseException]:
-        self._failed = _follow(self.started().failed, self._failed)
-        return self._failed
-
-    @property
-    def removed(self) -> asyncio.Future[str]:
-        self._removed = _follow(self.started().removed, self._removed)
-        return self._removed
-
-    # ---- Runtime accessors
-
-    def started(self) -> Runtime:
-        """Return the member's runtime, even if the member has stopped. Raises `Stopped` before startup."""
-        if self._runtime is None:
-            raise Stopped(NOT_STARTED)
-        self._own_loop.check_process()
-        return self._runtime
-
-    def working(self) -> Runtime:
-        """Return the member's runtime. Thread-safe. Raises `Stopped` unless the member is running."""
-        return self._unless_stopped(self.started())
-
-    def _unless_stopped(self, runtime: Runtime) -> Runtime:
-        if self._closed:
-            raise Stopped(CLOSED)
-        if runtime.failed.done():
-            raise Stopped(f"this member has stopped: {runtime.failed.result()}")
-        if runtime.removed.done():
-            raise Stopped("this member was removed from the cluster")
-        return runtime
-
-    def running(self) -> Runtime:
-        runtime = self._runtime
-        if runtime is not None and self._own_loop.is_here:  # false in a forked child
-            stopped = self._closed or runtime.failed.done() or runtime.removed.done()
-            return self._unless_stopped(runtime) if stopped else runtime
-        runtime = self.working()
-        self._own_loop.check()
-        return runtime
-
-    def check(self) -> None:
-        self.running()
-
-    # ---- Requests
-
-    def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
-        runtime = self.running()
-        if self._versioned:
-            try:
-                command = self.commands.admit(command, self._machine.version)
-            except WrongVersion:
-                return self.send(command, timeout)
-        if self.frontend.proposer.batch:  # a deferred `put` has to precede the `get` of the worker it woke
-            self.frontend.proposer.flush()
-        if self.frontend.waits.workers:
-            self.frontend.waits.anticipate(decode_call(command))
-        # `Runtime.submit` would add a coroutine and a `partial`: four objects for the garbage collector.
-        future = self._own_loop.create_future()
-        runtime.propose(command, MethodType(settle, future), True, timeout)
-        return future
-
-    def submit_extension(self, command: bytes, timeout: float) -> Awaitable[Any]:
-        return (self.submit if self._machine.extensions.enabled else self.send)(command, timeout)
-
-    async def send(self, command: bytes, timeout: float) -> Any:
-        self.running()
-        return await self.frontend.send(command, timeout)
-
-    async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
-        run = prepare_query(question.machine, question.method, question.args, question.kwargs)
-        self.running()
-        await self.frontend.barrier(timeout, max_staleness)
-        return await self.frontend.read_current(run, timeout, max_staleness)
-
-    async def wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
-        self.running()
-        return await self.frontend.waits.wait(call, known, rationed, timeout)
-
-    def peek(self, question: QueryCall, timeout: float) -> Any:
-        self.working()
-        run = partial(run_query, question.machine, question.method, question.args, question.kwargs)
-        # A peek cannot wait for a tick, so it judges deadlines by this member's estimate of the time.
-        return self._own_loop.call(lambda: self.frontend.read(run, QueryClock(self.frontend.time)), timeout)
-
-    def applied_index(self) -> int:
-        self.running()
-        return self._machine.applied_index
-
-    async def next_change(self, after: int) -> StateChange:
-        self.running()
-        return await self.frontend.next_change(after)
-
-    async def wait_for_leader(self, timeout: float) -> None:
-        self.running()
-        await self.frontend.wait_for_leader(timeout)
-
-    async def configuration(self) -> Configuration:
-        return self.running().committed_configuration
-
-    async def change_membership(self, change: Change, timeout: float) -> None:
-        await self.running().change_membership(change, timeout)
-
-    async def transfer_leadership(self, target: NodeId, timeout: float) -> NodeId:
-        return await self.running().transfer_leadership(target, timeout)
-
-    async def upgrade(self, timeout: float) -> int:
-        self.running()
-        version = await self._safeguards.rollout.switch(timeout)
-        if obstacle := await self.frontend.await_extensions(timeout, by_operator=True):
-            _log.warning("cannot enable the built-in locks, TTLs, delays and dead letters: %s", obstacle)
-        return version
-
-    async def snapshot(self, backup: Path | None, timeout: float) -> int:
-        runtime = self.running()
-        await self.frontend.barrier(min(timeout, self._assembly.limits.request_timeout))
-        self.frontend.check_readable()
-        if not self._machine.can_snapshot:
-            raise UsageError(f"{self.commands.label} needs the methods `snapshot` and `restore` for this")
-        if backup is not None:
-            check_target(backup)
-        writing = self._safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup)
-        try:
-            return await asyncio.wait_for(writing, timeout)
-        except TimeoutError:
-            raise RequestTimeout(timeout, False) from None
-
-    def _admin_handlers(self) -> dict[str, Callable[[], Awaitable[int]]]:
-        """Return the handlers of the admin requests from the command line."""
-        seconds = self._assembly.limits.request_timeout
-        return {
-            "snapshot": partial(self.snapshot, None, WRITE_SECONDS),
-            "upgrade": partial(self.upgrade, seconds),
-        }
-
-    # ---- State
-
-    def view(self) -> ClusterView | None:
-        if self._runtime is None:
-            return None
-        runtime = self.started()
-        configuration = runtime.committed_configuration
-        if self._closed or runtime.failed.done():
-            return ClusterView(False, None, configuration)
-        leader = runtime.configuration.member(runtime.leader_id)
-        return ClusterView(
-            runtime.role is Role.LEADER, None if leader is None else leader.name, configuration
-        )
-
-    def status(self, timeout: float) -> Status:
-        status = self.started().status
-        return self._own_loop.call(status, timeout)
-
-
-def _follow(source: asyncio.Future[T], follower: asyncio.Future[T] | None) -> asyncio.Future[T]:
-    """Return a future that mirrors `source` and can be cancelled without cancelling `source`."""
-    return asyncio.shield(source) if follower is None or follower.cancelled() else follower

@@ -13,10 +13,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 import msgspec
 
 from oarlock.errors import ChangeReason, ChangeRefused, RequestTimeout, UsageError
+from oarlock.host.addresses import parse_peer_url
 from oarlock.raft import Configuration, Member
 from oarlock.raft.types import Change
-from oarlock.runtime import Status
-from oarlock.transport import parse_peer_url
 
 _PAUSE_SECONDS = 0.1
 
@@ -71,15 +70,6 @@ def new_member(name: str, peer_url: str) -> Member:
         raise UsageError("a new member needs a name")
     parse_peer_url(peer_url)
     return Member(random.SystemRandom().getrandbits(64) or 1, name, (peer_url,))
-
-
-def disconnected_peers(status: Status) -> str:
-    """Describe in one line which peers are disconnected, and why; "" if all are connected."""
-    return "; ".join(
-        f"{peer.name or peer.id} at {connection.address}: {connection.last_error or 'no connection yet'}"
-        for peer in status.peers
-        if (connection := peer.connection) and not connection.connected
-    )
 
 
 async def change_with_new_voters(

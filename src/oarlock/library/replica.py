@@ -11,17 +11,19 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 from oarlock.errors import Stopped, UsageError
-from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, LocalAccess, MemberAccess
-from oarlock.library.assembly import Assembly
+from oarlock.host.addresses import advertised_urls
+from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.identity import BootstrapArguments
-from oarlock.library.leadership import ReplicaLeadership
+from oarlock.library.member.assembly import Assembly
+from oarlock.library.member.local import LocalAccess
+from oarlock.library.member.monitoring import check_health, make_collector, page_address
 from oarlock.library.members import (
     MemberInfo,
     members_of,
 )
-from oarlock.library.monitoring import advertised_urls, check_health, make_collector, page_address
-from oarlock.library.remote.security import ServeSettings
+from oarlock.library.recipes.leadership import ReplicaLeadership
+from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
 from oarlock.monitoring.health import Health

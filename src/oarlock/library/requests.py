@@ -9,9 +9,10 @@ from oarlock.batteries.locks import Locks
 from oarlock.batteries.queue import Queue
 from oarlock.errors import UsageError
 from oarlock.library.access import Access, QueryCall
-from oarlock.library.job import Job
-from oarlock.library.lock import Lock
-from oarlock.library.watch import Watch
+from oarlock.library.recipes.job import Job
+from oarlock.library.recipes.lock import Lock
+from oarlock.library.recipes.watch import Watch
+from oarlock.library.session import TakesBytes
 from oarlock.machine import Machine, StateMachine, check_method, encode_query, name_of_part
 from oarlock.machine.bytes_adapter import encode_bytes
 from oarlock.machine.calls import MethodSignature, spec_of_command
@@ -22,13 +23,6 @@ Part = TypeVar("Part", bound=StateMachine)
 R = TypeVar("R")
 T = TypeVar("T")
 P = ParamSpec("P")
-
-
-class TakesBytes(Protocol):
-    """The `self` type of the overload of `submit` that takes bytes. It excludes `StateMachine`."""
-
-    @property
-    def machine(self) -> Machine: ...
 
 
 class HasQueue(Protocol[T]):

@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from oarlock.errors import (
     Busy,
@@ -29,7 +29,6 @@ from oarlock.errors import (
 )
 from oarlock.host import LoopAffinity
 from oarlock.host.relay import relay
-from oarlock.library.requests import TakesBytes
 from oarlock.machine import (
     OUTSTANDING_MAX,
     Machine,
@@ -55,6 +54,13 @@ _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.05, 1.0
 _NO_TIMEOUT = contextlib.nullcontext()
 _ATTEMPT_SECONDS = 2.0
 """How long to wait for a response before retrying a command."""
+
+
+class TakesBytes(Protocol):
+    """The `self` type of the overload of `submit` that takes bytes. It excludes `StateMachine`."""
+
+    @property
+    def machine(self) -> Machine: ...
 
 
 class Session(Generic[M]):

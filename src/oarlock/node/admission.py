@@ -28,6 +28,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, DataLost, LogForked, StorageError, UsageError
+from oarlock.host.addresses import Address, parse_peer_url
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX, BootstrapQuorum
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
@@ -37,7 +38,6 @@ from oarlock.node.rules import HandshakeParty, HistoryRelation, LogPosition, Los
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
-from oarlock.transport.addresses import Address, parse_peer_url
 from oarlock.transport.handshake import HandshakePolicy
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Origin, RejectionCode
 

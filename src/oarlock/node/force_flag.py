@@ -9,13 +9,13 @@ from functools import partial
 from pathlib import Path
 
 from oarlock.errors import StorageError, UsageError, WireError
+from oarlock.host.addresses import parse_peer_url
 from oarlock.node import rules
 from oarlock.node.background_files import to_completion
 from oarlock.node.force_new_cluster import FORCED, RecoveredMember, begin_new_cluster, examine, locked
 from oarlock.node.ports import Environment
 from oarlock.raft import Member
 from oarlock.storage import DataDir
-from oarlock.transport.addresses import parse_peer_url
 from oarlock.transport.handshake import HandshakePolicy
 from oarlock.transport.joining import ask_member
 from oarlock.wire import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from oarlock.errors import UsageError
 from oarlock.host import bind_socket
+from oarlock.host.addresses import format_host
 from oarlock.server.settings import Settings
 from oarlock.server.value_parsers import Address
-from oarlock.transport.addresses import format_host
 
 _WILDCARDS = ("0.0.0.0", "::")
 

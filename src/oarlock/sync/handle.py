@@ -8,10 +8,11 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 from oarlock.batteries.queue import Queue
 from oarlock.library.changes import StateChanges as AsyncStateChanges
 from oarlock.library.handle import ClusterHandle as AsyncHandle
-from oarlock.library.requests import HasQueue, TakesBytes
+from oarlock.library.requests import HasQueue
 from oarlock.library.requests import Requests as AsyncRequests
 from oarlock.library.session import Session as AsyncSession
 from oarlock.library.session import SessionPart as AsyncSessionPart
+from oarlock.library.session import TakesBytes
 from oarlock.machine import Machine, StateMachine
 from oarlock.sync.background import wait, waits
 from oarlock.sync.changes import StateChanges

@@ -19,8 +19,8 @@ from typing import Any, TypeVar
 
 from oarlock.errors import LeadershipLost
 from oarlock.host.callbacks import call_blocking, require_blocking
-from oarlock.library.leadership import PAUSE_SECONDS, is_interruption
-from oarlock.library.leadership import ReplicaLeadership as AsyncReplicaLeadership
+from oarlock.library.recipes.leadership import PAUSE_SECONDS, is_interruption
+from oarlock.library.recipes.leadership import ReplicaLeadership as AsyncReplicaLeadership
 from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.sync.background import wait
 from oarlock.sync.held import Held, OnLost

@@ -14,12 +14,12 @@ from typing import Generic, TypeVar
 
 from oarlock.errors import LockLost, RequestTimeout
 from oarlock.host.callbacks import call_blocking, require_blocking
-from oarlock.library.job import Job as AsyncJob
-from oarlock.library.leadership import is_interruption
-from oarlock.library.lease import Lease as AsyncLease
-from oarlock.library.lock import Lock as AsyncLock
-from oarlock.library.watch import PAUSE_SECONDS
-from oarlock.library.watch import Watch as AsyncWatch
+from oarlock.library.recipes.job import Job as AsyncJob
+from oarlock.library.recipes.leadership import is_interruption
+from oarlock.library.recipes.lease import Lease as AsyncLease
+from oarlock.library.recipes.lock import Lock as AsyncLock
+from oarlock.library.recipes.watch import PAUSE_SECONDS
+from oarlock.library.recipes.watch import Watch as AsyncWatch
 from oarlock.sync.held import Held, OnLost
 from oarlock.sync.items import Items
 

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from oarlock.errors import RequestError
 from oarlock.host.threads import Messenger, messenger
+from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.members import MemberInfo
-from oarlock.library.monitoring import check_health, make_collector
 from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.machine import Machine, StateMachine
 from oarlock.monitoring.health import Health

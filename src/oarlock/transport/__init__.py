@@ -9,7 +9,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any
 
-from oarlock.transport.addresses import Address, parse_peer_url
+from oarlock.host.addresses import Address, parse_peer_url
 from oarlock.transport.channels import ChannelNetwork, ChannelTransport
 from oarlock.transport.joining import ask_to_join, invitation_for
 from oarlock.transport.status import PeerStatus

@@ -11,9 +11,9 @@ from typing import Any, cast
 
 from oarlock.errors import WireError
 from oarlock.host import keep_from_children
+from oarlock.host.addresses import Address
 from oarlock.tls import reason
 from oarlock.transport.ack_timeout import AckTimeout
-from oarlock.transport.addresses import Address
 from oarlock.transport.rtt_probe import OnRoundTrip, RttProbe
 from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, FrameKind, FrameReader
 from oarlock.wire.handshake import (

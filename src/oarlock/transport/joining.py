@@ -16,8 +16,8 @@ import ssl
 from collections.abc import Awaitable, Callable, Sequence
 
 from oarlock.errors import UsageError, WireError
+from oarlock.host.addresses import Address, parse_peer_url
 from oarlock.raft.types import Configuration, Member, NodeId
-from oarlock.transport.addresses import Address, parse_peer_url
 from oarlock.transport.dialing import explained
 from oarlock.wire.framing import FRAME_HEADER_BYTES, PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, FrameReader
 from oarlock.wire.handshake import (

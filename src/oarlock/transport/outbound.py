@@ -30,7 +30,7 @@ from random import Random
 from typing import NamedTuple
 
 from oarlock.errors import WireError
-from oarlock.transport.addresses import Address
+from oarlock.host.addresses import Address
 from oarlock.transport.dialing import SOCKET_BUFFER_BYTES, HandshakeRejected, OutboundConnection, explained
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.status import PeerStatus

@@ -19,7 +19,7 @@ from typing import Protocol
 
 from oarlock.errors import SnapshotUnavailable, StorageError, WireError
 from oarlock.host import keep_connection_from_children
-from oarlock.transport.addresses import Address
+from oarlock.host.addresses import Address
 from oarlock.wire.framing import PROTOCOL_VERSION, Frame, FrameKind, FrameReader, encode_frame
 from oarlock.wire.handshake import (
     REASON_CHARACTERS_MAX,

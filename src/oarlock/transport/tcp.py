@@ -18,10 +18,10 @@ from random import Random
 
 from oarlock.errors import UsageError
 from oarlock.host import keep_from_children
+from oarlock.host.addresses import Address, format_host, parse_peer_url
 from oarlock.raft.messages import AppendEntries, Message
 from oarlock.raft.types import Member, NodeId
 from oarlock.tls import Acceptor, stop_listening
-from oarlock.transport.addresses import Address, format_host, parse_peer_url
 from oarlock.transport.base import BaseTransport
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX
 from oarlock.transport.handshake import Handshaker

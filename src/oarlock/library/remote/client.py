@@ -15,7 +15,7 @@ from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.failover import Endpoints, FailoverLink
 from oarlock.library.remote.failures import known_to
 from oarlock.library.remote.messages import EncodeCall, GetConfiguration, decode_configuration
-from oarlock.library.remote.security import absolute
+from oarlock.library.security import absolute
 from oarlock.machine import MachineAdapter, StateMachine
 from oarlock.raft import Configuration
 from oarlock.tls import Certificates

@@ -16,24 +16,22 @@ from functools import partial
 from random import Random, SystemRandom
 
 from oarlock.errors import Stopped, UsageError, WireError
+from oarlock.host.addresses import Address, is_loopback, parse_peer_url
 from oarlock.library.methods import Methods
-from oarlock.library.monitoring import is_loopback
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.link import Channel, Link, Seen
 from oarlock.library.remote.messages import (
     HEARTBEAT_SECONDS,
     OLDEST_VERSION,
+    REQUEST_BYTES_MAX,
     VERSION,
     Connect,
     Heartbeat,
-    Response,
     frame,
 )
-from oarlock.library.remote.security import check_endpoint, read_tokens
-from oarlock.library.remote.service import REQUEST_BYTES_MAX
+from oarlock.library.security import check_endpoint, read_tokens
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.tls import Certificates, client_context, reason
-from oarlock.transport import Address, parse_peer_url
 
 _log = logging.getLogger("oarlock.library")
 
@@ -202,7 +200,7 @@ class FailoverLink(Link):
         if in_use:
             _log.info("failing over from the member at %s: %s", address, self._problems[address])
 
-    def _on_notice(self, address: Address, channel: Channel, notice: Response) -> None:
+    def _on_notice(self, address: Address, channel: Channel, notice: object) -> None:
         endpoints = self._endpoints
         if isinstance(notice, Failure):
             channel.abort(notice.exception(self._find_class))

@@ -19,7 +19,7 @@ import msgspec
 from oarlock import errors
 from oarlock.batteries.battery import Full
 from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed
-from oarlock.library.shared.type_reference import module_of
+from oarlock.library.type_reference import module_of
 from oarlock.machine import Refused
 
 _TEXT_MAX = 10_000

@@ -26,13 +26,13 @@ from oarlock.errors import (
 from oarlock.host import keep_connection_from_children
 from oarlock.library.access import CLOSED
 from oarlock.library.changes import StateChange
+from oarlock.library.long_polls import time_out
 from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.messages import (
     Cancel,
     NextChange,
     Request,
-    Response,
     Result,
     Submit,
     Wait,
@@ -41,7 +41,6 @@ from oarlock.library.remote.messages import (
     frame,
 )
 from oarlock.library.session import Session
-from oarlock.library.waits import time_out
 from oarlock.machine import Refused, encode_close, encode_open
 from oarlock.wire.framing import FRAME_BYTES_MAX, FrameReader
 
@@ -81,17 +80,23 @@ class Channel(asyncio.Protocol):
         received_at: When data last arrived, on the event loop's clock.
     """
 
-    def __init__(self, greeting: bytes, on_notice: Callable[[Channel, Response], None]) -> None:
+    def __init__(
+        self,
+        greeting: bytes,
+        on_notice: Callable[[Channel, object], None],
+        decode: Callable[[bytes], object] = decode_response,
+    ) -> None:
         self._loop = asyncio.get_running_loop()
         self.closed: asyncio.Future[Exception | None] = self._loop.create_future()
         self.received_at = self._loop.time()
         self._greeting = greeting
         self._on_notice = on_notice
+        self._decode = decode
         self._frames = FrameReader()
         self._transport: asyncio.Transport | None = None
         self._number = 0
         self._output: list[bytes] = []
-        self._pending: dict[int, asyncio.Future[Response | None]] = {}
+        self._pending: dict[int, asyncio.Future[object]] = {}
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -101,7 +106,7 @@ class Channel(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self.received_at = self._loop.time()
         try:
-            messages = [(each.group, decode_response(each.payload)) for each in self._frames.feed(data)]
+            messages = [(each.group, self._decode(each.payload)) for each in self._frames.feed(data)]
         except (WireError, *DECODE_ERRORS) as error:
             self.abort(WireError(f"it does not speak the client protocol of this version: {error}"))
             return
@@ -127,14 +132,14 @@ class Channel(asyncio.Protocol):
             if not future.done():
                 future.set_result(None)
 
-    async def exchange(self, request: Request, seconds: float, bytes_max: int) -> Response | None:
+    async def exchange(self, request: Request, seconds: float, bytes_max: int) -> object:
         """Send a request, and return the response; None if the connection ends or `seconds` pass first."""
         if self._transport is None or self._transport.is_closing():
             self.abort()
             return None
         self._number = number = self._number + 1
         self._write(frame(number, request, bytes_max))
-        future: asyncio.Future[Response | None] = self._loop.create_future()
+        future: asyncio.Future[object] = self._loop.create_future()
         self._pending[number] = future
         timer = self._loop.call_later(seconds, time_out, future)
         try:

@@ -6,5 +6,4 @@ protocol of `oarlock.library.remote`, over a Unix socket that only their user ca
 
 Reading order: `access` (what a `Replica` uses in a worker), `rendezvous` (finds or starts the member's
 process), `process` and `service` (run the member and serve the workers), and `messages` (the handshake).
-`type_reference` names a state machine's class, so that the member's process can instantiate it.
 """

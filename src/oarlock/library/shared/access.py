@@ -12,18 +12,18 @@ from typing import NoReturn
 import msgspec
 
 from oarlock.errors import OarlockError, Stopped, UsageError
+from oarlock.library import type_reference
 from oarlock.library.access import NOT_STARTED, ClusterView, MemberAccess
-from oarlock.library.assembly import Assembly
+from oarlock.library.member.assembly import Assembly
 from oarlock.library.methods import Methods
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.failures import Failure, any_imported
 from oarlock.library.remote.link import Channel, Link, Seen
-from oarlock.library.remote.messages import Response, StatusUpdate, encode, frame
-from oarlock.library.shared import type_reference
-from oarlock.library.shared.messages import Hello, Start
+from oarlock.library.remote.messages import encode, frame
+from oarlock.library.shared.messages import Hello, Start, StatusUpdate, decode_response
 from oarlock.library.shared.rendezvous import connect
-from oarlock.library.shared.type_reference import Program, TypeReference
 from oarlock.library.source_code import code_of, source_files
+from oarlock.library.type_reference import Program, TypeReference
 from oarlock.machine import MachineAdapter
 from oarlock.raft import Configuration
 from oarlock.runtime import Status
@@ -94,7 +94,7 @@ class SharedLink(Link):
     async def _use_process(self) -> bool:
         """Connect to the member, starting it if necessary. On disconnect, return whether it was usable."""
         connection = await connect(self._directory, self._start)
-        channel = Channel(self._greeting, self._on_notice)
+        channel = Channel(self._greeting, self._on_notice, decode_response)
         try:
             await self.loop.create_unix_connection(lambda: channel, sock=connection)
             await asyncio.wait([channel.closed])
@@ -104,7 +104,7 @@ class SharedLink(Link):
             raise error
         return self._accepted is channel
 
-    def _on_notice(self, channel: Channel, notice: Response) -> None:
+    def _on_notice(self, channel: Channel, notice: object) -> None:
         if isinstance(notice, Failure):
             channel.abort(notice.exception())
         elif isinstance(notice, StatusUpdate) and not notice.version:

@@ -1,14 +1,19 @@
-"""The handshake message of a worker, and the startup message that it passes to a new member process."""
+"""The messages of a shared member: a worker's handshake, a new process's settings, and status updates."""
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
-from oarlock.library.assembly import Assembly
-from oarlock.library.shared.type_reference import Program, TypeReference
-from oarlock.runtime import RuntimeLimits
+from oarlock.library.access import ClusterView
+from oarlock.library.member.assembly import Assembly
+from oarlock.library.remote.failures import Failure
+from oarlock.library.remote.messages import Result
+from oarlock.library.type_reference import Program, TypeReference
+from oarlock.runtime import RuntimeLimits, Status
 
 _ARGUMENTS = {
     "members": "initial_cluster",
@@ -58,6 +63,18 @@ class Start(msgspec.Struct, frozen=True):
     program: Program
 
 
+class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
+    """The status report that a member with ``shared=True`` sends to the worker processes on its host."""
+
+    view: ClusterView
+    status: Status
+    removed: str = ""
+    """How the member learned that it was removed from the cluster; "" if it was not."""
+    version: int = 0
+    """The protocol version. Oarlock 0.1 speaks version 0, which has no `Wait` request."""
+
+
+decode_response: Callable[[bytes], object] = msgpack_decoder(Result | Failure | StatusUpdate).decode  # type: ignore[arg-type]
 decode_start = msgpack_decoder(Start).decode
 decode_greeting = msgpack_decoder(Hello).decode
 

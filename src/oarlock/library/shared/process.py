@@ -16,10 +16,10 @@ import msgspec
 
 from oarlock.errors import OarlockError, UsageError
 from oarlock.host import fill_standard_streams, keep_from_children
-from oarlock.library.access import LocalAccess
+from oarlock.library import type_reference
+from oarlock.library.member.local import LocalAccess
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import frame
-from oarlock.library.shared import type_reference
 from oarlock.library.shared.messages import Start, decode_start
 from oarlock.library.shared.rendezvous import remove_socket
 from oarlock.library.shared.service import SharedService

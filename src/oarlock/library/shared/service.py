@@ -13,10 +13,11 @@ import socket
 from typing import cast
 
 from oarlock.errors import DECODE_ERRORS, Stopped, UsageError
-from oarlock.library.access import ClusterView, LocalAccess
-from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, StatusUpdate, frame
-from oarlock.library.remote.service import Connection, Service
-from oarlock.library.shared.messages import Hello, decode_greeting
+from oarlock.library.access import ClusterView
+from oarlock.library.member.local import LocalAccess
+from oarlock.library.member.service import Connection, Service
+from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, frame
+from oarlock.library.shared.messages import Hello, StatusUpdate, decode_greeting
 from oarlock.library.source_code import code_of
 from oarlock.wire.framing import FRAME_BYTES_MAX
 

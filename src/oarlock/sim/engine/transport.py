@@ -25,10 +25,10 @@ from functools import cache, partial
 from typing import Literal, NamedTuple
 
 from oarlock.errors import SnapshotUnavailable, StorageError
+from oarlock.host.addresses import parse_peer_url
 from oarlock.raft.messages import Message, Propose
 from oarlock.raft.types import Index, Member, NodeId
 from oarlock.sim.engine.network import ENDED_PORT, ConnectionRefused, Handler, Host, Network, Reply
-from oarlock.transport.addresses import parse_peer_url
 from oarlock.transport.base import BaseTransport
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.joining import STARTING, Ask

@@ -11,7 +11,7 @@ from typing import Any
 from oarlock.batteries import Counter, Dict, Locks, Parts, Queue
 from oarlock.errors import CommandFailed, LockLost, RequestError
 from oarlock.library.handle import ClusterHandle
-from oarlock.library.lease import Lease
+from oarlock.library.recipes.lease import Lease
 from oarlock.sim.workloads.recipes.history import PERMITS, Operation
 
 _KINDS: tuple[Any, ...] = (*["add", "read", "lock", "semaphore", "take"] * 2, "battery", "put", "put_later")

@@ -11,12 +11,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from oarlock.library.frontend import Frontend
+from oarlock.library.member.frontend import Frontend
+from oarlock.library.member.listener import RemoteService
 from oarlock.library.remote.client import RemoteAccess, RemoteClient
 from oarlock.library.remote.failover import Endpoints
 from oarlock.library.remote.link import Channel
-from oarlock.library.remote.listener import RemoteService
-from oarlock.library.remote.security import ServeSettings
+from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout

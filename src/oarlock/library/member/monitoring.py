@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
 from functools import cache, partial
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from oarlock.errors import OarlockError, UsageError
@@ -40,35 +39,6 @@ def page_address(monitor: int | str | None) -> Address | None:
     if not 0 < address.port < 65536:
         raise UsageError(f"monitor {text!r}: choose a port from 1 to 65535")
     return address
-
-
-def advertised_urls(address: Address | None, peer_url: str) -> tuple[str, ...]:
-    """Return the URL to advertise for a listen address, or none if other machines cannot reach it.
-
-    A loopback address is advertised if the peer URL is on loopback, too.
-
-    Args:
-        address: The listen address.
-        peer_url: The URL at which the other members reach this one.
-    """
-    host = parse_peer_url(peer_url).host
-    if address is None or (is_loopback(address.host) and not is_loopback(host)):
-        return ()
-    return (str(address._replace(host=host) if _is_any(address.host) else address),)
-
-
-def is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
-
-
-def _is_any(host: str) -> bool:
-    try:
-        return ip_address(host).is_unspecified
-    except ValueError:
-        return False
 
 
 def serve_pages(

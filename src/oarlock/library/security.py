@@ -15,9 +15,8 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.host import read_text
-from oarlock.library.monitoring import advertised_urls, is_loopback
+from oarlock.host.addresses import Address, advertised_urls, is_loopback, parse_peer_url
 from oarlock.tls import Certificates
-from oarlock.transport import Address, parse_peer_url
 
 TOKEN_LENGTHS = range(16, 1025)
 """Limits on token length: the minimum makes guessing infeasible, and the maximum bounds the handshake."""

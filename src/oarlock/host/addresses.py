@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from ipaddress import ip_address
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
@@ -54,3 +55,32 @@ def parse_peer_url(url: str, what: str = "peer URL") -> Address:
 def format_host(host: str) -> str:
     """Format a host for use in host:port, with brackets around an IPv6 address."""
     return f"[{host}]" if ":" in host else host
+
+
+def advertised_urls(address: Address | None, peer_url: str) -> tuple[str, ...]:
+    """Return the URL to advertise for a listen address, or none if other machines cannot reach it.
+
+    A loopback address is advertised if the peer URL is on loopback, too.
+
+    Args:
+        address: The listen address.
+        peer_url: The URL at which the other members reach this one.
+    """
+    host = parse_peer_url(peer_url).host
+    if address is None or (is_loopback(address.host) and not is_loopback(host)):
+        return ()
+    return (str(address._replace(host=host) if _is_any(address.host) else address),)
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def _is_any(host: str) -> bool:
+    try:
+        return ip_address(host).is_unspecified
+    except ValueError:
+        return False

@@ -15,9 +15,10 @@ from typing import cast
 from oarlock.errors import DECODE_ERRORS, Busy, OarlockError, UsageError, WireError
 from oarlock.host import keep_connection_from_children
 from oarlock.library.access import Access
-from oarlock.library.frontend import Frontend
+from oarlock.library.member.frontend import Frontend
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
+    REQUEST_BYTES_MAX,
     AdminRequest,
     Cancel,
     ChangeMembership,
@@ -44,8 +45,6 @@ REQUESTS_MAX = 1000
 """Limit on one connection's requests in flight, excluding long polls. Further requests are not read."""
 WAITS_MAX = 4096
 """Limit on one connection's long polls. Excess ones fail with `Busy` rather than block lease renewals."""
-REQUEST_BYTES_MAX = 16 << 20
-"""Size limit that applies separately to one frame, a connection's long polls, and its other requests."""
 _TIMEOUT_MAX = 24 * 60 * 60.0
 _FAREWELL_SECONDS = 1.0
 """How long a rejected client may take to read the reason."""
@@ -241,25 +240,27 @@ class Connection(asyncio.Protocol):
         timeout = min(request.timeout, _TIMEOUT_MAX) if request.timeout > 0 else 0.001  # NaN is not positive
         match request:
             case Submit(call):
-                return frontend.methods.encode_result(call, await self._service.submit(self, call, timeout))
+                return frontend.reads.methods.encode_result(
+                    call, await self._service.submit(self, call, timeout)
+                )
             case Query(call, max_staleness, _, after):
-                query = frontend.methods.prepare_query(call)
+                query = frontend.reads.methods.prepare_query(call)
                 if not max_staleness > 0 or frontend.machine.applied_index < after:
                     max_staleness = 0.0
-                await frontend.barrier(timeout, max_staleness)
+                await frontend.reads.barrier(timeout, max_staleness)
                 await self._drain()  # first, so that results do not pile up for a client that does not read
-                return await frontend.read_current(query.run, timeout, max_staleness)
+                return await frontend.reads.read_current(query.run, timeout, max_staleness)
             case Wait(call, known, rationed, after):
                 return await frontend.waits.wait(call, known, rationed, timeout, after, self._drain) or b""
             case NextChange(after):
                 with suppress(TimeoutError):
-                    return encode(await asyncio.wait_for(frontend.next_change(after), timeout))
+                    return encode(await asyncio.wait_for(frontend.reads.next_change(after), timeout))
                 return b""
             case WaitForLeader():
-                await frontend.wait_for_leader(timeout)
+                await frontend.reads.wait_for_leader(timeout)
                 return b""
             case EncodeCall(name, args, kwargs):
-                return encode(frontend.methods.call_from_json(name, args, kwargs))
+                return encode(frontend.reads.methods.call_from_json(name, args, kwargs))
         return await self._administer(request, timeout)
 
     async def _administer(self, request: AdminRequest, timeout: float) -> bytes:

@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from oarlock.errors import Busy, OutcomeUnknown, RequestTimeout
 from oarlock.library.access import Access
-from oarlock.library.waits import ZERO, digest
+from oarlock.library.long_polls import ZERO, digest
 
 R = TypeVar("R")
 

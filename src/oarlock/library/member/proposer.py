@@ -21,7 +21,8 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import RequestError, Stopped
-from oarlock.library.waits import ZERO, Waits
+from oarlock.library.long_polls import ZERO
+from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter, encode_query
 from oarlock.machine.calls import Call, decode_call
 from oarlock.machine.extensions import LOCKS

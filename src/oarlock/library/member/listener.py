@@ -14,19 +14,20 @@ from oarlock.errors import DECODE_ERRORS, Busy, RequestError, RequestTimeout, Us
 from oarlock.host import keep_from_children
 from oarlock.host.descriptors import is_in_reserve, raise_limit
 from oarlock.library.access import Access
-from oarlock.library.frontend import Frontend
+from oarlock.library.member.frontend import Frontend
+from oarlock.library.member.service import Connection, Service
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
     HEARTBEAT_SECONDS,
     OLDEST_VERSION,
+    REQUEST_BYTES_MAX,
     VERSION,
     Heartbeat,
     decode_connect,
     frame,
 )
-from oarlock.library.remote.security import ServeSettings
-from oarlock.library.remote.service import REQUEST_BYTES_MAX, Connection, Service
+from oarlock.library.security import ServeSettings
 from oarlock.machine.calls import decode_call
 from oarlock.machine.sessions import OPEN
 from oarlock.node.history import logged_id
@@ -223,8 +224,8 @@ class RemoteService(Service):
         history_id = 0
         while True:
             try:
-                await frontend.barrier(timeout)
-                frontend.check_readable()
+                await frontend.reads.barrier(timeout)
+                frontend.reads.check_readable()
                 problem = ""
             except RequestError as error:
                 problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)

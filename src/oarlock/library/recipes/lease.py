@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Self
 
 from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
-from oarlock.library.watch import OUTAGE, PAUSE_SECONDS
+from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS
 from oarlock.machine.clock import SECONDS_MAX
 
 RENEW_AFTER = 1 / 3

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from oarlock.batteries.locks import Locks
 from oarlock.errors import OarlockError, RequestTimeout, UsageError
 from oarlock.host.callbacks import call_async
-from oarlock.library.leadership import is_interruption
-from oarlock.library.lease import ABANDON_SECONDS, RENEW_AFTER, Lease
-from oarlock.library.waits import EARLY
-from oarlock.library.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
+from oarlock.library.long_polls import EARLY
+from oarlock.library.recipes.leadership import is_interruption
+from oarlock.library.recipes.lease import ABANDON_SECONDS, RENEW_AFTER, Lease
+from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
 from oarlock.machine import encode_query
 from oarlock.machine.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
 

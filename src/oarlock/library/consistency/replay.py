@@ -12,8 +12,8 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, DataDirError, IncompatibleCode
 from oarlock.library.backups import ReadOnlyFiles, read_backup
-from oarlock.library.checked_machine import CheckedMachine, ReplayDiffers
-from oarlock.library.checksum_files import DIRECTORY, RecordedChecksums, read_checksums
+from oarlock.library.consistency.checked_machine import CheckedMachine, ReplayDiffers
+from oarlock.library.consistency.checksum_files import DIRECTORY, RecordedChecksums, read_checksums
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.machine.calls import decode_call

@@ -18,13 +18,15 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from oarlock.errors import Busy, LeadershipLost, LockLost, OutcomeUnknown, RequestTimeout, Stopped, UsageError
 from oarlock.host.callbacks import call_async
 from oarlock.library.access import MemberAccess
 from oarlock.raft import Role
-from oarlock.runtime import Runtime
+
+if TYPE_CHECKING:
+    from oarlock.runtime import Runtime
 
 R = TypeVar("R")
 

@@ -13,11 +13,11 @@ import msgspec
 
 from oarlock.errors import DataDirError, UsageError
 from oarlock.host.clock import monotonic
-from oarlock.library.checked_machine import CheckedMachine
-from oarlock.library.handover import when_released
+from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
-from oarlock.library.monitoring import serve_pages
-from oarlock.library.remote.security import ServeSettings
+from oarlock.library.member.handover import when_released
+from oarlock.library.member.monitoring import serve_pages
+from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
 from oarlock.node.instance import MemberInstance

@@ -7,8 +7,9 @@ return the same result.
 
 Each member determines independently which checksum has a majority (`oarlock.runtime.divergence`). If a
 member's state checksum differs from the majority's, the member fetches the majority's state
-(`oarlock.library.repair`). If one of a member's results differs from the majority's, queries on that member
-wait until its state is verified. If no checksum has a majority, all members report the mismatch and continue.
+(`oarlock.library.consistency.repair`). If one of a member's results differs from the majority's, queries on
+that member wait until its state is verified. If no checksum has a majority, all members report the mismatch
+and continue.
 
 Members may run different code, but only checksums of the same annotated type are compared. If a new version
 adds a field to a state machine, that state machine is compared again once a majority runs the new version.
@@ -27,11 +28,11 @@ from contextlib import suppress
 import msgspec
 
 from oarlock.host.clock import monotonic
-from oarlock.library.checked_machine import NAMES_MAX, CheckedMachine
-from oarlock.library.extension_checksums import extension_sums, mark_disabled
+from oarlock.library.consistency.checked_machine import NAMES_MAX, CheckedMachine
+from oarlock.library.consistency.extension_checksums import extension_sums, mark_disabled
+from oarlock.library.consistency.repair import Repair
 from oarlock.library.in_thread import in_thread
 from oarlock.library.peer_messages import send, subscribe
-from oarlock.library.repair import Repair
 from oarlock.machine import CaptureFailed
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, conflict, first_conflict
 from oarlock.machine.snapshot import StateCapture, StateSums

@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from oarlock.batteries.queue import Queue, Task
 from oarlock.errors import LockLost, OarlockError, OutcomeUnknown, RequestError, RequestTimeout, UsageError
 from oarlock.host.callbacks import NeverRuns, call_async
-from oarlock.library.lease import ABANDON_SECONDS, Lease
-from oarlock.library.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
+from oarlock.library.recipes.lease import ABANDON_SECONDS, Lease
+from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
 from oarlock.machine import encode_query
 
 if TYPE_CHECKING:

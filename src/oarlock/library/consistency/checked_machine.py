@@ -19,8 +19,13 @@ from typing import Any
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.host.clock import monotonic
 from oarlock.library.backups import read_backup, write_backup
-from oarlock.library.checksum_files import DIRECTORY, ChecksumFiles, RecordedChecksums, read_checksums
-from oarlock.library.extension_checksums import extension_sums
+from oarlock.library.consistency.checksum_files import (
+    DIRECTORY,
+    ChecksumFiles,
+    RecordedChecksums,
+    read_checksums,
+)
+from oarlock.library.consistency.extension_checksums import extension_sums
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.bytes_adapter import BytesAdapter, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, first_conflict

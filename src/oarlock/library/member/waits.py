@@ -6,8 +6,8 @@ re-evaluated when a relevant deadline passes, such as the expiry of a key. Calle
 one evaluation. Waiting writes nothing to the log.
 
 To claim an item, a queue worker has to submit a `get` command. The worker is therefore woken as soon as a
-`put` is proposed, so that its `get` is replicated together with the `put` (`oarlock.library.proposer`) or
-concurrently.
+`put` is proposed, so that its `get` is replicated together with the `put` (`oarlock.library.member.proposer`)
+or concurrently.
 """
 
 from __future__ import annotations
@@ -16,15 +16,16 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
-from hashlib import blake2b
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from oarlock.batteries.queue import Queue
 from oarlock.batteries.topics import affected_by
 from oarlock.errors import DECODE_ERRORS, Busy, RequestError, Stopped
+from oarlock.library.long_polls import EARLY, digest, time_out
+from oarlock.library.member.reads import Reads
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine.calls import Call, decode_call
@@ -33,13 +34,8 @@ from oarlock.machine.extensions import LOCKS
 from oarlock.raft.types import COMMAND
 from oarlock.runtime.proposals import TAG_BYTES
 
-if TYPE_CHECKING:
-    from oarlock.library.frontend import Frontend
-
 WAITERS_MAX = 100_000
 """Limit on the callers that wait on one member."""
-EARLY = 0.1
-"""A long wait may time out early by this fraction of its timeout."""
 _GRID_SECONDS = 0.5
 """Long waits time out at multiples of this interval, so that the callers' lease renewals are batched."""
 _STOPPED = "this member has stopped"
@@ -70,21 +66,6 @@ class ItemProposed(msgspec.Struct, frozen=True, tag="item"):
     prefix: str
 
 
-def digest(encoded: bytes) -> bytes:
-    """Return the digest of an encoded result, with which a caller identifies the last result it saw."""
-    return blake2b(encoded, digest_size=16).digest()
-
-
-ZERO = digest(msgspec.msgpack.encode(0))
-"""The digest of the query result 0, which means that a lock or a queue item is not available yet."""
-
-
-def time_out(future: asyncio.Future[Any]) -> None:
-    """Resolve a future to None, unless it is done."""
-    if not future.done():
-        future.set_result(None)
-
-
 class _Group:
     """The callers that wait on the same query, oldest first, each with the digest of its last result."""
 
@@ -108,11 +89,11 @@ class Waits:
         workers: The callers that wait for an item, by the prefix of their queue.
     """
 
-    def __init__(self, frontend: Frontend) -> None:
-        self._frontend = frontend
-        self._machine = frontend.machine
+    def __init__(self, reads: Reads) -> None:
+        self._reads = reads
+        self._machine = reads.machine
         self._loop = asyncio.get_running_loop()
-        machines = frontend.methods.machines.items()
+        machines = reads.methods.machines.items()
         self._batteries = {name: each for name, each in machines if _is_ours(each)}
         """The built-in collections, whose methods, unlike an application's, only touch their own state."""
         self._queues = {f"{name}put": (name, each) for name, each in machines if isinstance(each, Queue)}
@@ -134,7 +115,7 @@ class Waits:
         self._expedited = (0, 0, 0.0)
         """The leader that was last asked for prompt commit updates, and the index and time to ask again."""
         self._machine.extensions.on_deadline = self._set_alarm
-        runtime = frontend.runtime
+        runtime = reads.runtime
         subscribe(runtime, Waiting, lambda sender, _: runtime.raft.expedite(sender, _EXPEDITED_ENTRIES))
         subscribe(runtime, ItemProposed, lambda _, message: self._wake_worker(message.prefix))
 
@@ -161,17 +142,17 @@ class Waits:
                 state older than this index.
             drain: Waits until the caller can receive a result.
         """
-        frontend = self._frontend
-        query = frontend.methods.prepare_query(call)
+        reads = self._reads
+        query = reads.methods.prepare_query(call)
         if not known or self._machine.applied_index < after:
-            await frontend.barrier(timeout)
+            await reads.barrier(timeout)
         if drain is not None:
             await drain()
         if not known:
-            return await frontend.read_current(query.run, timeout)
+            return await reads.read_current(query.run, timeout)
         if self._stopped:
             raise Stopped(_STOPPED)
-        result = frontend.read(query.run, clock := QueryClock(self._machine.time))
+        result = reads.read(query.run, clock := QueryClock(self._machine.time))
         if digest(result) != known:
             return result
         if self._count >= WAITERS_MAX:
@@ -180,7 +161,7 @@ class Waits:
         self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
         future: asyncio.Future[bytes | None] = self._loop.create_future()
         if EARLY * timeout >= _GRID_SECONDS:
-            timeout -= (frontend.time + timeout) % _GRID_SECONDS
+            timeout -= (reads.time + timeout) % _GRID_SECONDS
         timer = self._loop.call_later(timeout, time_out, future)
         group.waiters[future] = known
         self._count += 1
@@ -209,31 +190,31 @@ class Waits:
         if self._wake_worker(prefix):
             return True
         if not len(queue):  # otherwise, the workers are probably busy
-            send(self._frontend.runtime, ItemProposed(prefix), self._frontend.runtime.others)
+            send(self._reads.runtime, ItemProposed(prefix), self._reads.runtime.others)
         return False
 
     async def run(self) -> None:
         """Advance the cluster time at deadlines; fail waiters if the member stops. Runs until cancelled."""
-        frontend, runtime = self._frontend, self._frontend.runtime
+        reads, runtime = self._reads, self._reads.runtime
         try:
             while not (runtime.failed.done() or runtime.removed.done()):
-                seconds = min(max(self._next_tick() - frontend.time, _TICK_SECONDS), _CHECK_SECONDS)
-                self._alarm_at = frontend.time + seconds
+                seconds = min(max(self._next_tick() - reads.time, _TICK_SECONDS), _CHECK_SECONDS)
+                self._alarm_at = reads.time + seconds
                 self._alarm.clear()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(seconds):
                         await self._alarm.wait()
                 try:
-                    frontend.check_readable()
+                    reads.check_readable()
                 except RequestError as error:
                     self._fail(self._groups.values(), error)
                     continue
                 if self._count:
                     self._expedite()
                 self._evaluate_due()  # first, because most deadlines have been extended in the meantime
-                if self._next_tick() <= frontend.time:
+                if self._next_tick() <= reads.time:
                     with suppress(RequestError):
-                        await frontend.tick(_CHECK_SECONDS)
+                        await reads.tick(_CHECK_SECONDS)
                     self._evaluate_due()
         finally:
             self._stopped = True
@@ -294,7 +275,7 @@ class Waits:
             self._schedule()
 
     def _expedite(self) -> None:
-        runtime, index, now = self._frontend.runtime, self._machine.applied_index, self._loop.time()
+        runtime, index, now = self._reads.runtime, self._machine.applied_index, self._loop.time()
         leader, due_index, due = self._expedited
         if runtime.leader_id != leader or index >= due_index or now >= due:
             self._expedited = runtime.leader_id, index + _EXPEDITED_ENTRIES // 2, now + _EXPEDITE_SECONDS
@@ -325,7 +306,7 @@ class Waits:
         if not group.waiters:
             return
         try:
-            result = self._frontend.read(group.query.run, clock := QueryClock(self._machine.time))
+            result = self._reads.read(group.query.run, clock := QueryClock(self._machine.time))
         except Exception as error:
             group.valid_until = math.inf
             self._fail([group], error)
@@ -361,7 +342,7 @@ class Waits:
 
     def _unapplied_claims(self, prefix: str) -> int:
         """Count the `get` commands of a queue that are in the log, but not applied yet."""
-        log, count = self._frontend.runtime.raft.log, 0
+        log, count = self._reads.runtime.raft.log, 0
         first = max(self._machine.applied_index + 1, log.first_index, log.last_index + 1 - _UNAPPLIED_MAX)
         for entry in map(log.entry, range(first, log.last_index + 1)):
             with suppress(*DECODE_ERRORS):
@@ -390,12 +371,12 @@ class Waits:
             self._alarm.set()
 
     def _next_tick(self) -> float:
-        runtime = self._frontend.runtime
+        runtime = self._reads.runtime
         grace = 0.0 if runtime.leader_id == runtime.node_id else _FOLLOWER_SECONDS
         return min(self._due, self._machine.extensions.next_expiry + grace)
 
     def _evaluate_due(self) -> None:
-        now = self._frontend.time
+        now = self._reads.time
         if self._due <= now:
             for group in [each for each in self._groups.values() if each.valid_until <= now]:
                 self._evaluate(group)

@@ -11,12 +11,12 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import IncompatibleCode, RequestError, Stopped, StorageError
-from oarlock.library.admin_requests import serve_requests
-from oarlock.library.checked_machine import CheckedMachine
+from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.repair import Repair
+from oarlock.library.consistency.replica_check import ReplicaCheck
+from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.in_thread import in_thread
-from oarlock.library.repair import Repair
-from oarlock.library.replica_check import ReplicaCheck
-from oarlock.library.watchdog import Watchdog
+from oarlock.library.member.admin_requests import serve_requests
 from oarlock.machine.extensions import ENABLE_NAME
 from oarlock.machine.versions import SWITCH
 from oarlock.raft.types import COMMAND
@@ -58,7 +58,7 @@ class Safeguards:
 
         Args:
             parts: Collects the cleanup callbacks, which run before the runtime closes.
-            admin_handlers: See `oarlock.library.admin_requests`.
+            admin_handlers: See `oarlock.library.member.admin_requests`.
 
         Raises:
             IncompatibleCode: The replay has failed.

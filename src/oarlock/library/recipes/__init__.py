@@ -1,0 +1,5 @@
+"""Locks, queue workers, watches and leadership, on the caller's side.
+
+`watch` waits for the result of a query to change. `lock` and `job` use only that wait and a handle's public
+calls, so a program can write equal recipes; `lease` renews both. `leadership` follows an embedded member.
+"""
