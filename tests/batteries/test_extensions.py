@@ -13,7 +13,7 @@ import oarlock
 from oarlock.batteries import Counter, Dict, Locks, Parts, PriorityQueue, Queue
 from oarlock.machine import Command, MachineAdapter, at, encode_call, encode_close
 from oarlock.machine.clock import QueryClock, query_clock
-from oarlock.machine.extensions import ENABLE, NotEnabled
+from oarlock.machine.extensions import encode_enable
 from oarlock.machine.lock_table import LockTable
 from tests.batteries.restoring import restored
 
@@ -36,7 +36,7 @@ def querying_at(seconds: float) -> Iterator[None]:
 
 def enable(adapter: MachineAdapter) -> MachineAdapter:
     index = adapter.applied_index + 1
-    adapter.apply([Command(index, 1, ENABLE, None, 0)], index)
+    adapter.apply([Command(index, 1, encode_enable(1), None, 0)], index)
     return adapter
 
 
@@ -150,11 +150,10 @@ def test_the_snapshot_format_changes_only_when_the_extensions_are_enabled() -> N
     adapter = MachineAdapter(Queue[str]())
     apply(adapter, 0, Queue.put, "x")
     assert msgspec.msgpack.decode(snapshot(adapter)) == [1, 0, [], [100_000, 1, 0, [[1, 0, "x", 0, 0, 0.0]]]]
-    for method, args in ((Queue.put, ("x", 0.0)), (Queue.get, (1.0, 5)), (Queue.bury, (1,))):
-        with pytest.raises(NotEnabled):
-            adapter.commands.admit(encode_call(method, args, {}, adapter.machine), 1)
     apply(enable(adapter), 0, Queue.put, "y", 5.0)
     assert msgspec.msgpack.decode(snapshot(adapter))[0] == 3
+    adapter.apply([Command(9, 1, encode_enable(2), None, 0)], 9)
+    assert msgspec.msgpack.decode(snapshot(adapter))[0] == 4
 
 
 class Existing(Queue[str]):

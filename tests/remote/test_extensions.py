@@ -1,20 +1,20 @@
-"""The extensions are enabled only through the log, and then keep release 0.1 out."""
+"""A new cluster has the built-in locks and TTLs from its first command, and its members compare them."""
 
 from __future__ import annotations
+
+import asyncio
 
 import pytest
 
 import oarlock
 from oarlock.batteries import Dict
-from oarlock.errors import OarlockError
 from oarlock.library.consistency.checked_machine import state_sums
 from oarlock.machine.lock_table import LockTable
-from oarlock.node.rules import LossCause
-from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion
-from oarlock.storage import DataDir, RealFiles
-from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected
-from tests.polling import eventually
+from oarlock.server.processes import HOST
+from oarlock.storage import DataDir
+from tests.polling import PATIENCE, eventually
 from tests.remote.office import Members, Office
+from tests.remote.test_parts import Shop
 
 
 class Cache(Office):
@@ -30,56 +30,23 @@ class Cache(Office):
             self.jobs.bury(1)
 
 
-async def test_a_command_of_the_application_does_not_enable_the_extensions(members: Members) -> None:
-    replica = await members.start("a", Cache, serve=None, auto_upgrade=False)
-    for what in ("ttl", "delay", "attempts", "bury"):
-        with pytest.raises(oarlock.CommandFailed, match=r"call `upgrade\(\)`"):
-            await replica.submit(Cache.use, what)
-    assert not replica._adapter.extensions.enabled
-    assert (replica.machine.settings.size(), replica.machine.jobs.size()) == (0, 0)
-    await replica.upgrade()
-    await replica.submit(Cache.use, "ttl")
-    assert await replica.query(Cache.total) == 1
+@pytest.mark.parametrize("auto_upgrade", [True, False])
+async def test_a_new_cluster_has_all_features_from_its_first_command(members, auto_upgrade):
+    peers, path = {"a": f"http://{HOST}:{members.ports.take()}"}, members.directory / "a"
+    options = {"auto_upgrade": auto_upgrade, "request_timeout": PATIENCE}
+    async with oarlock.Replica(Cache(), name="a", data_dir=path, initial_cluster=peers, **options) as replica:
+        assert DataDir.identity(path).format_version == 3  # which 0.1 refuses
+        await asyncio.gather(
+            *(replica.submit(Cache.use, each) for each in ("ttl", "delay", "attempts", "bury"))
+        )
+        assert await replica.query(Cache.total) == 1
 
 
-async def test_enabling_immediately_changes_the_data_format_and_rejects_old_peers(members: Members) -> None:
-    path, files = members.directory / "a", RealFiles()
-
-    def observed() -> tuple[int, type, type]:
-        runtime, identity = members.running["a"]._access.running(), DataDir.identity(path)
-        handshaker = runtime._transport.handshaker
-        answer = handshaker.answer(Hello(1, 1, runtime.cluster_id, 7, runtime.node_id, incarnation=1))
-        return identity.format_version, type(answer), type(handshaker.guard.review(7, HelloAccepted(1)))
-
-    replica = await members.start(serve=None)
-    await replica.part(replica.machine.settings).submit(Dict.set, "plain", 1)
-    assert observed()[::2] == (1, HelloAccepted)
-    await replica.part(replica.machine.settings).submit(Dict.set, "k", 1, 3600)
-    assert observed() == (3, HelloRejected, HelloRejected)
+async def test_the_first_lock_and_the_first_part_of_a_part_need_only_a_majority(members):
+    replica = await members.start("abc", Shop, serve=None)
     await members.stop("a")
-    store_suspicion(files, path, SuspectData("a wrong volume", cause=LossCause.STALE))
-    clear_suspicion(files, path)
-    assert DataDir.identity(path).format_version == 3
-    await members.start(serve=None)
-    assert observed() == (3, HelloRejected, HelloRejected)
-
-
-async def test_a_member_that_cannot_apply_still_changes_the_data_format(members: Members) -> None:
-    await members.start("abc", serve=None, auto_upgrade=False)
-    leader = members.running[members.running["c"].leader]
-    name = next(name for name, each in members.running.items() if each is not leader)
-
-    async def announced() -> bool:
-        return all(leader.status().machine.members.values())
-
-    async def marked() -> bool:
-        return DataDir.identity(members.directory / name).format_version == 3
-
-    await eventually(announced)
-    members.running[name]._access.running().halt(OarlockError("for this test"))
-    await leader.upgrade()
-    await eventually(marked)
-    assert not members.running[name]._adapter.extensions.enabled
+    async with replica.lock("door"):
+        await replica.part(replica.machine.branch.stock).submit(Dict.set, "k", 1, ttl=3600)
 
 
 @pytest.mark.parametrize("damage", ["token", "ttl", "enabled"])
@@ -97,7 +64,7 @@ async def test_a_member_with_other_locks_or_ttls_is_repaired(
     if damage == "token":
         adapter.extensions.locks.last_token += 1
     elif damage == "enabled":
-        adapter.extensions.enabled = False
+        adapter.extensions.level = 0
     else:
         adapter.extensions.deadlines["settings."].by_key.clear()
     assert state_sums(adapter) != right

@@ -264,41 +264,6 @@ async def test_locks_and_ttls_survive_a_restart(members: Members) -> None:
         await replica.lock("door", timeout=0).__aenter__()
 
 
-async def test_the_extensions_wait_until_every_member_has_announced_itself(members: Members) -> None:
-    await members.start("abc", serve=None)
-    await members.stop("c")
-    replica = members.running["a"]
-    settings = replica.part(replica.machine.settings)
-
-    async def noticed() -> bool:
-        return replica.status().machine.members["c"] == 0
-
-    await eventually(noticed)
-    await settings.submit(Dict.set, key="a", value=1)
-    session = await replica.session()
-    attempts = (
-        settings.submit(Dict.set, "b", 1, ttl=1),
-        session.part(replica.machine.urgent).submit(Queue.put, "x", delay=1),
-        replica.lock("door").__aenter__(),
-    )
-    for error in await asyncio.gather(*attempts, return_exceptions=True):
-        assert isinstance(error, oarlock.WrongVersion)
-        assert "these members are down or run 0.1: " in str(error)
-    assert list(replica._adapter.last_run) == ["settings.set"]
-    async with replica.part(replica.machine.locks).lock("door", ttl=LONG):  # only commands of 0.1
-        pass
-    await members.start("c", serve=None)
-
-    async def enabled() -> bool:
-        await replica.upgrade()
-        return replica._adapter.extensions.enabled
-
-    await eventually(enabled)
-    await members.stop("c")
-    async with replica.lock("door", ttl=LONG):
-        pass
-
-
 def use_without_asyncio(handle: Any) -> None:
     settings, jobs = handle.part(handle.machine.settings), handle.part(handle.machine.jobs)
     watch = settings.watch(Dict.get, "a")

@@ -7,9 +7,9 @@ from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
-from oarlock.machine.declare import extension
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.topics import topic
 
 T = TypeVar("T")
 
@@ -29,7 +29,7 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
         self._numbers: dict[T, int] = {}
 
     @command
-    @extension("ttl")
+    @topic("key")
     def add(self, key: T, amount: int = 1, ttl: float | None = None) -> int:
         """Increase or decrease the count of a key. Return the new number.
 
@@ -52,6 +52,7 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
         return number
 
     @command
+    @topic("key")
     def pop(self, key: T) -> int:
         """Reset the count of a key to 0. Return the previous number."""
         deadlines_of(self).pop(key, None)
@@ -63,6 +64,7 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
         deadlines_of(self).clear()
 
     @query
+    @topic("key")
     def get(self, key: T) -> int:
         return self._numbers.get(key, 0)
 
@@ -85,6 +87,7 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
     def _freeze(self) -> FrozenState:
         return FrozenState((self._maxsize,), len(self), self._numbers.copy().items())
 
+    @topic("key")
     def __oarlock_expire__(self, key: T) -> None:
         Counter.pop(self, key)
 

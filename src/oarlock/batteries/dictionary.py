@@ -8,9 +8,9 @@ from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
-from oarlock.machine.declare import extension
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.topics import topic
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -48,7 +48,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         """The keys whose values are not shared with any snapshot, and so can be modified in place."""
 
     @command
-    @extension("ttl")
+    @topic("key")
     def set(self, key: K, value: V, ttl: float | None = None) -> None:
         """Set the value of a key, which expires after `ttl` seconds, or never. Raises `Full`."""
         key, value = self._exact(Dict.set, key, value)
@@ -63,7 +63,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
             expire(key)
 
     @command
-    @extension("ttl")
+    @topic("key")
     def setdefault(self, key: K, value: V, ttl: float | None = None) -> V:
         """Return the value of a key. If the key is missing, first set it with this TTL. Raises `Full`."""
         if key not in self._items:
@@ -74,6 +74,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         return self._own(key)
 
     @command
+    @topic("key")
     def replace(self, key: K, expected: V | None, value: V | None) -> bool:
         """Compare and set: store `value` if the key's value is `expected`. Return True on success.
 
@@ -103,6 +104,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
                 deadlines.pop(key, None)
 
     @command
+    @topic("key")
     def pop(self, key: K, default: V | None = None) -> V | None:
         """Delete a key, and return its value, or `default` if the key does not exist."""
         if key not in self._items:
@@ -121,6 +123,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         deadlines_of(self).clear()
 
     @query
+    @topic("key")
     def get(self, key: K, default: V | None = None) -> V | None:
         return self._own(key) if key in self._items else default
 
@@ -170,6 +173,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
             self._copied[key] = None
         return value
 
+    @topic("key")
     def __oarlock_expire__(self, key: K) -> None:
         Dict.pop(self, key)
 

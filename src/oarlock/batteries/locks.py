@@ -10,7 +10,9 @@ from oarlock.batteries.battery import Battery, Full
 from oarlock.machine import command, now, query
 from oarlock.machine.clock import deadline, has_passed
 from oarlock.machine.declare import extension
-from oarlock.machine.lock_table import WAITING
+from oarlock.machine.extensions import token_after
+from oarlock.machine.lock_table import WAITING, lock_topics
+from oarlock.machine.topics import topic, topics
 
 WAITERS_MAX = 1_000
 """Limit on the waiters of one lock."""
@@ -73,6 +75,7 @@ class Locks(Battery):
         self._locks: dict[str, Lock] = {}
 
     @command
+    @topics(lock_topics)
     def acquire(self, name: str, owner: str, seconds: float = 30.0, wait: float = 0.0) -> int | None:
         """Acquire a lock, or renew it. Return its fencing token, or None if another owner holds it.
 
@@ -106,6 +109,7 @@ class Locks(Battery):
         return None
 
     @command
+    @topics(lock_topics)
     def renew(self, name: str, owner: str, seconds: float = 30.0) -> bool:
         """Extend the lock to `seconds` from now. Return False if the owner has lost the lock."""
         until = deadline(seconds)
@@ -116,6 +120,7 @@ class Locks(Battery):
         return True
 
     @command
+    @topics(lock_topics)
     def release(self, name: str, owner: str) -> bool:
         """Release a lock, or stop waiting for it. Return whether the owner held the lock."""
         lock = self._current(name)
@@ -128,6 +133,7 @@ class Locks(Battery):
         return True
 
     @query
+    @topic("name")
     def holder(self, name: str) -> Holder | None:
         """Return the holder of a lock, or None if it is free or has expired.
 
@@ -138,7 +144,8 @@ class Locks(Battery):
         return None if lock is None or has_passed(lock.holder.until) else lock.holder
 
     @query
-    @extension()
+    @extension
+    @topic("name", "owner")
     def turn(self, name: str, owner: str) -> int | None:
         """Return the owner's fencing token, 0 if the owner is waiting, or None if it must call `acquire`."""
         lock = self._locks.get(name)
@@ -160,6 +167,9 @@ class Locks(Battery):
     def restore(self, state: Stored) -> None:
         self._maxsize, self._last_token, self._locks = state.maxsize, state.last_token, state.locks
 
+    def __oarlock_release__(self) -> None:
+        self._locks = {}
+
     def __len__(self) -> int:
         return len(self._locks)
 
@@ -180,7 +190,7 @@ class Locks(Battery):
                 return
 
     def _grant(self, name: str, owner: str, until: float, waiters: dict[str, Waiter]) -> int:
-        self._last_token += 1
+        self._last_token = token_after(self._last_token)
         self._locks[name] = Lock(Holder(owner, self._last_token, until), waiters)
         return self._last_token
 

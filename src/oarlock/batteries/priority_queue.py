@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from oarlock.batteries.queue import Queue
 from oarlock.machine import command
-from oarlock.machine.declare import extension
+from oarlock.machine.topics import supplies
 
 T = TypeVar("T")
 
@@ -18,7 +18,7 @@ class PriorityQueue(Queue[T]):
     """
 
     @command
-    @extension("delay")
+    @supplies
     def put(self, item: T, priority: int = 0, delay: float = 0.0) -> None:  # type: ignore[override]
         """Add an item, which becomes available after `delay` seconds. Raises `Full`."""
         if delay:

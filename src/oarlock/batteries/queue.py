@@ -14,8 +14,9 @@ from oarlock.errors import UsageError
 from oarlock.machine import command, now, query
 from oarlock.machine.clock import deadline, has_passed, query_clock
 from oarlock.machine.declare import extension
-from oarlock.machine.extensions import require_extensions
+from oarlock.machine.extensions import require_extensions, token_after
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.topics import claims, supplies
 
 T = TypeVar("T")
 
@@ -93,7 +94,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         """The IDs of the dead letters."""
 
     @command
-    @extension("delay")
+    @supplies
     def put(self, item: T, delay: float = 0.0) -> None:
         """Append an item, which becomes available after `delay` seconds. Raises `Full`."""
         if delay:
@@ -102,7 +103,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
             self._put(item, 0)
 
     @command
-    @extension("attempts")
+    @claims
     def get(self, seconds: float = 60.0, attempts: int | None = None) -> Task[T] | None:
         """Hand out the first available item, or return None. To wait for an item, use `Replica.take`.
 
@@ -128,7 +129,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
             if attempts is None or entry.attempts < attempts:
                 break
             self.__bury(entry)
-        self._last_token += 1
+        self._last_token = token_after(self._last_token)
         entry.attempts += 1
         entry.token, entry.until = self._last_token, until
         self._tasks[entry.token] = entry
@@ -160,7 +161,6 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         return entry is not None
 
     @command
-    @extension("delay")
     def give_back(self, token: int, delay: float | None = None, refund: bool = False) -> bool:
         """Return a task's item to the queue. Return False if the worker has lost the task.
 
@@ -183,7 +183,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         return True
 
     @command
-    @extension()
+    @extension
     def bury(self, token: int) -> bool:
         """Move a task's item to the dead letters. Return False if the worker has lost the task."""
         require_extensions()
@@ -195,7 +195,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         return True
 
     @command
-    @extension()
+    @extension
     def retry_dead(self) -> int:
         """Append all dead letters to the queue, with their attempts reset. Return their number."""
         entries = self.__remove_dead()
@@ -204,7 +204,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         return len(entries)
 
     @command
-    @extension()
+    @extension
     def clear_dead(self) -> int:
         """Delete all dead letters, and return their number."""
         return len(self.__remove_dead())
@@ -229,7 +229,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         return count
 
     @query
-    @extension()
+    @extension
     def dead_letters(self, count: int = 100) -> list[T]:
         """Return the oldest dead letters. Dead letters count towards the queue's capacity."""
         return [self._own(self._entries[id_]).item for id_ in heapq.nsmallest(count, self.__dead)]
@@ -255,6 +255,10 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
             if entry.token > 0:
                 self._tasks[entry.token] = entry
         return entry
+
+    def __oarlock_release__(self) -> None:
+        for token in list(self._tasks):
+            Queue.give_back(self, token, None, True)
 
     def __len__(self) -> int:
         return len(self._entries)

@@ -8,6 +8,7 @@ from typing import Generic, TypeVar
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.topics import topic
 
 T = TypeVar("T")
 
@@ -24,6 +25,7 @@ class Set(Battery, CopyOnWriteMachine, Generic[T]):
         self._items: dict[T, None] = {}
 
     @command
+    @topic("item")
     def add(self, item: T) -> bool:
         """Add an item. Return True if the item was not in the set before. Raises `Full`."""
         [item] = self._exact(Set.add, item)
@@ -42,6 +44,7 @@ class Set(Battery, CopyOnWriteMachine, Generic[T]):
         self._items.update(new)
 
     @command
+    @topic("item")
     def discard(self, item: T) -> bool:
         """Remove an item. Return whether the item was in the set."""
         if item not in self._items:
@@ -54,6 +57,7 @@ class Set(Battery, CopyOnWriteMachine, Generic[T]):
         self._items.clear()
 
     @query
+    @topic("item")
     def contains(self, item: T) -> bool:
         return item in self._items
 

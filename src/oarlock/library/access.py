@@ -30,6 +30,9 @@ CLOSED = "the replica was closed"
 WRITE_SECONDS = 3600.0
 """Default timeout for a snapshot or a backup."""
 
+Decode = Callable[[bytes], Any]
+"""Decodes the result of one method."""
+
 
 class ClusterView(msgspec.Struct, frozen=True):
     """One member's view of the leader and the membership."""
@@ -79,16 +82,12 @@ class Access(ABC):
         """Release the member's resources. Call `refuse` first. Idempotent."""
 
     @abstractmethod
-    def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
+    def submit(self, command: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate an encoded command that belongs to no session, and return its result."""
 
-    def submit_extension(self, command: bytes, timeout: float) -> Awaitable[Any]:
-        """Like `submit`, for a command that may need features added after 0.1, such as TTLs."""
-        return self.submit(command, timeout)
-
     @abstractmethod
-    async def send(self, command: bytes, timeout: float) -> Any:
-        """Replicate an encoded command that opens or uses a client session, and return its result."""
+    async def send(self, command: bytes, timeout: float) -> bytes:
+        """Replicate an encoded command that opens or uses a client session, and return the encoded result."""
 
     @abstractmethod
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
@@ -137,6 +136,15 @@ class Access(ABC):
     @abstractmethod
     def check(self) -> None:
         """If the member is unusable, raise the same exception that a request would raise."""
+
+    @property
+    @abstractmethod
+    def epoch(self) -> int:
+        """The latest epoch that this process knows: see `Requests.epoch`. Thread-safe."""
+
+    def restores(self) -> int:
+        """Return how often this object has followed its cluster into a new epoch. Thread-safe."""
+        return 0
 
     def loop(self) -> asyncio.AbstractEventLoop | None:
         """Return the loop to which all loops relay their requests, or None if only one loop may call."""

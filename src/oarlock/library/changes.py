@@ -24,7 +24,7 @@ class StateChange(msgspec.Struct, frozen=True):
     """A state change on this member, covering everything since the previous event."""
 
     index: int
-    """The member's applied index, which increases with each event."""
+    """The member's applied index, which increases with each event until the cluster is restored."""
     commands: frozenset[str]
     """The names of the commands that ran, such as `add`, or `stock.set` for a nested state machine.
 
@@ -39,11 +39,15 @@ class StateChanges:
     Args:
         wait: Returns the next change after a log index.
         after: The index after which to start.
+        restores: Counts the restores, after each of which indexes start again.
     """
 
-    def __init__(self, wait: Callable[[int], Awaitable[StateChange]], after: int) -> None:
+    def __init__(
+        self, wait: Callable[[int], Awaitable[StateChange]], after: int, restores: Callable[[], int] = int
+    ) -> None:
         self._wait = wait
         self._index = after
+        self._restores, self._reported = restores, restores()
 
     def __aiter__(self) -> StateChanges:
         return self
@@ -51,9 +55,11 @@ class StateChanges:
     async def __anext__(self) -> StateChange:
         """Wait for the next change. Raises `Stopped` when this member stops."""
         while True:
-            change = await self._wait(self._index)
-            if change.index > self._index:  # unless another task has consumed it
-                self._index = change.index
+            restores = self._restores()
+            change = await self._wait(self._index if restores == self._reported else 0)
+            is_news = change.index > self._index or restores != self._reported  # another task may have had it
+            if is_news and restores == self._restores():
+                self._index, self._reported = change.index, restores
                 return change
 
 

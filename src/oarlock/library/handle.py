@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import TypeVar, cast
+from typing import TypeVar
 from weakref import WeakValueDictionary
+
+import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.host.callbacks import require_blocking
@@ -81,7 +83,7 @@ class ClusterHandle(Requests[M]):
             UsageError: The timeout is invalid.
         """
         id_ = await self._access.send(encode_open(round(timeout * 1000)), self._timeout)
-        return self._make_session(cast(int, id_), 1, timeout)
+        return self._make_session(msgspec.msgpack.decode(id_, type=int), 1, timeout)
 
     def resume_session(self, id_: int, next_serial: int, timeout: float = 60.0) -> Session[M]:
         """Resume a session that was opened by another member or by an earlier process.
@@ -119,7 +121,9 @@ class ClusterHandle(Requests[M]):
                 show(replica.peek(Inventory.left, "oar"))
         """
         return StateChanges(
-            self._access.next_change, self._access.applied_index() if after is None else after
+            self._access.next_change,
+            self._access.applied_index() if after is None else after,
+            self._access.restores,
         )
 
     # ---- Administration

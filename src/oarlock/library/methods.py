@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 
-from oarlock.batteries.topics import topic_of
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.machine import MachineAdapter, StateMachine
@@ -16,9 +15,6 @@ from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.extensions import BUILT_IN, LOCKS
 from oarlock.machine.generics import hints_of
 from oarlock.machine.pydantic_models import from_fields
-
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder().decode
 
 
 class _Method(NamedTuple):
@@ -34,8 +30,8 @@ class PreparedQuery(NamedTuple):
     run: Callable[[], bytes]
     """Runs the query on the local state, and returns the encoded result."""
     prefix: str
-    topic: Hashable | None
-    """See `oarlock.batteries.topics`."""
+    name: str
+    arguments: Sequence[Any]
 
 
 class Methods:
@@ -58,15 +54,10 @@ class Methods:
                 for name in (spec.name, *spec.former_names):
                     self._by_name[prefix + name] = _Method(prefix, each, function, spec)
 
-    def encode_result(self, call: bytes, result: Any) -> bytes:
-        """Encode the result of a call. Raises `UsageError` if it does not match the annotation."""
-        method = self._by_name.get(decode_call(call).name)
-        return _encode(result) if method is None else _encoded(method.spec, result)  # None: a session command
-
-    def decode_result(self, call: bytes, encoded: bytes) -> Any:
-        """Decode the result of a call. Raises `UsageError` if it does not match the annotation."""
-        method = self._by_name.get(decode_call(call).name)
-        return _decode(encoded) if method is None else method.spec.decode_result(encoded)
+    def decoder(self, name: str) -> Callable[[bytes], Any]:
+        """Return the function that decodes a method's results. It raises `UsageError` for a wrong type."""
+        method = self._by_name.get(name)
+        return msgspec.msgpack.decode if method is None else method.spec.decode_result
 
     def prepare_query(self, call: bytes) -> PreparedQuery:
         """Validate an encoded query call. Raises `UsageError` for a wrong name or wrong arguments."""
@@ -82,8 +73,9 @@ class Methods:
             )
         prefix, machine, function, spec = method
         arguments = spec.check(decoded.arguments)
-        topic = topic_of(machine, spec.name, arguments)
-        return PreparedQuery(lambda: _encoded(spec, function(machine, *arguments)), prefix, topic)
+        return PreparedQuery(
+            lambda: spec.encode_exactly(function(machine, *arguments)), prefix, spec.name, arguments
+        )
 
     def call_from_json(
         self, name: str, args: Sequence[bytes], kwargs: Mapping[str, bytes]
@@ -110,8 +102,3 @@ class Methods:
                 raise UsageError(f"{name}: argument {parameter} does not match: {error}") from None
         named = {parameter: values.pop(parameter) for parameter in kwargs}
         return kind_of(function) == "command", spec.encode(prefix, tuple(values.values()), named)
-
-
-def _encoded(spec: MethodSignature, result: Any) -> bytes:
-    encoded = spec.encode_result(result)
-    return spec.exact_result(result, encoded) or encoded

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
+import msgspec
+
 from oarlock.batteries.locks import Locks
 from oarlock.batteries.queue import Queue
 from oarlock.errors import UsageError
@@ -49,6 +51,14 @@ class Requests(Generic[M]):
         self._max_staleness = max_staleness
         self._checked: tuple[object, MethodSignature] | None = None
         """The most recently submitted command, cached because programs often submit the same one."""
+
+    @property
+    def epoch(self) -> int:
+        """A number that rises when this object learns of a restore or forced recovery; 0 if there was none.
+
+        All fencing tokens that were issued before are lower, and all later ones are higher.
+        """
+        return self._access.epoch
 
     def within(self, seconds: float) -> Requests[M]:
         """Override the timeout: ``await replica.within(0.5).submit(Counter.add, 5)``."""
@@ -113,17 +123,16 @@ class Requests(Generic[M]):
         if checked is None or checked[0] is not command:
             if isinstance(command, bytes):
                 data = encode_bytes(self.machine, command, args, kwargs)
-                return await self._access.submit(data, self._timeout)
+                return await self._access.submit(data, msgspec.msgpack.decode, self._timeout)
             check_method(self.machine, command)
             spec_of_command(command, self.machine)
             # Use the spec of the method that will run, which may be an override.
             spec = self._access.commands.find(self._prefix + command.__name__).spec
             checked = self._checked = command, spec
         spec = checked[1]
-        data = spec.encode(self._prefix, args, kwargs)
-        if len(args) > spec.plain_arguments or (kwargs and spec.plain_arguments < len(spec.since) - 1):
-            return await self._access.submit_extension(data, self._timeout)
-        return await self._access.submit(data, self._timeout)
+        return await self._access.submit(
+            spec.encode(self._prefix, args, kwargs), spec.decode_result, self._timeout
+        )
 
     async def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Read the state linearizably: the result includes every command acknowledged before this call.

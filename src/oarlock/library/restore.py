@@ -11,8 +11,9 @@ from oarlock.library.backups import read_backup
 from oarlock.library.identity import BootstrapArguments, cluster_id
 from oarlock.node.ports import Bootstrap
 from oarlock.node.restore import TERM, begin_with, create_directory
+from oarlock.node.source import write_source
 from oarlock.raft.types import Snapshot
-from oarlock.storage import DataDir
+from oarlock.storage import DataDir, RealFiles
 
 
 def restore(
@@ -27,6 +28,9 @@ def restore(
 
     Call this function for each member with the same file, `initial_cluster` and `token`. Then start each
     `Replica` with these arguments. Members of the old cluster cannot join the new one. This function blocks.
+
+    Clients continue with the new cluster. Their locks, jobs and sessions end, and fencing tokens continue
+    above all earlier ones.
 
     Args:
         backup: A file from `Replica.backup`.
@@ -53,6 +57,7 @@ def restore(
         directory = DataDir.open(path, cluster_id=ids[0], member_id=ids[1])
         try:
             begin_with(directory, snapshot, read_backup(backup)[1], *ids)
+            write_source(RealFiles(), path, ids[0], saved.configuration.history)
         finally:
             directory.close(clean=True)
 

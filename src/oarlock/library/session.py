@@ -17,6 +17,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
+import msgspec
+
 from oarlock.errors import (
     Busy,
     OutcomeUnknown,
@@ -29,20 +31,19 @@ from oarlock.errors import (
 )
 from oarlock.host import LoopAffinity
 from oarlock.host.relay import relay
+from oarlock.library.access import Decode
 from oarlock.machine import (
     OUTSTANDING_MAX,
     Machine,
     Refused,
     StateMachine,
     check_method,
-    encode_call,
     encode_close,
-    encode_in_session,
     encode_keep_alive,
     name_of_part,
 )
 from oarlock.machine.bytes_adapter import encode_bytes
-from oarlock.machine.calls import spec_of_command
+from oarlock.machine.calls import decode_call, encode_decoded, spec_of_command
 
 M = TypeVar("M", bound=StateMachine | Machine)
 Part = TypeVar("Part", bound=StateMachine)
@@ -79,7 +80,7 @@ class Session(Generic[M]):
     def __init__(
         self,
         machine: M,
-        send: Callable[[bytes, float], Awaitable[Any]],
+        send: Callable[[bytes, float], Awaitable[bytes]],
         id_: int,
         next_serial: int,
         *,
@@ -91,7 +92,7 @@ class Session(Generic[M]):
         """Called by `Replica`.
 
         Args:
-            send: Submits an encoded command with a timeout in seconds, and returns the result.
+            send: Submits an encoded command with a timeout in seconds, and returns the encoded result.
             patience: The timeout in seconds for a command, including all retries.
             alive: The replica's open sessions, from which this session removes itself when it ends.
             loop: The loop that owns the session, and to which other loops relay their calls. None: only
@@ -162,16 +163,18 @@ class Session(Generic[M]):
         # Encode first, so that invalid arguments do not consume a serial number.
         if isinstance(command, bytes):
             call = encode_bytes(machine, command, args, kwargs)
+            decode: Decode = msgspec.msgpack.decode
         else:
             check_method(machine, command)
             spec_of_command(command, machine)
             method = getattr(type(machine), command.__name__)  # the method that will run may be an override
-            call = encode_call(method, args, kwargs, machine, prefix=prefix)
+            spec = spec_of_command(method, machine)
+            call, decode = spec.encode(prefix, args, kwargs), spec.decode_result
         deadline = self._loop.time() + self._request_timeout
-        return await relay(self._loop, partial(self._run, call, self._request_timeout, deadline))
+        return decode(await relay(self._loop, partial(self._run, call, self._request_timeout, deadline)))
 
-    async def _run(self, call: bytes, request_timeout: float, deadline: float) -> Any:
-        """Run an encoded command exactly once.
+    async def _run(self, call: bytes, request_timeout: float, deadline: float) -> bytes:
+        """Run an encoded command exactly once, and return the encoded result.
 
         Args:
             request_timeout: The timeout in seconds, including all retries.
@@ -185,12 +188,15 @@ class Session(Generic[M]):
                 await self._capacity.acquire()
         except TimeoutError:
             raise RequestTimeout(request_timeout, outcome_unknown=False) from None
-        serial = self.next_serial
+        serial, decoded = self.next_serial, decode_call(call)
         self.next_serial += 1
         self._outstanding[serial] = None
 
         def encode() -> bytes:
-            return encode_in_session(call, self.id, serial, lowest=next(iter(self._outstanding)))
+            lowest = next(iter(self._outstanding))
+            return encode_decoded(
+                msgspec.structs.replace(decoded, session=self.id, serial=serial, lowest=lowest)
+            )
 
         try:
             return await self._retry(encode, deadline, request_timeout)
@@ -222,7 +228,7 @@ class Session(Generic[M]):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _retry(self, encode: Callable[[], bytes], deadline: float, request_timeout: float) -> Any:
+    async def _retry(self, encode: Callable[[], bytes], deadline: float, request_timeout: float) -> bytes:
         maybe_applied = False
         pause = _PAUSE_SECONDS
         while True:

@@ -19,6 +19,7 @@ from oarlock.machine.declare import StateMachine, check_method, command, query, 
 from oarlock.machine.parts import Parts, name_of_part
 from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
 from oarlock.machine.sessions import OUTSTANDING_MAX, Refused, encode_close, encode_keep_alive, encode_open
+from oarlock.machine.topics import topic
 from oarlock.machine.versions import at_version, machine_version
 
 __all__ = [
@@ -49,5 +50,6 @@ __all__ = [
     "prepare_query",
     "query",
     "run_query",
+    "topic",
     "upgrade",
 ]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from typing import Any, TypeVar
 
 import msgspec
@@ -18,6 +17,7 @@ from oarlock.errors import (
     WrongVersion,
     invariant,
 )
+from oarlock.machine._compat import state_at
 from oarlock.machine.calls import Call, MethodSignature, decode_call
 from oarlock.machine.clock import CommandClock, QueryClock, query_clock
 from oarlock.machine.commands import CommandTable
@@ -25,7 +25,7 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.parts import parts_by_path
-from oarlock.machine.ports import Capture, CaptureFailed, Command
+from oarlock.machine.ports import Capture, Command
 from oarlock.machine.sessions import (
     CLOSE,
     FAILED,
@@ -56,6 +56,9 @@ class MachineAdapter:
 
     A command in a client session (`oarlock.machine.sessions`) is executed at most once. Every member caches
     the outcome (the encoded result, or the exception's message) and returns it for retries.
+
+    If the `request` of a command is its decoded `Call`, the command is not decoded again, and its result is
+    returned encoded, ready to be sent to a client.
 
     If the application's code cannot execute an entry, `apply` raises `IncompatibleCode` instead of skipping
     the entry. After `IncompatibleCode`, the state is undefined until a snapshot is installed.
@@ -90,6 +93,7 @@ class MachineAdapter:
         self.replaced_at = self.changed_at = 0
         self.commands = CommandTable(machine, parts)
         self.extensions = self.commands.extensions
+        self.extensions.on_epoch = self._end_sessions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
         self._clock = CommandClock(extensions=self.extensions)
         self.running: Command | None = None
@@ -106,9 +110,6 @@ class MachineAdapter:
         self._sessions = Sessions()
         self._applied_index = 0
         self.fingerprints = Fingerprints()
-        self._wanted = 0
-        """The log index at which `state_at` has requested a copy of the state, or 0."""
-        self._wanted_state: tuple[int, bytes] | None = None
 
     @property
     def applied_index(self) -> int:
@@ -130,18 +131,13 @@ class MachineAdapter:
         try:
             with self._clock:
                 self._clock.milliseconds = self._sessions.now
-                if self._wanted:
-                    results = [self._apply_after_capture(command) for command in commands]
-                else:
-                    results = self._apply_all(commands)
+                results = self._apply_all(commands)
         finally:
             self.inside = False
             self.running = None
             current_version.reset(before)
         self._applied_index = applied_index
         self.fingerprints.reach(applied_index)
-        if 0 < self._wanted <= applied_index:
-            self._capture_wanted()
         return results
 
     def ask(self, query: Callable[[], T]) -> T:
@@ -206,9 +202,9 @@ class MachineAdapter:
 
     def capture(self, *, whole: bool = False) -> Capture:
         """Capture the current state: see `SnapshotMethods.capture`. Raises `CaptureFailed`."""
-        methods, extensions = self._require_methods(), self.extensions.encode()
+        methods = self._require_methods()
         return self._as_machine(
-            lambda: methods.capture(self._sessions, self.version, whole=whole, extensions=extensions)
+            lambda: methods.capture(self._sessions, self.version, whole=whole, extensions=self.extensions)
         )
 
     def capture_state(self) -> StateCapture | None:
@@ -221,31 +217,10 @@ class MachineAdapter:
         If the index has not been applied yet, return None, and save the state at that index for a later call.
         Also return None for a past index whose state was not saved.
         """
-        if index > self._applied_index:
-            self._wanted, self._wanted_state = index, None
-        elif index == self._applied_index:
-            return self._encoded_state()
-        elif self._wanted_state is not None and self._wanted_state[0] == index:
-            state, self._wanted_state = self._wanted_state[1], None
-            return state
-        return None
+        return state_at(self, index)
 
     def _encoded_state(self) -> bytes:
         return self._as_machine(self._require_methods().encoded_state)
-
-    def _apply_after_capture(self, command: Command) -> Any:
-        """Apply a command.
-
-        If `state_at` is waiting for the state that precedes this command, save a copy of the state first.
-        """
-        if 0 < self._wanted < command.index:
-            self._capture_wanted()
-        return self._apply_one(command)
-
-    def _capture_wanted(self) -> None:
-        index, self._wanted = self._wanted, 0
-        with suppress(CaptureFailed):  # the next snapshot will report it
-            self._wanted_state = index, self._encoded_state()
 
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         """Decode a snapshot. Raises `StorageError` if the snapshot does not match the machine's class."""
@@ -259,7 +234,6 @@ class MachineAdapter:
 
     def _replace(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         self._sessions = prepared.sessions
-        self._wanted = 0  # the snapshot may have skipped that index
         self.fingerprints.restart(applied_index)
         self._applied_index = self.replaced_at = self.changed_at = applied_index
         self.extensions.install(prepared.extensions)
@@ -292,15 +266,18 @@ class MachineAdapter:
             if command.time > sessions.now:
                 self._advance(command)  # before decoding, because a model's validator may read the clock
             try:
-                call = decode_call(command.data)
+                call = request if type(request := command.request) is Call else decode_call(command.data)
+            except DECODE_ERRORS as error:
+                raise self._incompatible(command, f"it is not an encoded command: {error}") from None
+            try:
                 name, method, spec, decoders = shortcuts[call.name]
                 raw = call.arguments
                 usual = len(raw) == len(decoders) and not call.session and call.defaults is None
-                arguments = [*map(operator.call, decoders, raw)] if usual else None
+                arguments = [*map(operator.call, decoders, raw)] if usual and call is not request else None
             except Exception:
                 arguments = None  # `_apply_one` reports the error
             if arguments is None:
-                results.append(self._apply_one(command))
+                results.append(self._apply_one(call, command))
                 continue
             last_run[name] = self.changed_at = index = command.index
             try:
@@ -318,21 +295,16 @@ class MachineAdapter:
                 results.append(error)
         return results
 
-    def _apply_one(self, command: Command) -> Any:
+    def _apply_one(self, call: Call, command: Command) -> Any:
         """Apply a command and return its result, which may be an exception."""
-        self.running = command
-        if command.time > self._sessions.now:
-            self._advance(command)
-        try:
-            call = decode_call(command.data)
-        except DECODE_ERRORS as error:
-            raise self._incompatible(command, f"it is not an encoded command: {error}") from None
         try:
             if call.session or call.name in MANAGEMENT:
                 return self._apply_in_session(call, command)
             if call.name == SWITCH:
                 return self._switch(call, command)
             spec, result = self._execute(call, command)
+            if command.request is call:
+                return spec.encode_exactly(result)
             # Without a local caller, nobody can mutate the result, so skip the copy.
             return result if command.request is None else spec.copy_result(result)
         except (RequestError, UsageError) as error:
@@ -418,7 +390,7 @@ class MachineAdapter:
             )
         if wanted > self.version:  # even without an upgrade, because `snapshot` may depend on the version
             self.last_run[SWITCH] = self.changed_at = command.index
-            self.extensions.enable()  # all members have announced a version, so none runs 0.1
+            self.extensions.enable()
         due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
         for self._version.number, method in sorted(due, key=lambda each: each[0]):
             try:
@@ -444,12 +416,17 @@ class MachineAdapter:
 
     # ---- Sessions
 
+    def _end_sessions(self) -> None:
+        """End the sessions of an earlier epoch, whose cached outcomes are incomplete."""
+        self._sessions.close_all()
+        self.replaced_at = self.changed_at
+
     def _manage(self, call: Call, index: int) -> int | None:
         """Open, close or renew a session. Raises `SessionExpired`, `Busy` or `UsageError`."""
         if call.name == OPEN:
             try:
                 [timeout] = call.arguments
-                return self._sessions.open(index, _number.decode(timeout))
+                return self._sessions.open(self.extensions.epoch.number + index, _number.decode(timeout))
             except (ValueError, msgspec.DecodeError) as error:
                 raise UsageError(f"cannot open a session: {error}") from None
         if call.name == CLOSE:
@@ -464,7 +441,8 @@ class MachineAdapter:
         Raises `SessionExpired`, `Busy`, `CommandFailed` or `UsageError`.
         """
         if call.name in MANAGEMENT:
-            return self._manage(call, command.index)
+            opened = self._manage(call, command.index)
+            return msgspec.msgpack.encode(opened) if command.request is call else opened
         id_, serial = call.session, call.serial
         known = self._sessions.enter(id_, serial, call.lowest)
         checksum = checksum_of(call)
@@ -474,7 +452,7 @@ class MachineAdapter:
                     f"session {id_}: serial number {serial} was used for another command, so this one was "
                     "not executed: use a session in one place at a time, and resume it with its next_serial"
                 )
-            return None if command.request is None else self._cached_result(call, known)
+            return self._result_of(call, command, known)
         try:
             spec, result = self._execute(call, command)
             encoded = spec.encode_result(result)
@@ -484,15 +462,20 @@ class MachineAdapter:
         except UsageError as error:
             self._sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, checksum))
             raise
-        exact = spec.exact_result(result, encoded)
-        self._sessions.leave(id_, serial, Outcome(VALUE, encoded, exact, checksum))
-        return None if command.request is None else spec.decode_result(exact or encoded)
+        outcome = Outcome(VALUE, encoded, spec.exact_result(result, encoded), checksum)
+        self._sessions.leave(id_, serial, outcome)
+        return self._result_of(call, command, outcome)
 
-    def _cached_result(self, call: Call, outcome: Outcome) -> Any:
-        """Return or raise the cached outcome of a retried command."""
-        if error := outcome.error():
+    def _result_of(self, call: Call, command: Command, outcome: Outcome) -> Any:
+        """Return or raise the outcome of a command in a session, if it has a caller on this member."""
+        if command.request is None:
+            return None
+        if outcome.kind != VALUE and (error := outcome.error()):
             raise error
-        return self.commands.find(call.name).spec.decode_result(outcome.exact or outcome.data)
+        encoded = outcome.exact or outcome.data
+        return (
+            encoded if command.request is call else self.commands.find(call.name).spec.decode_result(encoded)
+        )
 
 
 def skip_advice(command: Command) -> str:

@@ -19,7 +19,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
-from oarlock.machine.declare import extension_from, kind_of, options_of
+from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.generics import GenericMachine, hints_of
 from oarlock.machine.pydantic_models import encode_value, from_fields
@@ -44,6 +44,14 @@ def _atoms_in(annotation: Any) -> frozenset[object]:
         return ATOMS
     union = typing.get_origin(annotation) in (typing.Union, types.UnionType)
     return ATOMS.intersection(typing.get_args(annotation) if union else (annotation,))
+
+
+class UnreadableResult(UsageError):
+    """A call has run, but its result, `encoded`, does not match the caller's annotation."""
+
+    def __init__(self, message: str, encoded: bytes = b"") -> None:
+        self.encoded = encoded
+        super().__init__(message)
 
 
 class MethodSignature:
@@ -89,12 +97,6 @@ class MethodSignature:
                 f"{function.__qualname__}: a type in its annotations cannot be stored: {error}"
             ) from None
         self.since = self._versions(since)
-        needs = extension_from(function)
-        self.plain_arguments = len(parameters) if needs is None else needs - 1
-        """The highest argument count with which a call is still compatible with Oarlock 0.1.
-
-        The value is -1 if every call needs features that 0.1 lacks (`oarlock.machine.extensions`).
-        """
         schema = Schema(result)
         self._optional = schema.optional
         self.result_shape, self.converts_result = shape_bits(schema.shape), schema.converts
@@ -201,8 +203,12 @@ class MethodSignature:
         """Copy a result for the caller. Raises `UsageError` if the result does not match its annotation."""
         if type(result) in self.immutable_results:
             return result
+        return self.decode_result(self.encode_exactly(result))
+
+    def encode_exactly(self, result: Any) -> bytes:
+        """Encode a result for its caller, with its time zones. Raises `UsageError`."""
         encoded = self.encode_result(result)
-        return self.decode_result(self.exact_result(result, encoded) or encoded)
+        return self.exact_result(result, encoded) or encoded
 
     def comparable(self, result: Any) -> Any:
         """Normalize a result for checksumming: a restored member may have 0.0 where others have 0."""
@@ -241,7 +247,7 @@ class MethodSignature:
         except MemoryError:
             raise
         except Exception as error:
-            raise self._wrong_result(error) from None
+            raise UnreadableResult(str(self._wrong_result(error)), encoded) from None
 
     def _wrong_result(self, error: Exception) -> UsageError:
         return UsageError(f"{self._qualname} ran, but its result cannot be returned: {_reason(error)}")

@@ -24,7 +24,7 @@ from oarlock.machine.calls import (
     spec_of,
 )
 from oarlock.machine.declare import StateMachine, commands_of, queries_of, upgrades_of
-from oarlock.machine.extensions import BUILT_IN, ENABLE_NAME, LOCKS, Extensions, NotEnabled
+from oarlock.machine.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, LOCKS, Extensions, NotEnabled
 from oarlock.machine.schema import checksum
 from oarlock.machine.sessions import MANAGEMENT
 from oarlock.machine.versions import check_version, declared_by
@@ -115,21 +115,21 @@ class CommandTable:
             UsageError: There is no such command, or the arguments do not match.
             WrongVersion: The command is not available yet, or is retired.
         """
-        try:
-            call = decode_call(data)
-        except DECODE_ERRORS as error:
-            raise UsageError(f"not an encoded command: {error}") from None
+        return self.admit_decoded(decode_command(data), data, version)
+
+    def admit_decoded(self, call: Call, data: bytes, version: int) -> bytes:
+        """Like `admit`, for a call that was already decoded from `data`."""
         if call.name in MANAGEMENT:
             return data
-        if call.name == ENABLE_NAME:
-            raise UsageError("only a member can enable the extensions")
+        if call.name in (ENABLE, BEGIN_EPOCH):
+            raise UsageError(f"only a member can propose {call.name}")
         self.check_retired(call.name, version)
         name, _, spec = self.find(call.name)
         if any(map(is_too_deep, call.arguments)):
             raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
         spec.check(call.arguments)
-        if len(call.arguments) > spec.plain_arguments and not self.extensions.enabled:
-            raise NotEnabled(f"this call of {name} needs Oarlock 0.2 on all members")
+        if self.extensions.level < 2 and name.count(".") > 1:
+            raise NotEnabled(f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply")
         if call.defaults is not None:
             self.check_fields(call, spec, version)
         if (needed := spec.since[len(call.arguments)]) > version:
@@ -150,3 +150,11 @@ class CommandTable:
                 field, version
             ):
                 raise UsageError(f"{spec.name}: an argument has the unknown field {field!r:.100}")
+
+
+def decode_command(data: bytes) -> Call:
+    """Decode a command from a caller. Raises `UsageError`."""
+    try:
+        return decode_call(data)
+    except DECODE_ERRORS as error:
+        raise UsageError(f"not an encoded command: {error}") from None

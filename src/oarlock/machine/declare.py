@@ -137,23 +137,10 @@ def query(function: Function) -> Function:
     return _mark(function, "query")
 
 
-def extension(parameter: str = "") -> Callable[[Function], Function]:
-    """Mark a method of a built-in data structure as one that Oarlock 0.1 does not have.
-
-    If `parameter` is given, only that parameter and the following parameters are marked as new.
-    """
-
-    def mark(function: Function) -> Function:
-        names = list(inspect.signature(function).parameters)
-        setattr(function, _EXTENSION, names.index(parameter) if parameter else 0)
-        return function
-
-    return mark
-
-
-def extension_from(function: object) -> int | None:
-    """Return the lowest argument count at which a call becomes incompatible with Oarlock 0.1, or None."""
-    return getattr(function, _EXTENSION, None)
+def extension(function: Function) -> Function:
+    """Mark a method that a battery has gained since 0.1, so that a subclass may already use its name."""
+    setattr(function, _EXTENSION, True)
+    return function
 
 
 def _mark(function: Function, kind: str) -> Function:
@@ -208,7 +195,7 @@ def commands_of(machine: type) -> dict[str, Callable[..., Any]]:
     for name in dir(machine):
         defined = [base.__dict__[name] for base in machine.__mro__ if name in base.__dict__]
         # compat: 0.1. A subclass may already use the name of a method that its battery has gained since.
-        marked = {kind_of(each) for each in defined if each is defined[0] or extension_from(each) != 0}
+        marked = {kind_of(each) for each in defined if each is defined[0] or not hasattr(each, _EXTENSION)}
         if "command" not in marked:
             continue
         if marked != {"command"}:

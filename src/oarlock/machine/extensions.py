@@ -4,12 +4,9 @@ Like client sessions, locks and TTLs are stored separately from the result of th
 method. The snapshots and checksums of existing classes, including subclasses of the built-in collections, are
 therefore unaffected.
 
-Oarlock 0.1 has neither built-in locks nor TTLs, and would silently skip their commands. Commands and
-parameters that are marked with `extension` are therefore rejected until `Extensions.enable` has run. Two
-kinds of log entries call `Extensions.enable`: the `ENABLE` command, and a switch to a new state machine
-version. The built-in locks and TTLs are enabled only after all members run Oarlock 0.2. Once these features
-are enabled, Oarlock 0.1 rejects the data directory and the snapshots, and the members reject peers that run
-0.1.
+The *feature level* says what the log and the snapshots may contain. A log entry raises it, so that earlier
+entries keep their effect when they are replayed. The *epoch* separates a restored or recovered cluster from
+its source. See `oarlock.library.member.features` for when both are logged.
 """
 
 from __future__ import annotations
@@ -19,7 +16,7 @@ import math
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -35,16 +32,32 @@ from oarlock.machine.pydantic_models import fields_of, from_fields
 BUILT_IN = "oarlock/"
 """The prefix of the built-in commands. The prefix cannot collide with a method or attribute name."""
 LOCKS = f"{BUILT_IN}locks."
-ENABLE_NAME = f"{BUILT_IN}enable"
-ENABLE = msgspec.msgpack.encode((ENABLE_NAME, ()))
-"""The encoded command that enables the built-in locks and TTLs."""
+ENABLE, BEGIN_EPOCH = f"{BUILT_IN}enable", f"{BUILT_IN}begin_epoch"
+"""The commands that only a member may propose."""
+LEVEL = 2
+"""The feature level of this release.
+
+- 0: what 0.1 has.
+- 1: the built-in locks, TTLs, delays and dead letters of 0.2.
+- 2: epochs, and commands for a part of a part.
+"""
 _OBSOLETE_MAX = 100
 """The expiry heap is never rebuilt while it has fewer than this many obsolete entries."""
 _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 class NotEnabled(WrongVersion):
-    """A call needs a feature of Oarlock 0.2, such as locks or TTLs, that the cluster has not enabled yet."""
+    """A call needs a feature level that the cluster does not have yet."""
+
+
+class Epoch(msgspec.Struct, array_like=True, frozen=True):
+    """The latest restore or forced recovery. All fields are 0 in a cluster that has had none."""
+
+    number: int = 0
+    """A number above all earlier fencing tokens and session IDs, and below all later ones."""
+    cluster_id: int = 0
+    origin: int = 0
+    """The history ID of the bootstrapped cluster, by which clients recognize its successors."""
 
 
 class StoredExtensions(msgspec.Struct, array_like=True, frozen=True):
@@ -54,6 +67,8 @@ class StoredExtensions(msgspec.Struct, array_like=True, frozen=True):
     semaphores: dict[str, Semaphore]
     deadlines: dict[str, tuple[msgspec.Raw, list[float]]]
     """Each collection's expiring keys and their deadlines, keyed by the collection's command prefix."""
+    level: int = 1
+    epoch: Epoch = Epoch()
 
 
 class Deadlines:
@@ -100,22 +115,49 @@ class Extensions(StateMachine):
     """The built-in locks and the TTLs of keys that belong to one state machine.
 
     Attributes:
-        enabled: Whether the state may contain something that Oarlock 0.1 does not understand.
+        level: The feature level: see `LEVEL`.
         deadlines: The expiry times in each collection that has used TTLs, keyed by the collection's command
             prefix, such as "cache.".
         on_deadline: Called when a key gets a TTL.
+        on_epoch: Called when an epoch begins.
     """
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
-        self.enabled = False
+        self.level = 0
+        self.epoch = Epoch()
+        self.on_epoch: Callable[[], None] = lambda: None
         self.locks = LockTable()
         self.deadlines: dict[str, Deadlines] = {}
         self.on_deadline: Callable[[float], None] = lambda until: None
 
     @command
-    def enable(self) -> None:
-        self.enabled = True
+    def enable(self, level: Annotated[int, msgspec.Meta(le=LEVEL)] = 1) -> None:
+        self.level = max(self.level, level)
+
+    @command
+    def begin_epoch(self, cluster_id: int, source: int, microseconds: int) -> None:
+        """End everything that the clients of the source held. Idempotent for each cluster.
+
+        The state cannot know how many tokens the source has issued since the backup, or another cluster from
+        the same backup. But none issues a token per microsecond, so the wall clock is ahead of them all.
+
+        Args:
+            source: The history ID of the cluster from which this one was restored or recovered.
+        """
+        if self.epoch.cluster_id == cluster_id:
+            return
+        highest = (
+            self.locks.last_token
+        )  # ahead of the clock only after `skip_tokens`, or if the clock is wrong
+        number = microseconds if microseconds > highest else highest + microseconds
+        self.level = max(self.level, 2)
+        self.epoch = Epoch(number, cluster_id, self.epoch.origin or source)
+        self.locks.last_token, self.locks.semaphores = number, {}
+        for part in by_prefix(self._machine).values():
+            if hasattr(part, "__oarlock_release__"):
+                part.__oarlock_release__()
+        self.on_epoch()
 
     @property
     def next_expiry(self) -> float:
@@ -143,13 +185,15 @@ class Extensions(StateMachine):
             for prefix, each in sorted(self.deadlines.items())
             if each.by_key
         }
-        stored = StoredExtensions(self.locks.last_token, self.locks.semaphores, deadlines)
-        return _encode(stored) if self.enabled else b""
+        newer = (self.level, self.epoch) if self.level > 1 else ()
+        return (
+            _encode((self.locks.last_token, self.locks.semaphores, deadlines, *newer)) if self.level else b""
+        )
 
     def install(self, stored: StoredExtensions | None) -> None:
         """Restore the locks and TTLs from a snapshot, after the state machine itself has been restored."""
-        self.enabled = stored is not None
-        stored = stored or StoredExtensions(0, {}, {})
+        stored = stored or StoredExtensions(0, {}, {}, 0)
+        self.level, self.epoch = stored.level, stored.epoch
         self.locks.last_token, self.locks.semaphores = stored.last_token, stored.semaphores
         self.deadlines.clear()
         for prefix, (keys, times) in stored.deadlines.items():
@@ -171,6 +215,11 @@ class Extensions(StateMachine):
         return found if hasattr(found, "__oarlock_expire__") else None
 
 
+def encode_enable(level: int) -> bytes:
+    """Encode the command that raises the feature level. Release 0.2 knows it only without an argument."""
+    return _encode((ENABLE, (level,) if level > 1 else ()))
+
+
 # ---- For the commands of batteries
 
 _unreplicated: list[Deadlines] = []
@@ -187,12 +236,15 @@ clock.on_test_time.append(_expire_unreplicated)
 
 
 def require_extensions() -> None:
-    """Raise `UsageError` if the cluster has not yet enabled the features that Oarlock 0.1 lacks."""
-    if (extensions := clock.running_extensions()) is not None and not extensions.enabled:
-        raise UsageError(
-            "this cluster has not enabled TTLs, delays and dead letters yet: call `upgrade()` once, while "
-            "all members are up and run Oarlock 0.2"
-        )
+    """Raise `UsageError` in an entry that a member of 0.2 has logged before it enabled its features."""
+    if (extensions := clock.running_extensions()) is not None and not extensions.level:
+        raise UsageError("this cluster had not enabled TTLs, delays and dead letters yet: try again")
+
+
+def token_after(last: int) -> int:
+    """Return the next fencing token, which is also above those of earlier epochs."""
+    extensions = clock.running_extensions()
+    return max(last, 0 if extensions is None else int(extensions.epoch.number)) + 1
 
 
 def deadlines_of(battery: StateMachine) -> dict[Any, float]:

@@ -7,13 +7,16 @@ lease when it is granted a permit, so a handover takes one log entry.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import islice
+from typing import Any
 
 import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.machine.clock import deadline, has_passed, now
-from oarlock.machine.declare import StateMachine, command, extension, query
+from oarlock.machine.declare import StateMachine, command, query
+from oarlock.machine.topics import topic, topics
 
 LOCKS_MAX = 100_000
 OWNERS_MAX = 10_000
@@ -42,6 +45,12 @@ class Semaphore(msgspec.Struct, array_like=True):
     waiters: dict[str, float]
 
 
+def lock_topics(table: Any, arguments: Sequence[Any]) -> list[tuple[str, ...]]:
+    """Return the topics of a lock command: the lock, and the turn of each owner that it may concern."""
+    name, owner = arguments[:2]
+    return [(name,), *((name, each) for each in (owner, *table.next_in_line(name)))]
+
+
 class LockTable(StateMachine):
     """Named semaphores with leases and fencing tokens. All commands are idempotent."""
 
@@ -50,7 +59,7 @@ class LockTable(StateMachine):
         self.semaphores: dict[str, Semaphore] = {}
 
     @command
-    @extension()
+    @topics(lock_topics)
     def acquire(self, name: str, owner: str, seconds: float, wait: bool, permits: int) -> int | None:
         """Acquire the semaphore or join its wait queue, and renew the lease.
 
@@ -78,7 +87,7 @@ class LockTable(StateMachine):
         return None
 
     @command
-    @extension()
+    @topics(lock_topics)
     def renew(self, name: str, owner: str, seconds: float) -> bool:
         """Renew a holder's lease. Return False if the owner has lost the semaphore."""
         until = deadline(seconds)
@@ -89,7 +98,7 @@ class LockTable(StateMachine):
         return True
 
     @command
-    @extension()
+    @topics(lock_topics)
     def release(self, name: str, owner: str) -> bool:
         """Release the semaphore, or leave its wait queue. Return whether the owner was a holder."""
         semaphore = self.semaphores.get(name)
@@ -101,14 +110,14 @@ class LockTable(StateMachine):
         return grant is not None and grant.until > now()
 
     @command
-    @extension()
     def skip_tokens(self, highest: int) -> None:
-        """Make all future fencing tokens greater than `highest`, for example after a restore."""
+        """Make all future fencing tokens greater than `highest`, for example after a new bootstrap."""
         if highest > TOKEN_MAX:
             raise UsageError(f"a fencing token can be at most {TOKEN_MAX}, not {highest}")
         self.last_token = max(self.last_token, highest)
 
     @query
+    @topic("name", "owner")
     def turn(self, name: str, owner: str) -> int | None:
         """Return the owner's fencing token, `WAITING`, or None if the owner should call `acquire` again."""
         semaphore = self.semaphores.get(name)
@@ -123,6 +132,7 @@ class LockTable(StateMachine):
         return None if expired else WAITING
 
     @query
+    @topic("name")
     def holders(self, name: str) -> dict[str, Grant]:
         """Return the owners that hold the semaphore."""
         semaphore = self.semaphores.get(name)

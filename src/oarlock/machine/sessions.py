@@ -261,7 +261,7 @@ class Sessions:
                 heapq.heappush(self._due, (session.last, id_))
 
     def open(self, index: int, timeout: int) -> int:
-        """Open a session. The session ID is the log index of the opening command.
+        """Open a session. The session ID is the log index of the opening command, plus the epoch.
 
         Raises:
             UsageError: The timeout is invalid.
@@ -293,6 +293,10 @@ class Sessions:
         if len(self._due) > 2 * len(self._sessions) + _STALE_MAX:
             self._due = [(session.last, session.id) for session in self._sessions.values()]
             heapq.heapify(self._due)
+
+    def close_all(self) -> None:
+        for id_ in list(self._sessions):
+            self.close(id_)
 
     def enter(self, id_: int, serial: int, lowest: int) -> Outcome | None:
         """Check whether a command is a retry, and if so, return the cached outcome of the first attempt.

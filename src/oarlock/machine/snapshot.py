@@ -22,7 +22,7 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine import snapshot_verification
 from oarlock.machine.declare import StateMachine, kind_of
-from oarlock.machine.extensions import StoredExtensions
+from oarlock.machine.extensions import Extensions, StoredExtensions
 from oarlock.machine.generics import hints_of
 from oarlock.machine.incremental import FrozenState, freeze, is_incremental, own_attributes
 from oarlock.machine.parts import Parts, parts_of
@@ -44,8 +44,8 @@ FORMAT = 1
 """The format of `SnapshotContent` while the cluster is at version 1 of its state machine."""
 VERSIONED_FORMAT = 2
 """The snapshot format for state machine versions 2 and later. Oarlock 0.1 rejects this format."""
-EXTENDED_FORMAT = 3
-"""The snapshot format once the built-in locks and TTLs are enabled. Oarlock 0.1 rejects this format."""
+LEVEL_FORMATS = {1: 3, 2: 4}
+"""The snapshot format of each feature level, which releases without that level reject."""
 CHUNK_BYTES = 1 << 20
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
 """Size limits of the batches in which a large collection is encoded.
@@ -210,24 +210,28 @@ class SnapshotMethods:
     # ---- Encoding
 
     def capture(
-        self, sessions: Sessions, version: int = 1, *, whole: bool = False, extensions: bytes = b""
+        self,
+        sessions: Sessions,
+        version: int = 1,
+        *,
+        whole: bool = False,
+        extensions: Extensions | None = None,
     ) -> StateCapture:
         """Capture the state for a snapshot, and verify that it can be restored.
 
         Args:
             whole: Whether to verify every attribute of the machine, not just the result of `snapshot`.
-            extensions: The result of `Extensions.encode`.
 
         Raises:
             CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
         """
         head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.records()]
         tail: list[Any] = []
-        if self._declared.version > 1 or extensions:
+        if self._declared.version > 1 or (extensions and extensions.level):
             tail = [version, self._defaults() if version < self._declared.version else {}]
-        if extensions:
-            head[0] = EXTENDED_FORMAT
-            tail.append(msgspec.Raw(extensions))
+        if extensions and extensions.level:
+            head[0] = LEVEL_FORMATS[extensions.level]
+            tail.append(msgspec.Raw(extensions.encode()))
         first = _array_header(len(head) + 1 + len(tail)) + b"".join(map(encode_value, head))
         if whole:
             self._check_own_attributes()
@@ -493,7 +497,7 @@ class SnapshotMethods:
 def check_header(stored: SnapshotContent, name: str, declared: VersionDeclaration) -> None:
     """Raise `IncompatibleCode` if a snapshot is too new for this code or for this release of Oarlock."""
     plain = FORMAT if stored.version == 1 else VERSIONED_FORMAT
-    if stored.format != (plain if stored.extensions is None else EXTENDED_FORMAT):
+    if stored.format != (plain if stored.extensions is None else LEVEL_FORMATS.get(stored.extensions.level)):
         raise IncompatibleCode(f"the snapshot has format {stored.format}, which needs a newer Oarlock")
     if stored.version > declared.version:
         raise NewerVersion(

@@ -41,6 +41,7 @@ from oarlock.errors import DataDirError, DataLost, StorageError, UsageError
 from oarlock.node.history import LANDMARKS, describe, read_history, write_history
 from oarlock.node.quarantine import RECORD
 from oarlock.node.rules import LogPosition
+from oarlock.node.source import write_source
 from oarlock.node.suspect_data import LOST, PEERS, stored_suspicion
 from oarlock.raft.membership import ConfigurationHistory, encode_configuration, without_others
 from oarlock.raft.types import (
@@ -185,6 +186,7 @@ def _complete(directory: DataDir, files: Files, identity: Identity, random: Rand
         new = History(
             cluster_id, cluster_id, Origin.RECOVERY, int(now), old.incarnations, (old.cluster_id, old.id)
         )
+        write_source(files, path, cluster_id, old.id)
         write_history(files, path, member_id, new)
     stored = _read(path, files, repair=True)
     writer = LogWriter(files, directory.wal_dir, SEGMENT_BYTES_MIN, stored.log, stored.tail, random)

@@ -23,6 +23,7 @@ from typing import TypeVar
 from oarlock.errors import DataDirError, UsageError
 from oarlock.node.force_new_cluster import FORCED, mark_as_restored
 from oarlock.node.history import HISTORY
+from oarlock.node.source import SOURCE
 from oarlock.raft.types import CompactedPrefix, HardState, Snapshot
 from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
 
@@ -30,7 +31,7 @@ T = TypeVar("T")
 
 UNFINISHED = ".oarlock-restoring"
 """The staging directory. If it exists but the file IDENTITY is missing, a restore was interrupted."""
-_PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, "IDENTITY")
+_PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, SOURCE, "IDENTITY")
 """The contents of a data directory, in the order in which they are moved. The lock file is not moved."""
 TERM = 1
 """Term of the restored state. A new cluster starts in the same term: see `oarlock.raft.bootstrap`."""
@@ -64,7 +65,8 @@ def create_directory(target: Path, build: Callable[[Path], T], label: str, besid
             # Not next to `target`: that may be a volume or a link to one, and its parent may not be writable.
             restored = build(target / UNFINISHED)
             for name in _PARTS:
-                (target / UNFINISHED / name).rename(target / name)
+                if name != SOURCE or (target / UNFINISHED / name).exists():  # the server needs none
+                    (target / UNFINISHED / name).rename(target / name)
             files.sync_dir(target)
         finally:
             _clear_unfinished(target)

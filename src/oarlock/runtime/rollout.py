@@ -1,7 +1,7 @@
 """`Rollout`: switches a cluster to a new version of its state machine, once every member has that version.
 
 Each member announces the version of its code in out-of-band messages. The cluster cannot switch versions
-while any member is down or runs release 0.1, because such members announce no version. Learners must have the
+while any member is down, because such a member announces no version. Learners must have the
 new version too, because they also apply the log.
 
 A member may be downgraded after it has announced its version. Switching the cluster to that version is still
@@ -18,6 +18,7 @@ from typing import Protocol
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, WrongVersion
+from oarlock.machine.extensions import LEVEL
 from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
 from oarlock.runtime.leader_changes import member_name
@@ -49,6 +50,8 @@ class VersionReport(msgspec.Struct, frozen=True, tag="version"):
     automatic: bool
     """Whether the sender lets the leader switch versions without an operator."""
     halted: bool
+    level: int = 1
+    """The feature level of the sender's release: see `oarlock.machine.extensions`."""
 
 
 _decode = msgspec.msgpack.Decoder(VersionReport).decode
@@ -67,6 +70,7 @@ class Rollout:
         self._automatic = automatic
         self._clock = asyncio.get_running_loop().time
         self._announcements: dict[NodeId, tuple[VersionReport, float]] = {}
+        self._levels: dict[NodeId, int] = {runtime.node_id: LEVEL}
         self._logged: tuple[Term, int] = (0, 0)
         """The term and version of the last switch that this member proposed."""
         runtime.out_of_band.listeners.append(self._on_announcement)
@@ -94,6 +98,10 @@ class Rollout:
         """Return the version of each member's code, by name; 0 if it is not known."""
         raft, announced = self._runtime.raft, self._announced()
         return {member_name(raft, each): said.version if said else 0 for each, said in announced.items()}
+
+    def levels(self) -> dict[NodeId, int]:
+        """Return the feature level that each member has last announced; 0 if it has not been heard."""
+        return {member: self._levels.get(member, 0) for member in self._runtime.configuration.ids}
 
     @property
     def manual(self) -> bool:
@@ -160,9 +168,10 @@ class Rollout:
 
     def _own(self) -> VersionReport:
         index, halted = self._runtime.raft.configuration_index, self._runtime.halted is not None
-        return VersionReport(self._machine.code_version, index, self._automatic, halted)
+        return VersionReport(self._machine.code_version, index, self._automatic, halted, LEVEL)
 
     def _on_announcement(self, sender: NodeId, payload: bytes) -> None:
         with suppress(*DECODE_ERRORS):  # a message of another kind
             if sender in self._runtime.configuration.ids:
-                self._announcements[sender] = _decode(payload), self._clock()
+                self._announcements[sender] = (report := _decode(payload)), self._clock()
+                self._levels[sender] = report.level

@@ -110,7 +110,7 @@ class Runtime:
         self._group = group
         self._host = msgspec.structs.replace(host or Host(), wake=self._wake, fail=self.fail)
         self._clock = self._host.clock
-        self._limits = limits or RuntimeLimits()
+        self.limits = limits or RuntimeLimits()
         self._admission = founding
         self._refuse_when_full = refuse_when_full
         self._leaving: asyncio.Task[None] | None = None
@@ -130,12 +130,12 @@ class Runtime:
         self._proposals = Proposals(
             random.getrandbits(64),
             random.getrandbits(48),
-            count_max=self._limits.proposals_max,
-            bytes_max=self._limits.proposal_bytes_max,
-            batch_bytes_max=self._limits.batch_bytes_max,
+            count_max=self.limits.proposals_max,
+            bytes_max=self.limits.proposal_bytes_max,
+            batch_bytes_max=self.limits.batch_bytes_max,
         )
         self._reads = Reads(
-            random.getrandbits(48), count_max=self._limits.reads_max, retry_after=config.election_timeout
+            random.getrandbits(48), count_max=self.limits.reads_max, retry_after=config.election_timeout
         )
         self.failed: asyncio.Future[BaseException] = loop.create_future()
         """Resolves to the error if this member cannot continue.
@@ -350,7 +350,7 @@ class Runtime:
             only_in: restricts the command to one term, in which this member is the leader. With `only_in`,
                 the command fails with `NotLeader` instead of being retried in a later term.
         """
-        seconds = self._limits.request_timeout if timeout is None else timeout  # `_seconds`, inlined
+        seconds = self.limits.request_timeout if timeout is None else timeout  # `_seconds`, inlined
         try:
             if not self._closed and self._proposals.join(data, on_done, request, seconds, only_in):
                 return  # the rest was done for the first proposal of its bundle
@@ -360,7 +360,7 @@ class Runtime:
             self.check_state()
             raft = ready_loop.raft
             lag = raft.log.commit_index - raft.applied_index
-            if lag > self._limits.apply_lag_max:
+            if lag > self.limits.apply_lag_max:
                 raise Busy(f"this member has yet to apply {lag} entries: retry later, or ask another member")
             self._proposals.add(data, on_done, request, seconds, self._loop.time(), only_in)
         except (RequestError, UsageError) as error:
@@ -552,7 +552,7 @@ class Runtime:
     # ---- Callbacks
 
     def _seconds(self, timeout: float | None) -> float:
-        return self._limits.request_timeout if timeout is None else timeout
+        return self.limits.request_timeout if timeout is None else timeout
 
     def _started(self) -> ReadyLoop:
         if self._ready_loop is None:

@@ -38,6 +38,11 @@ class Requests(Generic[M]):
         """The state machine. Pass one of its attributes to `part` to address a nested state machine."""
         return self._requests.machine
 
+    @property
+    def epoch(self) -> int:
+        """A number that rises when this object learns of a restore or forced recovery; initially 0."""
+        return self._requests.epoch
+
     def within(self, seconds: float) -> Requests[M]:
         """Override the timeout: ``replica.within(0.5).submit(Counter.add, 5)``."""
         return Requests(self._requests.within(seconds))

@@ -67,9 +67,6 @@ class CheckedMachine:
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
         halted: Returns why the state must not go into a snapshot, or None.
-        on_extended: Called once when the features added after 0.1 (the extensions) are enabled, before any
-            later command is acknowledged.
-        extended: Whether `mark_extended` has called `on_extended`.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
@@ -79,8 +76,6 @@ class CheckedMachine:
         self.adapter = adapter
         self.files: ChecksumFiles | None = None
         self.halted: Callable[[], OarlockError | None] = lambda: None
-        self.on_extended: Callable[[], None] = lambda: None
-        self.extended = False
         self.closing = False
         self.snapshot_problem = ""
         self._data_dir = data_dir
@@ -157,8 +152,6 @@ class CheckedMachine:
 
     def install(self, prepared: Any, applied_index: int) -> None:
         self.adapter.install(prepared, applied_index)
-        if self.adapter.extensions.enabled and not self.extended:
-            self.mark_extended()
         self._stops = {index: calls for index, calls in self._stops.items() if index > applied_index}
         self._equal_at, self.snapshot_problem = applied_index, ""
 
@@ -211,18 +204,12 @@ class CheckedMachine:
         adapter = self.adapter
         first = adapter.applied_index + 1
         results = adapter.apply(commands, applied_index)
-        if adapter.extensions.enabled and not self.extended:
-            self.mark_extended()
         if sums := adapter.fingerprints.between(first, applied_index):
             if self._recorded.results:
                 self._check_results(first, sums)
             if self.files is not None:
                 self.files.add_results(first, sums)
         return results
-
-    def mark_extended(self) -> None:
-        self.on_extended()
-        self.extended = True
 
     def _check_results(self, first: int, sums: bytes) -> None:
         recorded, end = self._recorded.results, first + len(sums) // SUM_BYTES

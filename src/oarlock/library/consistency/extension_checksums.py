@@ -20,7 +20,7 @@ _DISABLED = -1
 def extension_sums(adapter: MachineAdapter) -> StateSums:
     """Return the checksums of the built-in locks and TTLs, or nothing until these features are enabled."""
     extensions, encode = adapter.extensions, msgspec.msgpack.encode
-    if not extensions.enabled:
+    if not extensions.level:
         return {}
     sums = {_LOCKS: crc32(encode((extensions.locks.last_token, extensions.locks.semaphores)))}
     for prefix, part in by_prefix(adapter.machine).items():

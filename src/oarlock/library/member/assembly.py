@@ -7,7 +7,6 @@ import random
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from typing import cast
 
 import msgspec
 
@@ -20,7 +19,6 @@ from oarlock.library.member.monitoring import serve_pages
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
-from oarlock.node.instance import MemberInstance
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.raft import Config
@@ -98,7 +96,6 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             host=partial(Host, clock=monotonic),
         )
         node = Node(settings, _Embedded(self, machine), environment)
-        machine.on_extended = lambda: cast(MemberInstance, node.instance).exclude_0_1()
         async with AsyncExitStack() as opened:
             pages = serve_pages(node, self.monitor, self.certificates, opened)
             try:
@@ -142,6 +139,8 @@ class _Embedded(Application):
 
     def open(self, directory: DataDir | None, parts: AsyncExitStack) -> Machine:
         self._is_new = directory is None or directory.created
+        if directory is not None:
+            directory.mark_extended()  # 0.1 would skip the commands that it does not know
         return self._machine
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:

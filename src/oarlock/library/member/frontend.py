@@ -3,80 +3,124 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from contextlib import suppress
+from types import MethodType
 from typing import Any
 
-from oarlock.errors import WrongVersion
+from oarlock.errors import RequestError, RequestTimeout, Stopped, WrongVersion
+from oarlock.library.access import Decode
+from oarlock.library.member.features import Features, Restored
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter
-from oarlock.machine.bytes_adapter import BytesAdapter
-from oarlock.machine.extensions import ENABLE, NotEnabled
+from oarlock.machine.calls import Call, decode_call
+from oarlock.machine.extensions import LEVEL, NotEnabled
 from oarlock.runtime import Runtime
+from oarlock.runtime.proposals import settle
 from oarlock.runtime.rollout import Rollout
 
 _SWITCH_SECONDS = 2.0
 """How long a command that needs a newer state machine version waits for the cluster to upgrade."""
-_POLL_SECONDS = 0.02
+_RETRY_SECONDS = 0.1
 
 
 class Frontend:
-    """Executes the requests to one running member. `waits.run` has to run in the background.
+    """Executes the requests to one running member. `prepare` and `waits.run` have to run in the background.
 
     Args:
         trusted: Cleared while the state must not be read, because it is being verified.
     """
 
     def __init__(
-        self, runtime: Runtime, machine: MachineAdapter, rollout: Rollout, trusted: asyncio.Event
+        self,
+        runtime: Runtime,
+        machine: MachineAdapter,
+        rollout: Rollout,
+        trusted: asyncio.Event,
+        restored: Restored | None = None,
     ) -> None:
         self.runtime = runtime
         self.machine = machine
         self.reads = Reads(runtime, machine, trusted)
         self.waits = Waits(self.reads)
         self.proposer = Proposer(runtime, machine, self.waits)
+        self.features = Features(runtime, machine, rollout, restored)
         self._rollout = rollout
         self._loop = asyncio.get_running_loop()
+        self._prepared = asyncio.Event()
+        commands = machine.commands
+        self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
+        self._nested = any(prefix.count(".") > 1 for prefix in commands.machines)
 
-    async def send(self, command: bytes, timeout: float) -> Any:
-        """Validate and replicate an encoded command, and return its result."""
+    async def prepare(self) -> None:
+        """Hold commands back until the cluster has its feature level and epoch."""
+        try:
+            while not (self._prepared.is_set() or self.runtime.failed.done() or self.runtime.removed.done()):
+                try:
+                    await self.features.prepare()
+                    self._prepared.set()
+                    self.proposer.open()
+                except RequestError as error:
+                    if not (isinstance(error, RequestTimeout) or error.outcome_unknown):
+                        self.proposer.reject(error)
+                    await asyncio.sleep(_RETRY_SECONDS)
+        finally:
+            self.proposer.reject(Stopped())
+
+    async def wait_for_leader(self, timeout: float) -> None:
+        """Wait until there is a leader, and commands are no longer held back."""
+        deadline = self._loop.time() + timeout
+        await self.reads.wait_for_leader(timeout)
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._prepared.wait()
+        except TimeoutError:
+            raise RequestTimeout(timeout, False, "the cluster is still starting") from None
+
+    def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
+        """Replicate a command that this process has encoded, and return its result."""
+        machine, proposer = self.machine, self.proposer
+        if self._versioned or (self._nested and machine.extensions.level < LEVEL):
+            try:
+                data = machine.commands.admit(data, machine.version)
+            except WrongVersion:
+                return self._submit_later(data, decode, timeout)
+        if self.waits.workers:
+            self.waits.anticipate(decode_call(data))
+        if (
+            proposer.batch or not proposer.is_open
+        ):  # a deferred `put` precedes the `get` of the worker it woke
+            return proposer.propose(data, True, timeout, 0.0)
+        # `Runtime.submit` would add a coroutine and a `partial`: four objects for the garbage collector.
+        future = self._loop.create_future()
+        self.runtime.propose(data, MethodType(settle, future), True, timeout)
+        return future
+
+    async def _submit_later(self, data: bytes, decode: Decode, timeout: float) -> Any:
+        return decode(await self.send(decode_call(data), data, timeout))
+
+    async def send(self, call: Call, data: bytes, timeout: float) -> bytes:
+        """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
         deadline = self._loop.time() + timeout
         while True:
             try:
-                command = self.machine.commands.admit(command, self.machine.version)
+                entry = self.machine.commands.admit_decoded(call, data, self.machine.version)
             except NotEnabled as rejection:
-                if obstacle := await self.await_extensions(timeout):
+                if not self._prepared.is_set():
+                    await self.wait_for_leader(timeout)
+                elif obstacle := await self.features.enable(timeout):
                     raise WrongVersion(f"{rejection}: {obstacle}") from None
             except WrongVersion as rejection:
                 if not rejection.needed:
                     raise
                 await self._await_version(rejection, timeout)
             else:
-                return await self.proposer.submit(command, timeout)
+                return await self.proposer.submit(
+                    call if entry is data else decode_call(entry), entry, timeout
+                )
             timeout = max(deadline - self._loop.time(), 0.001)
-
-    async def enable_extensions(self, timeout: float, *, by_operator: bool = False) -> str:
-        """Enable the features added after 0.1 if all members support them. Return the obstacle, or ""."""
-        if self.machine.extensions.enabled or isinstance(self.machine, BytesAdapter):  # which has none
-            return ""
-        # compat: 0.1. Every member that announces a version has the extensions.
-        if silent := sorted(name for name, version in self._rollout.versions().items() if not version):
-            return f"these members are down or run 0.1: {', '.join(silent)}"
-        if self._rollout.manual and not by_operator:
-            return "with auto_upgrade=False, call `upgrade` first, which ends the option to roll back to 0.1"
-        await self.runtime.submit(ENABLE, None, timeout)
-        return ""
-
-    async def await_extensions(self, timeout: float, *, by_operator: bool = False) -> str:
-        """Like `enable_extensions`, but first wait briefly for the members to announce their support."""
-        await self.runtime.barrier(timeout)
-        deadline = self._loop.time() + min(timeout, _SWITCH_SECONDS)
-        while obstacle := await self.enable_extensions(timeout, by_operator=by_operator):
-            if self._loop.time() + _POLL_SECONDS >= deadline:
-                break
-            await asyncio.sleep(_POLL_SECONDS)
-        return obstacle
 
     async def _await_version(self, rejection: WrongVersion, timeout: float) -> None:
         """Wait for a version upgrade that is committed or imminent. Raises `WrongVersion`."""

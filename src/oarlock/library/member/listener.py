@@ -28,7 +28,7 @@ from oarlock.library.remote.messages import (
     frame,
 )
 from oarlock.library.security import ServeSettings
-from oarlock.machine.calls import decode_call
+from oarlock.machine.calls import Call
 from oarlock.machine.sessions import OPEN
 from oarlock.node.history import logged_id
 from oarlock.raft import NodeId
@@ -183,13 +183,9 @@ class RemoteService(Service):
     def check_backup(self) -> None:
         raise UsageError("a remote client cannot write a backup: run `oarlock replica backup` on a member")
 
-    async def submit(self, connection: Connection, call: bytes, timeout: float) -> object:
-        try:
-            opens = decode_call(call).name == OPEN
-        except DECODE_ERRORS:
-            opens = False  # `send` reports it
-        if not opens:
-            return await self.frontend.send(call, timeout)
+    async def submit(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
+        if call.name != OPEN:
+            return await self.frontend.send(call, data, timeout)
         quotas = (
             self._sessions.setdefault(connection, _Sessions(SESSIONS_PER_CONNECTION_MAX)),
             self._sessions.setdefault(connection.host, _Sessions(SESSIONS_PER_HOST_MAX)),
@@ -201,7 +197,7 @@ class RemoteService(Service):
                     f"this {who} has {quota.limit} open sessions: close some, or wait until they expire"
                 )
         # A separate task, so that the session is counted even if the client cancels or disconnects.
-        opening = self._loop.create_task(self.frontend.send(call, max(timeout, GREETING_SECONDS)))
+        opening = self._loop.create_task(self.frontend.send(call, data, max(timeout, GREETING_SECONDS)))
         for quota in quotas:
             quota.opening += 1
 
@@ -209,7 +205,7 @@ class RemoteService(Service):
             for quota in quotas:
                 quota.opening -= 1
                 if not opening.cancelled() and opening.exception() is None:
-                    quota.ids.append(opening.result())
+                    quota.ids.append(msgspec.msgpack.decode(opening.result()))
 
         opening.add_done_callback(count)
         return await asyncio.shield(opening)
@@ -226,17 +222,19 @@ class RemoteService(Service):
             try:
                 await frontend.reads.barrier(timeout)
                 frontend.reads.check_readable()
-                problem = ""
+                problem = "" if frontend.features.logged else "its cluster is still starting"
             except RequestError as error:
                 problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)
             if (found := (problem, logged_id(frontend.runtime.raft))) != (self._problem, history_id):
                 self._problem, history_id = found
                 self._announce()
                 self.broadcast(self._heartbeat())
-            if not problem:
-                with suppress(RequestError):  # now, so that locks still work if a member is down later
-                    await frontend.enable_extensions(timeout)
-            await asyncio.sleep(_RETRY_SECONDS if problem else _PROBE_SECONDS)
+            if problem or history_id:
+                await asyncio.sleep(_RETRY_SECONDS if problem else _PROBE_SECONDS)
+                continue
+            with suppress(TimeoutError, RequestError):  # without the ID, a client cannot recognize a restore
+                async with asyncio.timeout(_PROBE_SECONDS):
+                    await frontend.runtime.until(lambda: bool(logged_id(frontend.runtime.raft)))
 
     def _announce(self) -> None:
         runtime = self.frontend.runtime
@@ -256,8 +254,20 @@ class RemoteService(Service):
         }
         urls = (*self._settings.advertised, *sorted(self._urls.values()))
         index = self.frontend.machine.applied_index
-        history_id = logged_id(runtime.raft)
-        return frame(0, Heartbeat(VERSION, runtime.cluster_id, index, self._problem, urls, history_id))
+        history_id, epoch = logged_id(runtime.raft), self.frontend.machine.extensions.epoch
+        return frame(
+            0,
+            Heartbeat(
+                VERSION,
+                runtime.cluster_id,
+                index,
+                self._problem,
+                urls,
+                history_id,
+                epoch.number,
+                epoch.origin,
+            ),
+        )
 
 
 def _rejection(why: str) -> bytes:

@@ -4,20 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from types import MethodType
 from typing import Any, TypeVar, cast
 
-from oarlock.errors import DataLost, RequestTimeout, Stopped, UsageError, WrongVersion
+from oarlock.errors import DataLost, RequestTimeout, Stopped, UsageError
 from oarlock.host import LoopAffinity
-from oarlock.library.access import CLOSED, NOT_STARTED, WRITE_SECONDS, ClusterView, MemberAccess, QueryCall
+from oarlock.library.access import (
+    CLOSED,
+    NOT_STARTED,
+    WRITE_SECONDS,
+    ClusterView,
+    Decode,
+    MemberAccess,
+    QueryCall,
+)
 from oarlock.library.backups import back_up, check_target
 from oarlock.library.changes import StateChange
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.member.assembly import Assembly
+from oarlock.library.member.features import Restored
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
 from oarlock.library.member.safeguards import Safeguards
@@ -26,10 +35,12 @@ from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
 from oarlock.machine.calls import decode_call
 from oarlock.machine.clock import QueryClock
+from oarlock.node.source import SOURCE, read_source
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime import Runtime, Status
-from oarlock.runtime.proposals import settle
+from oarlock.storage import RealFiles
+from oarlock.storage.datadir import unusable
 
 T = TypeVar("T")
 
@@ -54,8 +65,6 @@ class LocalAccess(MemberAccess):
         self.commands = machine.commands
         self.methods = Methods(machine)
         self.frontend: Frontend
-        declared = machine.commands.declared
-        self._versioned = declared.version > 1 or bool(declared.retired)
         self._safeguards: Safeguards
         self.sources = source_files(machine)
         self.code = code_of(self.sources)
@@ -96,9 +105,14 @@ class LocalAccess(MemberAccess):
                 runtime, checked, data_dir, auto_upgrade=self._assembly.auto_upgrade
             )
             self.frontend = Frontend(
-                runtime, self._machine, self._safeguards.rollout, self._safeguards.check.trusted
+                runtime,
+                self._machine,
+                self._safeguards.rollout,
+                self._safeguards.check.trusted,
+                _restored(data_dir, runtime),
             )
             await self._safeguards.start(parts, self._admin_handlers())
+            self._safeguards.spawn(parts, self.frontend.prepare)
             self._safeguards.spawn(parts, self.frontend.waits.run)
             if self._assembly.serving is not None:
                 service = RemoteService(self.frontend, self._assembly.serving, self)
@@ -170,28 +184,13 @@ class LocalAccess(MemberAccess):
 
     # ---- Requests
 
-    def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
-        runtime = self.running()
-        if self._versioned:
-            try:
-                command = self.commands.admit(command, self._machine.version)
-            except WrongVersion:
-                return self.send(command, timeout)
-        if self.frontend.proposer.batch:  # a deferred `put` has to precede the `get` of the worker it woke
-            self.frontend.proposer.flush()
-        if self.frontend.waits.workers:
-            self.frontend.waits.anticipate(decode_call(command))
-        # `Runtime.submit` would add a coroutine and a `partial`: four objects for the garbage collector.
-        future = self._own_loop.create_future()
-        runtime.propose(command, MethodType(settle, future), True, timeout)
-        return future
-
-    def submit_extension(self, command: bytes, timeout: float) -> Awaitable[Any]:
-        return (self.submit if self._machine.extensions.enabled else self.send)(command, timeout)
-
-    async def send(self, command: bytes, timeout: float) -> Any:
+    def submit(self, command: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         self.running()
-        return await self.frontend.send(command, timeout)
+        return self.frontend.submit(command, decode, timeout)
+
+    async def send(self, command: bytes, timeout: float) -> bytes:
+        self.running()
+        return await self.frontend.send(decode_call(command), command, timeout)
 
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
         run = prepare_query(question.machine, question.method, question.args, question.kwargs)
@@ -221,7 +220,7 @@ class LocalAccess(MemberAccess):
 
     async def wait_for_leader(self, timeout: float) -> None:
         self.running()
-        await self.frontend.reads.wait_for_leader(timeout)
+        await self.frontend.wait_for_leader(timeout)
 
     async def configuration(self) -> Configuration:
         return self.running().committed_configuration
@@ -235,8 +234,8 @@ class LocalAccess(MemberAccess):
     async def upgrade(self, timeout: float) -> int:
         self.running()
         version = await self._safeguards.rollout.switch(timeout)
-        if obstacle := await self.frontend.await_extensions(timeout, by_operator=True):
-            _log.warning("cannot enable the built-in locks, TTLs, delays and dead letters: %s", obstacle)
+        if obstacle := await self.frontend.features.enable(timeout, by_operator=True):
+            _log.warning("cannot enable the features of this release: %s", obstacle)
         return version
 
     async def snapshot(self, backup: Path | None, timeout: float) -> int:
@@ -263,6 +262,10 @@ class LocalAccess(MemberAccess):
 
     # ---- State
 
+    @property
+    def epoch(self) -> int:
+        return self._machine.extensions.epoch.number
+
     def view(self) -> ClusterView | None:
         if self._runtime is None:
             return None
@@ -278,6 +281,21 @@ class LocalAccess(MemberAccess):
     def status(self, timeout: float) -> Status:
         status = self.started().status
         return self._own_loop.call(status, timeout)
+
+
+def _restored(data_dir: Path | None, runtime: Runtime) -> Restored | None:
+    if data_dir is None:
+        return None
+
+    def forget() -> None:
+        with suppress(OSError):  # the next start finds the epoch in the state
+            (data_dir / SOURCE).unlink()
+
+    try:
+        source = read_source(RealFiles(), data_dir, runtime.cluster_id)
+    except OSError as error:
+        raise unusable(data_dir, error) from None
+    return None if source is None else Restored(source, time.time, forget)
 
 
 def _follow(source: asyncio.Future[T], follower: asyncio.Future[T] | None) -> asyncio.Future[T]:

@@ -8,8 +8,6 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-import msgspec
-
 from oarlock.errors import IncompatibleCode, RequestError, Stopped, StorageError
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.repair import Repair
@@ -17,17 +15,11 @@ from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.admin_requests import serve_requests
-from oarlock.machine.extensions import ENABLE_NAME
-from oarlock.machine.versions import SWITCH
-from oarlock.raft.types import COMMAND
 from oarlock.runtime import Runtime
-from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.status import MachineStatus
 
 _MAINTENANCE_SECONDS = 2.0
-_ENABLING = tuple(map(msgspec.msgpack.encode, (ENABLE_NAME, SWITCH)))
-"""Encoded names of the commands that enable post-0.1 features. A name follows a one-byte array header."""
 
 
 class Safeguards:
@@ -65,7 +57,6 @@ class Safeguards:
         """
         runtime = self._runtime
         parts.callback(Watchdog(self._machine.adapter).close)
-        self.spawn(parts, self._exclude_0_1)
         committed = runtime.commit_index
         with suppress(Stopped):  # `failed` or `removed` says why
             await runtime.until(lambda: runtime.applied_index >= committed or runtime.halted is not None)
@@ -97,32 +88,6 @@ class Safeguards:
             if problem := self._machine.snapshot_problem:
                 raise StorageError(f"cannot write a snapshot: {problem}") from None
             raise
-
-    async def _exclude_0_1(self) -> None:
-        """Lock out Oarlock 0.1 as soon as the command that enables newer features is committed.
-
-        The lockout must not wait for that command to be applied, because this member may lag or be halted. A
-        command that needs the newer features is proposed after the commit, so it arrives together with the
-        commit index. The check runs in the ready loop, before this member can acknowledge such a command.
-        """
-        runtime, log, searched = self._runtime, self._runtime.raft.log, 0
-
-        def excluded() -> bool:  # compat: 0.1
-            nonlocal searched
-            if self._machine.extended or runtime.applied_index >= log.commit_index:
-                return self._machine.extended
-            first = max(searched, runtime.applied_index, log.base_index) + 1
-            searched = log.commit_index
-            commands = (each.data for each in log.slice(first, searched) if each.kind is COMMAND)
-            if any(each.startswith(_ENABLING, TAG_BYTES + 1) for each in commands):
-                try:
-                    self._machine.mark_extended()
-                except StorageError as error:
-                    runtime.fail(error)
-            return self._machine.extended
-
-        with suppress(Stopped):
-            await runtime.until(excluded)
 
     async def _catch_up(self) -> None:
         """Mark the member as caught up, even if a repair interrupted its initial catch-up."""

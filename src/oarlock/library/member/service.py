@@ -12,6 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import cast
 
+from msgspec.structs import replace
+
 from oarlock.errors import DECODE_ERRORS, Busy, OarlockError, UsageError, WireError
 from oarlock.host import keep_connection_from_children
 from oarlock.library.access import Access
@@ -37,6 +39,8 @@ from oarlock.library.remote.messages import (
     encode,
     frame,
 )
+from oarlock.machine.calls import Call
+from oarlock.machine.commands import decode_command
 from oarlock.wire.framing import Frame, FrameReader
 
 _log = logging.getLogger("oarlock.library")
@@ -83,8 +87,8 @@ class Service(ABC):
         """Called before each response. Return False to drop the response, so that the client retries."""
         return True
 
-    async def submit(self, connection: Connection, call: bytes, timeout: float) -> object:
-        return await self.frontend.send(call, timeout)
+    async def submit(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
+        return await self.frontend.send(call, data, timeout)
 
     def check_backup(self) -> None:  # noqa: B027
         """Raise `UsageError` unless clients are allowed to choose the path of a backup file."""
@@ -227,7 +231,12 @@ class Connection(asyncio.Protocol):
             response = frame(number, Result(value, self._service.frontend.machine.applied_index))
         except Exception as failure:  # including those of a query
             await self._drain()
-            error, response = failure, frame(number, Failure.of(failure))
+            error, response = (
+                failure,
+                frame(
+                    number, replace(Failure.of(failure), index=self._service.frontend.machine.applied_index)
+                ),
+            )
         if self._service.should_respond(error) and not self.transport.is_closing():
             self.transport.write(response)
 
@@ -240,9 +249,7 @@ class Connection(asyncio.Protocol):
         timeout = min(request.timeout, _TIMEOUT_MAX) if request.timeout > 0 else 0.001  # NaN is not positive
         match request:
             case Submit(call):
-                return frontend.reads.methods.encode_result(
-                    call, await self._service.submit(self, call, timeout)
-                )
+                return await self._service.submit(self, decode_command(call), call, timeout)
             case Query(call, max_staleness, _, after):
                 query = frontend.reads.methods.prepare_query(call)
                 if not max_staleness > 0 or frontend.machine.applied_index < after:
@@ -257,7 +264,7 @@ class Connection(asyncio.Protocol):
                     return encode(await asyncio.wait_for(frontend.reads.next_change(after), timeout))
                 return b""
             case WaitForLeader():
-                await frontend.reads.wait_for_leader(timeout)
+                await frontend.wait_for_leader(timeout)
                 return b""
             case EncodeCall(name, args, kwargs):
                 return encode(frontend.reads.methods.call_from_json(name, args, kwargs))

@@ -1,7 +1,7 @@
 """`Waits`: parks callers until the result of a query changes, for watches, locks and queues.
 
 A caller passes a query and a digest of the last result that it has seen. The member re-evaluates the query
-after each batch of commands that can affect the result (`oarlock.batteries.topics`). The query is also
+after each batch of commands that can affect the result (`oarlock.machine.topics`). The query is also
 re-evaluated when a relevant deadline passes, such as the expiry of a key. Callers with the same query share
 one evaluation. Waiting writes nothing to the log.
 
@@ -21,8 +21,6 @@ from typing import Any
 
 import msgspec
 
-from oarlock.batteries.queue import Queue
-from oarlock.batteries.topics import affected_by
 from oarlock.errors import DECODE_ERRORS, Busy, RequestError, Stopped
 from oarlock.library.long_polls import EARLY, digest, time_out
 from oarlock.library.member.reads import Reads
@@ -30,7 +28,8 @@ from oarlock.library.methods import PreparedQuery
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine.calls import Call, decode_call
 from oarlock.machine.clock import QueryClock
-from oarlock.machine.extensions import LOCKS
+from oarlock.machine.extensions import BUILT_IN, LOCKS
+from oarlock.machine.topics import TopicsOf, is_claim, scope_of, supplied_with
 from oarlock.raft.types import COMMAND
 from oarlock.runtime.proposals import TAG_BYTES
 
@@ -69,11 +68,12 @@ class ItemProposed(msgspec.Struct, frozen=True, tag="item"):
 class _Group:
     """The callers that wait on the same query, oldest first, each with the digest of its last result."""
 
-    __slots__ = ("prefix", "query", "rationed", "retry", "valid_until", "waiters", "woken")
+    __slots__ = ("prefix", "query", "rationed", "retry", "topic", "valid_until", "waiters", "woken")
 
-    def __init__(self, query: PreparedQuery, prefix: str, rationed: bool) -> None:
+    def __init__(self, query: PreparedQuery, prefix: str, topic: Hashable | None, rationed: bool) -> None:
         self.query = query
         self.prefix = prefix
+        self.topic = topic
         self.rationed = rationed
         self.waiters: dict[asyncio.Future[bytes | None], bytes] = {}
         self.valid_until = math.inf
@@ -93,11 +93,18 @@ class Waits:
         self._reads = reads
         self._machine = reads.machine
         self._loop = asyncio.get_running_loop()
-        machines = reads.methods.machines.items()
-        self._batteries = {name: each for name, each in machines if _is_ours(each)}
-        """The built-in collections, whose methods, unlike an application's, only touch their own state."""
-        self._queues = {f"{name}put": (name, each) for name, each in machines if isinstance(each, Queue)}
-        """Each queue with its attribute path, keyed by the name of its `put` command."""
+        self._machines = reads.methods.machines
+        self._scopes: dict[str, TopicsOf | None] = {}
+        self._supplies: dict[str, tuple[str, int]] = {}
+        """The prefix of each command that supplies an item, and its argument count without a delay."""
+        self._claims: dict[str, str] = {}
+        """The prefix of each command that claims an item."""
+        for name, command in self._machine.commands.by_name.items():
+            prefix = command.name.removesuffix(command.spec.name)
+            if (count := supplied_with(self._machines.get(prefix), command.spec.name)) is not None:
+                self._supplies[name] = prefix, count
+            if is_claim(self._machines.get(prefix), command.spec.name):
+                self._claims[name] = prefix
         self.workers: dict[str, _Group] = {}
         self._groups: dict[tuple[bytes, bool], _Group] = {}
         self._index: dict[str, dict[Hashable | None, dict[_Group, None]]] = {}
@@ -181,15 +188,12 @@ class Waits:
         Returns:
             Whether a worker of this member was woken.
         """
-        if call.name not in self._queues:
-            return False
-        prefix, queue = self._queues[call.name]
-        found = self._machine.commands.by_name.get(call.name)
-        if found is None or len(call.arguments) > found.spec.plain_arguments:
+        prefix, count = self._supplies.get(call.name, ("", -1))
+        if len(call.arguments) > count:
             return False
         if self._wake_worker(prefix):
             return True
-        if not len(queue):  # otherwise, the workers are probably busy
+        if not self._machines[prefix]:  # otherwise, the workers are probably busy
             send(self._reads.runtime, ItemProposed(prefix), self._reads.runtime.others)
         return False
 
@@ -223,9 +227,11 @@ class Waits:
     # ---- Groups
 
     def _add(self, call: bytes, query: PreparedQuery, rationed: bool) -> _Group:
-        group = _Group(query, query.prefix if query.prefix in self._batteries else "", rationed)
+        scope = self._scope(query.prefix, query.name)
+        topics = None if scope is None else scope(self._machines[query.prefix], query.arguments)
+        group = _Group(query, "" if scope is None else query.prefix, topics[0] if topics else None, rationed)
         self._groups[call, rationed] = group
-        self._index.setdefault(group.prefix, {}).setdefault(query.topic, {})[group] = None
+        self._index.setdefault(group.prefix, {}).setdefault(group.topic, {})[group] = None
         if rationed:
             self.workers[query.prefix] = group
         self._machine.on_change = self._on_change
@@ -238,9 +244,9 @@ class Waits:
         if group.retry is not None:
             group.retry.cancel()
         topics = self._index[group.prefix]
-        del topics[group.query.topic][group]
-        if not topics[group.query.topic]:
-            del topics[group.query.topic]
+        del topics[group.topic][group]
+        if not topics[group.topic]:
+            del topics[group.topic]
         if not topics:
             del self._index[group.prefix]
         if not self._groups:
@@ -258,21 +264,32 @@ class Waits:
         """Mark the queries that a command may have affected. Called while a batch is being applied."""
         part, dot, command = name.rpartition(".")
         prefix = part + dot
-        if command == "get" and (workers := self.workers.get(prefix)) is not None:
+        if name in self._claims and (workers := self.workers.get(prefix)) is not None:
             workers.woken = max(workers.woken - 1, 0)
-        if not name or prefix not in self._batteries:
-            self._dirty_prefixes.update((each, None) for each in self._index if each != LOCKS or not name)
+        if (scope := self._scope(prefix, command)) is None:
+            self._dirty_prefixes.update(
+                (each, None) for each in self._index if each != LOCKS or not name or name.startswith(BUILT_IN)
+            )
         else:
             if prefix not in ("", LOCKS) and "" in self._index:
                 self._dirty_prefixes[""] = None
             if (topics := self._index.get(prefix)) is not None:
-                affected = affected_by(self._batteries[prefix], command, arguments)
+                affected = scope(self._machines[prefix], arguments)
                 if affected is None:
                     self._dirty_prefixes[prefix] = None
                 for topic in () if affected is None else (None, *affected):
                     self._dirty.update(topics.get(topic, ()))
         if self._dirty or self._dirty_prefixes:
             self._schedule()
+
+    def _scope(self, prefix: str, method: str) -> TopicsOf | None:
+        if (name := prefix + method) not in self._scopes:
+            machine = self._machines.get(prefix)
+            scope = scope_of(machine, method)
+            if method == "expire":  # the expiry of a key, unless the class has a method of this name
+                scope = None if hasattr(machine, method) else scope_of(machine, "__oarlock_expire__")
+            self._scopes[name] = scope
+        return self._scopes[name]
 
     def _expedite(self) -> None:
         runtime, index, now = self._reads.runtime, self._machine.applied_index, self._loop.time()
@@ -341,12 +358,15 @@ class Waits:
         return bool(self._wake(group, _ONE_ITEM, 1))
 
     def _unapplied_claims(self, prefix: str) -> int:
-        """Count the `get` commands of a queue that are in the log, but not applied yet."""
+        """Count the claims of a queue's items that are in the log, but not applied yet."""
         log, count = self._reads.runtime.raft.log, 0
         first = max(self._machine.applied_index + 1, log.first_index, log.last_index + 1 - _UNAPPLIED_MAX)
         for entry in map(log.entry, range(first, log.last_index + 1)):
             with suppress(*DECODE_ERRORS):
-                count += entry.kind is COMMAND and decode_call(entry.data[TAG_BYTES:]).name == f"{prefix}get"
+                count += (
+                    entry.kind is COMMAND
+                    and self._claims.get(decode_call(entry.data[TAG_BYTES:]).name) == prefix
+                )
         return count
 
     def _retry_later(self, group: _Group) -> None:
@@ -389,8 +409,3 @@ def _available(result: bytes) -> int | None:
         return min(max(msgspec.msgpack.decode(result, type=int), 0), WAITERS_MAX)
     except DECODE_ERRORS:
         return None
-
-
-def _is_ours(machine: object) -> bool:
-    """Whether a state machine is a built-in collection (not a subclass), or the built-in lock table."""
-    return type(machine).__module__.startswith(("oarlock.batteries.", "oarlock.machine.lock_table"))

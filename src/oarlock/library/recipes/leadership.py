@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from oarlock.errors import Busy, LeadershipLost, LockLost, OutcomeUnknown, RequestTimeout, Stopped, UsageError
 from oarlock.host.callbacks import call_async
+from oarlock.host.clock import suspended
 from oarlock.library.access import MemberAccess
 from oarlock.raft import Role
 
@@ -40,7 +41,8 @@ class ReplicaLeadership:
     """The leadership of this member, for one `async with` block or a job. See `Replica.leadership`.
 
     Attributes:
-        token: The fencing token, which is higher than that of every earlier leader. It equals the term.
+        token: The fencing token, which is higher than that of every earlier leader. It is the term plus
+            the epoch.
     """
 
     _runtime: Runtime
@@ -88,10 +90,10 @@ class ReplicaLeadership:
             raise UsageError("this leadership was used before: call replica.leadership() for each block")
         while not self.token:
             await runtime.until(lambda: runtime.leads(runtime.term))
-            term = runtime.term
+            self._term, self._suspended = runtime.term, suspended()
             try:
-                await runtime.barrier()
-                self.token = term if runtime.leads(term) else 0
+                await self._access.wait_for_leader(runtime.limits.request_timeout)
+                self.token = self._access.epoch + self._term if runtime.leads(self._term) else 0
             except (Busy, RequestTimeout):
                 await asyncio.sleep(PAUSE_SECONDS)
         self._block = asyncio.timeout(None)
@@ -117,15 +119,20 @@ class ReplicaLeadership:
 
         The `async with` block can only be cancelled at an `await`, so call `check` after a long computation.
         """
-        if not self._runtime.leads(self.token):
+        if (
+            suspended() - self._suspended > self._runtime.raft.config.heartbeat_interval
+            and self._runtime.others
+        ):
+            raise self._lost("the machine was suspended")
+        if not self._runtime.leads(self._term):
             raise self._lost()
 
     async def _cancel_when_lost(self) -> LeadershipLost:
         """Cancel the block when this member steps down or starts a leadership transfer."""
-        raft, token = self._runtime.raft, self.token
+        raft, term = self._runtime.raft, self._term
         try:
             await self._runtime.until(
-                lambda: raft.role is not Role.LEADER or raft.term != token or bool(raft.transferring)
+                lambda: raft.role is not Role.LEADER or raft.term != term or bool(raft.transferring)
             )
             lost = self._lost()
         except Stopped as stopped:
@@ -140,7 +147,7 @@ class ReplicaLeadership:
         elif raft.role is Role.LEADER:
             reason = reason or "it has lost contact with the quorum"
         because = reason or raft.leaderless_because or "another member was elected"
-        return LeadershipLost(f"this member is no longer the leader of term {self.token}: {because}")
+        return LeadershipLost(f"this member is no longer the leader of term {self._term}: {because}")
 
 
 def is_interruption(error: Exception) -> bool:

@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar
 from oarlock.errors import Busy, OutcomeUnknown, RequestTimeout
 from oarlock.library.access import Access
 from oarlock.library.long_polls import ZERO, digest
+from oarlock.machine.calls import decode_call
 
 R = TypeVar("R")
 
@@ -60,9 +61,9 @@ class Watch(Generic[R]):
             if encoded is None or self._encoded is not before:  # another task has consumed the change
                 continue
             self._encoded = encoded
-            result: R = access.methods.decode_result(call, encoded)
+            result: R = access.methods.decoder(decode_call(call).name)(encoded)
             # Another member may encode an equal result differently, such as a set.
-            if before is None or result != access.methods.decode_result(call, before):
+            if before is None or result != access.methods.decoder(decode_call(call).name)(before):
                 return result
 
 
@@ -73,4 +74,4 @@ async def wait_while_zero(access: Access, call: bytes, seconds: float, *, ration
     except OUTAGE:
         await asyncio.sleep(PAUSE_SECONDS)
         return 0
-    return 0 if encoded is None else access.methods.decode_result(call, encoded)
+    return 0 if encoded is None else access.methods.decoder(decode_call(call).name)(encoded)

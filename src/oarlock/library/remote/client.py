@@ -32,7 +32,7 @@ class RemoteAccess(LinkAccess[FailoverLink]):
         self._find_class = known_to(self.methods.machines.values())
 
     def _new_link(self) -> FailoverLink:
-        return FailoverLink(self.endpoints, self._find_class, self._seen, self.methods)
+        return FailoverLink(self.endpoints, self._find_class, self._seen)
 
     async def start(self) -> None:
         await self._connect(self._timeout)
@@ -49,10 +49,11 @@ class RemoteAccess(LinkAccess[FailoverLink]):
         """Call a method by name, without the state machine's class, and return the result as JSON."""
         encoded = await self.ask(partial(EncodeCall, name, args, kwargs), self._timeout, repeat=True)
         is_command, call = msgspec.msgpack.decode(encoded, type=tuple[bool, bytes])
+        decode = self.methods.decoder(name)
         if is_command:
-            result = await self.submit(call, self._timeout)
+            result = await self.submit(call, decode, self._timeout)
         else:
-            result = await self.query_encoded(call, self._timeout, 0.0)
+            result = decode(await self.query_encoded(call, self._timeout, 0.0))
         return msgspec.json.encode(_with_text_keys(msgspec.to_builtins(result))).decode()
 
 

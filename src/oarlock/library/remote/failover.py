@@ -15,9 +15,8 @@ from contextlib import suppress
 from functools import partial
 from random import Random, SystemRandom
 
-from oarlock.errors import Stopped, UsageError, WireError
+from oarlock.errors import RequestError, Stopped, UsageError, WireError
 from oarlock.host.addresses import Address, is_loopback, parse_peer_url
-from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.link import Channel, Link, Seen
 from oarlock.library.remote.messages import (
@@ -43,9 +42,15 @@ _CONNECT_SECONDS = 5.0
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.02, 0.5
 """Delay between two rounds over all endpoints. The delay doubles with each round."""
 _REJECTED_SECONDS = 1.0
+_UNREACHABLE_SECONDS = 3.0
+"""How long a client that some members reject waits for the unreachable ones, before it reports this."""
 
 Dial = Callable[[Address, Channel], Awaitable[object]]
 """Connects a channel to an address. The simulator substitutes its own implementation."""
+
+
+class _Unavailable(ConnectionError):
+    """A member responds, but cannot serve this client yet."""
 
 
 class Endpoints:
@@ -70,7 +75,7 @@ class Endpoints:
             if objection := check_endpoint(address, certificates):
                 raise UsageError(f"endpoint {address}: {objection}")
         self.learned: list[Address] = []
-        self.cluster_id = self.history_id = 0
+        self.cluster_id = self.history_id = self.origin = 0
         self.dial = dial or self._dial
         self.random = random or SystemRandom()  # forked children would share the state of any other generator
         self._certificates = certificates
@@ -85,14 +90,6 @@ class Endpoints:
     def greeting(self) -> bytes:
         token = read_tokens(self._token_file)[0] if self._token_file else ""
         return frame(0, Connect(OLDEST_VERSION, VERSION, token))
-
-    def is_other_cluster(self, heartbeat: Heartbeat) -> bool:
-        """Whether a member belongs to a different cluster from the one that this client has used so far."""
-        other_history = self.history_id and heartbeat.history_id not in (0, self.history_id)
-        # A member that is still replaying its log may report the history from before a forced recovery.
-        return self.cluster_id not in (0, heartbeat.cluster_id) or bool(
-            other_history and not heartbeat.problem
-        )
 
     def learn(self, source: Address, urls: Sequence[str]) -> None:
         """Replace the learned endpoints. Ignore TLS downgrades, and loopback URLs from a remote host."""
@@ -120,17 +117,21 @@ class FailoverLink(Link):
 
     Attributes:
         address: The address of the current member, or of the most recently used one.
+        in_outage: Whether all members were tried in vain since the last connection.
     """
 
     request_bytes_max = REQUEST_BYTES_MAX
 
-    def __init__(self, endpoints: Endpoints, find_class: FindClass, seen: Seen, methods: Methods) -> None:
-        super().__init__(find_class, seen, methods)
+    def __init__(self, endpoints: Endpoints, find_class: FindClass, seen: Seen) -> None:
+        super().__init__(find_class, seen)
         self.address: Address | None = None
+        self.in_outage = False
         self._endpoints = endpoints
         self._urls: tuple[str, ...] | None = None
         self._problems: dict[Address, str] = {}
         self._rejections: set[Address] = set()
+        self._unreachable: set[Address] = set()
+        self._unreachable_since = self._lost_at = self.loop.time()
         self._attempts: dict[Address, asyncio.Task[None]] = {}
 
     def obstacle(self) -> str:
@@ -153,10 +154,12 @@ class FailoverLink(Link):
                 if self.is_connected:
                     began = self.loop.time()
                     await asyncio.wait([self._ready.result().closed])
+                    self._unreachable_since = self._lost_at = self.loop.time()
+                    self._rejections.clear()
                     if self.loop.time() - began > HEARTBEAT_SECONDS:
                         pause = _PAUSE_SECONDS
                         continue
-                elif self._rejections.issuperset(addresses):
+                elif self._end_round(addresses):
                     self._reject(UsageError(f"the members reject this client: {self.obstacle()}"))
                     await asyncio.sleep(_REJECTED_SECONDS)
                     if not self.is_connected:
@@ -169,6 +172,15 @@ class FailoverLink(Link):
                 attempt.cancel()
             if attempts:
                 await asyncio.wait(attempts)
+
+    def _end_round(self, addresses: Sequence[Address]) -> bool:
+        """Record that no member was usable, and return whether the cluster rejects this client."""
+        now = self.loop.time()
+        if not self.in_outage and (not self._attempts or now > self._lost_at + HEARTBEAT_SECONDS):
+            self.in_outage = True
+        if not (self._rejections and (self._rejections | self._unreachable).issuperset(addresses)):
+            self._unreachable_since = now
+        return self._rejections.issuperset(addresses) or now > self._unreachable_since + _UNREACHABLE_SECONDS
 
     async def _use(self, address: Address) -> None:
         """Connect to a member, and watch its heartbeats until the connection ends."""
@@ -197,6 +209,8 @@ class FailoverLink(Link):
             self._rejections.add(address)
         else:
             self._rejections.discard(address)
+        responds = isinstance(error, _Unavailable | RequestError)
+        (self._unreachable.discard if responds else self._unreachable.add)(address)
         if in_use:
             _log.info("failing over from the member at %s: %s", address, self._problems[address])
 
@@ -206,29 +220,45 @@ class FailoverLink(Link):
             channel.abort(notice.exception(self._find_class))
         elif not isinstance(notice, Heartbeat) or not OLDEST_VERSION <= notice.version <= VERSION:
             channel.abort(WireError("it does not speak the client protocol of this version"))
-        elif endpoints.is_other_cluster(notice):
-            # Session IDs, indexes and fencing tokens mean something else there.
-            channel.abort(
-                UsageError("it belongs to another cluster, perhaps a new or restored one: connect again")
-            )
+        elif (objection := self._objection(channel, notice)) is not None:
+            if endpoints.cluster_id in (0, notice.cluster_id) and notice.problem and not endpoints.learned:
+                endpoints.learn(address, notice.endpoints)
+            channel.abort(objection)
         else:
-            if notice.endpoints != self._urls and not (notice.problem and endpoints.learned):
+            if notice.endpoints != self._urls:
                 self._urls = notice.endpoints
                 endpoints.learn(address, notice.endpoints)
-            if notice.problem:
-                channel.abort(ConnectionError(notice.problem))
-            elif endpoints.history_id and not notice.history_id:
-                channel.abort(ConnectionError("it has no history ID yet, so it may belong to a new cluster"))
-            elif not self.is_connected:
-                endpoints.cluster_id, self.address = notice.cluster_id, address
+            endpoints.cluster_id, endpoints.history_id = notice.cluster_id, notice.history_id
+            endpoints.origin = notice.origin or notice.history_id
+            self._enter(notice.epoch)
+            self.seen.index = max(self.seen.index, notice.index)
+            if not self.is_connected:
+                self.address, self.in_outage = address, False
                 self._problems.pop(address, None)
-                self._rejections.discard(address)
                 self._accept(channel)
-            elif self._ready.result() is not channel:
-                channel.abort(ConnectionError("another member responded first"))
-            if not channel.closed.done():
-                endpoints.history_id = notice.history_id
-                self.seen.index = max(self.seen.index, notice.index)
+
+    def _objection(self, channel: Channel, heartbeat: Heartbeat) -> Exception | None:
+        """Return why this client must not use the member that has sent a heartbeat, or None."""
+        known, epoch = self._endpoints, self.seen.epoch
+        if heartbeat.problem:  # until a member has caught up, its IDs and its epoch may be outdated
+            return _Unavailable(heartbeat.problem)
+        if self.is_connected and self._ready.result() is not channel:
+            return _Unavailable("another member responded first")
+        if epoch is None:
+            return None
+        if heartbeat.epoch > epoch and heartbeat.origin == known.origin != 0:
+            # The member may have been recovered by mistake, beside a majority that still serves.
+            return None if self.in_outage else _Unavailable("it was restored, so the others are tried first")
+        if (heartbeat.cluster_id, heartbeat.epoch) == (known.cluster_id, epoch):
+            if known.history_id in (0, heartbeat.history_id):
+                return None
+            if not heartbeat.history_id:
+                return _Unavailable("it has no history ID yet, so it may belong to a new cluster")
+        # Session IDs, indexes and fencing tokens mean something else there.
+        return UsageError(
+            "it belongs to another cluster, which is not a later restore of the one that this client has "
+            "used: to use it, create a new client"
+        )
 
 
 def _describe(error: Exception) -> str:

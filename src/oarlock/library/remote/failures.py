@@ -65,6 +65,8 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     attributes: dict[str, Any]
     cause: Failure | None = None
     """The exception that a command raised."""
+    index: int = 0
+    """The member's applied index. A command that fails may have changed the state."""
 
     @classmethod
     def of(cls, error: BaseException) -> Failure:

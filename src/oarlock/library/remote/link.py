@@ -7,12 +7,15 @@ session ensures that no command is executed twice.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
+
+import msgspec
 
 from oarlock.errors import (
     DECODE_ERRORS,
@@ -27,7 +30,6 @@ from oarlock.host import keep_connection_from_children
 from oarlock.library.access import CLOSED
 from oarlock.library.changes import StateChange
 from oarlock.library.long_polls import time_out
-from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.messages import (
     Cancel,
@@ -43,6 +45,8 @@ from oarlock.library.remote.messages import (
 from oarlock.library.session import Session
 from oarlock.machine import Refused, encode_close, encode_open
 from oarlock.wire.framing import FRAME_BYTES_MAX, FrameReader
+
+_log = logging.getLogger("oarlock.library")
 
 _GRACE_SECONDS = 0.5
 """Grace period after a timeout, in which the member can still report whether the outcome is unknown."""
@@ -60,11 +64,14 @@ class Seen:
     """What a client has seen of its cluster. Only its `Link` writes here, and a forked child inherits it.
 
     Attributes:
-        index: The highest log index that a member has reported.
+        index: The highest log index that a member has reported in this epoch.
+        epoch: The cluster's epoch; None before the first connection.
+        restores: How often the epoch has changed.
     """
 
     def __init__(self) -> None:
-        self.index = 0
+        self.index = self.restores = 0
+        self.epoch: int | None = None
 
 
 class Channel(asyncio.Protocol):
@@ -180,14 +187,13 @@ class Link(ABC):
 
     request_bytes_max = FRAME_BYTES_MAX
 
-    def __init__(self, find_class: FindClass, seen: Seen, methods: Methods) -> None:
+    def __init__(self, find_class: FindClass, seen: Seen) -> None:
         self.process = os.getpid()
         self.loop = loop = asyncio.get_running_loop()
         self.seen = seen
         self.callers = 0
         self.was_connected = False
         self.session: Session[Any] | None = None
-        self._methods = methods
         self._opening_session = asyncio.Lock()
         self.changes: dict[int, asyncio.Task[StateChange]] = {}
         self._find_class = find_class
@@ -274,8 +280,9 @@ class Link(ABC):
             channel = await self.connected(timeout, max(deadline - self.loop.time(), 0.0))
             left = max(deadline - self.loop.time(), 0.001)
             response = await channel.exchange(request(left), left + _GRACE_SECONDS, self.request_bytes_max)
-            if isinstance(response, Result):
+            if isinstance(response, Result | Failure):
                 self.seen.index = max(self.seen.index, response.index)
+            if isinstance(response, Result):
                 return response.value
             error = response.exception(self._find_class) if isinstance(response, Failure) else None
             timed_out = error is None and not channel.closed.done()
@@ -290,12 +297,12 @@ class Link(ABC):
 
     # ---- Commands
 
-    async def send(self, command: bytes, timeout: float) -> Any:
-        """Send a command once, and return its result."""
-        return self._methods.decode_result(command, await self.ask(partial(Submit, command), timeout))
+    async def send(self, command: bytes, timeout: float) -> bytes:
+        """Send a command once, and return the encoded result."""
+        return await self.ask(partial(Submit, command), timeout)
 
-    async def submit(self, command: bytes, timeout: float) -> Any:
-        """Run a command exactly once, and return its result."""
+    async def submit(self, command: bytes, timeout: float) -> bytes:
+        """Run a command exactly once, and return the encoded result."""
         deadline = self.loop.time() + timeout
         while True:
             if self._closing is not None:
@@ -323,7 +330,8 @@ class Link(ABC):
             async with asyncio.timeout_at(deadline), self._opening_session:
                 while self.session is None:
                     with suppress(OutcomeUnknown):  # an unused session expires
-                        id_ = await self.send(encode_open(round(_SESSION_SECONDS * 1000)), timeout)
+                        opened = await self.send(encode_open(round(_SESSION_SECONDS * 1000)), timeout)
+                        id_ = msgspec.msgpack.decode(opened, type=int)
                         self.session = Session[Any](
                             None, self.send, id_, 1, timeout=_SESSION_SECONDS, patience=timeout, alive={}
                         )
@@ -350,15 +358,29 @@ class Link(ABC):
 
     async def _request_change(self, after: int) -> StateChange:
         """Wait for a state change. The request outlives a timeout, so that a later call can reuse it."""
+        restores = self.seen.restores
+
+        def request(left: float) -> NextChange:
+            return NextChange(after if restores == self.seen.restores else 0, left)
+
         while True:
             with suppress(RequestTimeout):
                 if after < 0:
                     await self.connected()
                     after = self.seen.index
-                if change := await self.ask(partial(NextChange, after), _CHANGE_SECONDS, repeat=True):
+                if change := await self.ask(request, _CHANGE_SECONDS, repeat=True):
                     return decode_change(change)
 
     # ---- For subclasses
+
+    def _enter(self, epoch: int) -> None:
+        """Continue in the epoch that a member reports. The cluster has ended the sessions of earlier ones."""
+        seen = self.seen
+        if seen.epoch is not None and epoch > seen.epoch:
+            _log.warning("the cluster was restored or recovered: this client's locks and jobs are lost")
+            seen.index, seen.restores = 0, seen.restores + 1
+            self.changes.clear()
+        seen.epoch = max(epoch, seen.epoch or 0)
 
     def _accept(self, channel: Channel) -> None:
         """Make a newly connected channel available for requests."""

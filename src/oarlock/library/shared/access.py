@@ -15,7 +15,6 @@ from oarlock.errors import OarlockError, Stopped, UsageError
 from oarlock.library import type_reference
 from oarlock.library.access import NOT_STARTED, ClusterView, MemberAccess
 from oarlock.library.member.assembly import Assembly
-from oarlock.library.methods import Methods
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.failures import Failure, any_imported
 from oarlock.library.remote.link import Channel, Link, Seen
@@ -55,10 +54,8 @@ class SharedLink(Link):
         updated_at: When that report arrived, on the event loop's clock.
     """
 
-    def __init__(
-        self, directory: Path, start: Start, seen: Seen, methods: Methods, removals: Removals
-    ) -> None:
-        super().__init__(any_imported, seen, methods)
+    def __init__(self, directory: Path, start: Start, seen: Seen, removals: Removals) -> None:
+        super().__init__(any_imported, seen)
         self.update: StatusUpdate | None = None
         self.updated_at = 0.0
         self._removals = removals
@@ -115,6 +112,8 @@ class SharedLink(Link):
             )
         elif isinstance(notice, StatusUpdate):
             self.update, self.updated_at = notice, self.loop.time()
+            if notice.epoch is not None:
+                self._enter(notice.epoch)
             for loop, future in self._removals.copy().items() if notice.removed else ():
                 with suppress(RuntimeError):  # the loop is closed
                     loop.call_soon_threadsafe(_resolve, future, notice.removed)
@@ -148,7 +147,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
                 "program before it starts: move such calls into functions, or below `if __name__ == "
                 '"__main__":`'
             )
-        return SharedLink(self._directory, self._start, self._seen, self.methods, self._removals)
+        return SharedLink(self._directory, self._start, self._seen, self._removals)
 
     async def start(self) -> None:
         """Wait until the member has started. Do nothing when called inside the member's own process."""

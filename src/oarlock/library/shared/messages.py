@@ -72,6 +72,8 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     """How the member learned that it was removed from the cluster; "" if it was not."""
     version: int = 0
     """The protocol version. Oarlock 0.1 speaks version 0, which has no `Wait` request."""
+    epoch: int | None = None
+    """None until the member has one."""
 
 
 decode_response: Callable[[bytes], object] = msgpack_decoder(Result | Failure | StatusUpdate).decode  # type: ignore[arg-type]

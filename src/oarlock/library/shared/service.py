@@ -119,10 +119,18 @@ class SharedService(Service):
 
     # ---- Status updates
 
+    @property
+    def _epoch(self) -> int | None:
+        return self._access.epoch if self.frontend.features.logged else None
+
     def _current_update(self) -> StatusUpdate:
         """Return the member's status, and send it to all workers if the cluster view has changed."""
         update, access = self._update, self._access
-        if update is None or update.view != access.view() or access.removed.done() != bool(update.removed):
+        if (
+            update is None
+            or (update.view, update.epoch) != (access.view(), self._epoch)
+            or access.removed.done() != bool(update.removed)
+        ):
             return self._broadcast_update()
         return update
 
@@ -136,7 +144,7 @@ class SharedService(Service):
     def _broadcast_update(self) -> StatusUpdate:
         view = cast(ClusterView, self._access.view())  # the member has started
         removed = self._access.removed.result() if self._access.removed.done() else ""
-        update = StatusUpdate(view, self._access.status(0.0), removed, VERSION)
+        update = StatusUpdate(view, self._access.status(0.0), removed, VERSION, self._epoch)
         self._update, self._updated_at = update, self._loop.time()
         self.broadcast(frame(0, update))
         return update

@@ -20,6 +20,7 @@ from oarlock.errors import CommandFailed, OarlockError
 from oarlock.machine import Capture, CaptureFailed, Command, StateMachine, run_query
 from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
 from oarlock.machine.declare import queries_of
+from oarlock.machine.extensions import LEVEL
 from oarlock.machine.round_trip import changed_type
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
 from oarlock.sim.machine_tests.execution_history import (
@@ -85,7 +86,7 @@ class ReplicaUnderTest:
         with self.environment.entered():
             self.machine = make()
         self.adapter = adapter_for(self.machine)
-        self.adapter.extensions.enable()  # as after `upgrade`: no simulated member runs 0.1
+        self.adapter.extensions.enable(LEVEL)  # as in a new cluster
 
     @property
     def name(self) -> str:

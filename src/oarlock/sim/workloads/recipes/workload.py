@@ -99,7 +99,7 @@ class RecipesWorkload:
             admin_token_file="",
         )
         self._services[member.name] = service = RemoteService(frontend, settings, None)
-        for task in (rollout.run(), frontend.waits.run(), _serve(service)):
+        for task in (rollout.run(), frontend.prepare(), frontend.waits.run(), _serve(service)):
             member.spawn(task)
 
     def serve(

@@ -1,0 +1,97 @@
+"""Lets methods declare what they touch, so that a member wakes only the callers that a command concerns.
+
+A *topic* is a tuple of arguments, such as a key. A method without a declaration may touch anything, except
+that the methods of batteries stay within their battery.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Hashable, Sequence
+from typing import Any
+
+from oarlock.errors import UsageError
+from oarlock.machine.declare import Function
+from oarlock.machine.parts import parts_of
+
+TopicsOf = Callable[[Any, Sequence[Any]], Sequence[Hashable] | None]
+"""Returns the topics of a call, given the state machine and the arguments. None stands for all topics."""
+
+_TOPICS, _SUPPLIES, _CLAIMS = "__oarlock_topics__", "__oarlock_supplies__", "__oarlock_claims__"
+_NOT_CALLED_BY_METHODS = ("__init__", "__getattribute__", "__repr__", "snapshot", "restore")
+
+
+def topic(*parameters: str) -> Callable[[Function], Function]:
+    """Declare that a command changes, or a query reads, only the state that these parameters select.
+
+    A watched query with a topic is not re-evaluated after commands with other values: ``@topic("key")``.
+    """
+
+    def declare(function: Function) -> Function:
+        names = list(inspect.signature(function).parameters)[1:]
+        if not set(parameters) <= set(names):
+            raise UsageError(f"{function.__qualname__}: a topic names parameters, and it has {names}")
+        places = [names.index(each) for each in parameters]
+
+        def topics_of(machine: object, arguments: Sequence[Any]) -> Sequence[Hashable] | None:
+            try:
+                return list({tuple(arguments[place] for place in places): None})
+            except (IndexError, TypeError):  # an argument is omitted, or is not hashable
+                return None
+
+        return topics(topics_of)(function)
+
+    if not all(isinstance(each, str) for each in parameters):
+        raise UsageError('a topic names parameters: write @topic("key")')
+    return declare
+
+
+def topics(topics_of: TopicsOf) -> Callable[[Function], Function]:
+    """Like `topic`, for a command whose topics depend on the state after it."""
+    return lambda function: _marked(function, _TOPICS, topics_of)
+
+
+def supplies(function: Function) -> Function:
+    """Declare that a command adds one item for workers, immediately unless it is given a `delay`."""
+    return _marked(function, _SUPPLIES, list(inspect.signature(function).parameters).index("delay") - 1)
+
+
+def claims(function: Function) -> Function:
+    """Declare that a worker calls this command to get an item."""
+    return _marked(function, _CLAIMS, True)
+
+
+def supplied_with(machine: object, name: str) -> int | None:
+    """Return the highest argument count with which a command `supplies` an item at once, or None."""
+    return _inherited(machine, name, _SUPPLIES)
+
+
+def is_claim(machine: object, name: str) -> bool:
+    return bool(_inherited(machine, name, _CLAIMS))
+
+
+def scope_of(machine: object, name: str) -> TopicsOf | None:
+    """Return the function that finds a method's topics, or None if it may touch other parts, too."""
+    classes = type(machine).__mro__
+    owner = next((each for each in classes if name in vars(each)), None)
+    if owner is None or parts_of(machine):
+        return None
+    for subclass in classes[: classes.index(owner)]:
+        overrides = (each for each in vars(subclass) if inspect.isroutine(getattr(owner, each, None)))
+        if not _is_ours(subclass) and any(each not in _NOT_CALLED_BY_METHODS for each in overrides):
+            return None  # the method may call the override
+    return getattr(vars(owner)[name], _TOPICS, (lambda *_: None) if _is_ours(owner) else None)
+
+
+def _is_ours(kind: type) -> bool:
+    return kind.__module__.startswith(("oarlock.batteries.", "oarlock.machine.lock_table"))
+
+
+def _marked(function: Function, mark: str, value: object) -> Function:
+    setattr(function, mark, value)
+    return function
+
+
+def _inherited(machine: object, name: str, mark: str) -> int | None:
+    found = (getattr(vars(each).get(name), mark, None) for each in type(machine).__mro__)
+    return next((each for each in found if each is not None), None)

@@ -1,0 +1,157 @@
+"""Clients continue after a restore or a forced recovery, and fencing tokens never fall."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+
+import pytest
+
+import oarlock
+from oarlock.batteries import Counter, Locks, Queue
+from oarlock.library.member import features
+from oarlock.library.remote import failover
+from oarlock.server.processes import HOST
+from tests.polling import PATIENCE, eventually
+from tests.remote.office import Office
+
+LONG = 3600.0
+
+
+@pytest.fixture(autouse=True)
+def no_delays(monkeypatch):
+    monkeypatch.setattr(features, "_NOTICE_SECONDS", 0)
+    monkeypatch.setattr(failover, "_UNREACHABLE_SECONDS", 0.2)
+
+
+async def start(members, names="a"):
+    await members.start(names)
+
+    async def has_history():
+        return all(
+            each._access.running().committed_configuration.history for each in members.running.values()
+        )
+
+    await eventually(has_history)
+    return members.running["a"]
+
+
+async def restore(members):
+    await members.stop("a")
+    shutil.rmtree(members.directory / "a")
+    oarlock.restore(
+        members.directory / "backup", members.directory / "a", name="a", initial_cluster=members.peers
+    )
+    return await members.start()
+
+
+async def tokens(client, replica):
+    jobs = client.part(client.machine.jobs)
+    await jobs.submit(Queue.put, "x")
+    async with (
+        client.lock("door", timeout=0) as lock,
+        client.part(client.machine.locks).lock("door", timeout=0) as battery,
+        jobs.take() as job,
+        replica.leadership() as leading,
+    ):
+        return [each.token for each in (lock, battery, job, leading)]
+
+
+async def test_tokens_rise_with_each_restore_of_one_backup(members):
+    replica, client = await start(members), members.connect()
+    await client.part(client.machine.locks).submit(Locks.acquire, "held", "ann", LONG)
+    await replica.backup(members.directory / "backup")
+    before = [await tokens(client, replica) for _ in range(3)][-1]
+    for _ in range(2):
+        replica = await restore(members)
+        assert min(after := await tokens(client, replica)) > client.epoch > max(before)
+        before = after
+    assert await client.part(client.machine.locks).query(Locks.holder, "held") is None
+
+    async with client.lock("kept", ttl=LONG) as held:  # an ordinary restart begins no epoch
+        await members.stop("a")
+        replica = await members.start()
+        assert (await tokens(client, replica))[0] == held.token + 1
+
+
+async def test_what_was_held_is_lost_and_watches_continue(members):
+    replica = await start(members)
+    members.urls["d"] = f"http://{HOST}:{members.ports.take()}"  # a dead URL
+    client, holding = members.connect("ad"), asyncio.Barrier(3)
+    hits, jobs, session = (
+        client.part(client.machine.hits),
+        client.part(client.machine.jobs),
+        await client.session(),
+    )
+    await jobs.submit(Queue.put, "x")
+    leases = client.lock("door", ttl=LONG), jobs.take(ttl=LONG, attempts=1)
+
+    async def hold(lease):
+        async with lease:
+            await holding.wait()
+            await asyncio.Event().wait()
+
+    holders = [asyncio.create_task(hold(each)) for each in leases]
+    await holding.wait()
+    await replica.backup(members.directory / "backup")
+    await asyncio.gather(*(hits.submit(Counter.add, "a") for _ in range(50)))
+    watch, changes = hits.watch(Counter.get, "a"), client.changes()
+    assert await anext(watch) == 50
+    waiting = asyncio.gather(anext(watch), anext(changes))
+
+    await restore(members)
+    count, change = await asyncio.wait_for(waiting, PATIENCE)
+    assert (count, change.replaced) == (0, True)
+    for lease, holder in zip(leases, holders, strict=True):
+        with pytest.raises(oarlock.LockLost, match="restored"):
+            lease.check()
+        with pytest.raises(oarlock.LockLost, match="restored"):
+            await asyncio.wait_for(holder, PATIENCE)
+    with pytest.raises(oarlock.SessionExpired):
+        await session.submit(Office.spend, "a", 0)
+    async with client.lock("door", timeout=0), jobs.take(attempts=1, timeout=0) as job:
+        assert job.item == "x"
+
+
+async def test_a_command_in_flight_has_an_unknown_outcome_and_is_not_repeated(members):
+    replica, client = await start(members), members.connect()
+    hits, sent = client.part(client.machine.hits), asyncio.Event()
+    await hits.submit(Counter.add, "a")
+    await replica.backup(members.directory / "backup")
+    replica._access.frontend.proposer.flush = sent.set
+    adding = asyncio.create_task(hits.submit(Counter.add, "a"))
+    await sent.wait()
+    await restore(members)
+    with pytest.raises(oarlock.OutcomeUnknown):
+        await adding
+    assert await hits.submit(Counter.add, "a") == 2
+
+
+async def test_a_client_follows_a_forced_recovery_of_a_member_that_was_behind(members):
+    await start(members, "abc")
+    client = members.connect("abc")
+    await members.stop("a")
+    async with client.lock("door") as old:
+        pass
+    for name in "bc":
+        await members.stop(name)
+    await asyncio.to_thread(oarlock.recover, members.directory / "a")
+    assert min(await tokens(client, await members.start())) > old.token
+
+
+async def test_waiters_report_the_restore_of_an_unrelated_backup_although_one_url_is_dead(members):
+    await (await start(members)).backup(members.directory / "backup")
+    await members.stop("a")
+    shutil.rmtree(members.directory / "a")
+    await start(members)
+    members.urls["d"] = f"http://{HOST}:{members.ports.take()}"
+    client = members.connect("ad")
+    watch = client.watch(Office.total)
+    await anext(watch)
+    waiting = asyncio.gather(
+        anext(watch), client.part(client.machine.jobs).take().run(print), return_exceptions=True
+    )
+    await restore(members)
+    for error in await asyncio.wait_for(waiting, PATIENCE):
+        assert isinstance(error, oarlock.UsageError)
+        assert "another cluster" in str(error)
