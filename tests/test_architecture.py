@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -254,3 +257,24 @@ def test_every_module_has_a_docstring() -> None:
     for path in modules():
         text = ast.get_docstring(parsed(path))
         assert re.search(r"\w", text or ""), f"{label(path)} has no module docstring"
+
+
+def test_the_library_has_no_import_cycle_even_in_its_types() -> None:
+    paths = {
+        "oarlock." + label(path)[:-3].replace("/", "."): path for path in (SOURCE / "library").rglob("*.py")
+    }
+    graph = {
+        module: {each for _, name in imports(path) for each in (name, name.rpartition(".")[0])} & paths.keys()
+        for module, path in paths.items()
+    }
+    order = list(TopologicalSorter(graph).static_order())  # raises CycleError
+    assert "oarlock.library.access" in graph["oarlock.library.replica"]
+    assert len(order) == len(paths)
+
+
+def test_a_client_loads_nothing_of_a_member() -> None:
+    script = "import sys, oarlock.sync; oarlock.sync.connect, oarlock.connect; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60).split()
+    member = r"oarlock\.(storage|node|transport|runtime|monitoring|library\.(member|consistency|shared))\b"
+    assert "oarlock.library.remote.link" in loaded
+    assert [name for name in loaded if re.match(member, name)] == []

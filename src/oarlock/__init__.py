@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         DiskFull,
         IncompatibleCode,
         LeadershipLost,
+        LockHeld,
         LockLost,
         Lost,
         NoRoom,
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
         OarlockError,
         OutcomeUnknown,
         OutOfSpace,
+        QueueEmpty,
         RequestError,
         RequestTimeout,
         SessionExpired,
@@ -43,8 +45,8 @@ if TYPE_CHECKING:
     from oarlock.library.members import MemberInfo
     from oarlock.library.recipes.job import Job
     from oarlock.library.recipes.leadership import ReplicaLeadership
-    from oarlock.library.recipes.lock import Lock
-    from oarlock.library.recipes.watch import Watch
+    from oarlock.library.recipes.lock import Lock, ReplicaLock
+    from oarlock.library.recipes.watch import QueryWatch, Watch
     from oarlock.library.remote.client import RemoteClient, connect
     from oarlock.library.replica import Replica
     from oarlock.library.restore import restore
@@ -74,6 +76,7 @@ __all__ = [
     "Job",
     "LeadershipLost",
     "Lock",
+    "LockHeld",
     "LockLost",
     "Lost",
     "MemberInfo",
@@ -82,10 +85,13 @@ __all__ = [
     "OarlockError",
     "OutOfSpace",
     "OutcomeUnknown",
+    "QueryWatch",
+    "QueueEmpty",
     "RecoveredMember",
     "RemoteClient",
     "Replica",
     "ReplicaLeadership",
+    "ReplicaLock",
     "RequestError",
     "RequestTimeout",
     "RuntimeLimits",
@@ -119,9 +125,11 @@ _HOMES = {
     "Job": "oarlock.library.recipes.job",
     "Lock": "oarlock.library.recipes.lock",
     "MemberInfo": "oarlock.library.members",
+    "QueryWatch": "oarlock.library.recipes.watch",
     "RemoteClient": "oarlock.library.remote.client",
     "Replica": "oarlock.library.replica",
     "ReplicaLeadership": "oarlock.library.recipes.leadership",
+    "ReplicaLock": "oarlock.library.recipes.lock",
     "RuntimeLimits": "oarlock.runtime",
     "Session": "oarlock.library.session",
     "SnapshotPolicy": "oarlock.runtime",

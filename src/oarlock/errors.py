@@ -23,6 +23,8 @@
     │   ├── Busy                   a limit was reached: try again later
     │   │   └── OutOfSpace         this member's disk is full
     │   ├── RequestTimeout
+    │   │   ├── LockHeld           no outage: others hold the lock
+    │   │   └── QueueEmpty         no outage: there is no item
     │   ├── OutcomeUnknown         the command may or may not be applied
     │   ├── CommandFailed          the command raised an exception
     │   ├── SessionExpired
@@ -210,6 +212,10 @@ class Busy(RequestError):
     The request had no effect: try again later.
     """
 
+    _lasting = False
+    """Whether the limit is on waiting callers, so that a retry may never succeed. This is no subclass,
+    because clients of 0.2 would not recognize one."""
+
 
 class OutOfSpace(Busy):
     """This member's disk is full, so it cannot write to its log. Nothing was done."""
@@ -226,6 +232,14 @@ class RequestTimeout(RequestError):
         self.outcome_unknown = outcome_unknown
         outcome = "it may still be applied" if outcome_unknown else "nothing was done"
         super().__init__(f"no answer within {seconds:g} s; {outcome}" + (f": {why}" if why else ""))
+
+
+class LockHeld(RequestTimeout):
+    """The cluster has responded, but others held the lock or all permits until the timeout."""
+
+
+class QueueEmpty(RequestTimeout):
+    """The cluster has responded, but the queue had no available item until the timeout."""
 
 
 class OutcomeUnknown(RequestError):

@@ -68,6 +68,7 @@ async def test_the_recipes(shop: Any, members: Members) -> None:
         "copy|verify|switch|migrated",
         "sold out: True|sold out: False",
         "the key has expired",
+        "3 3 3",
     ]
 
 
@@ -129,7 +130,13 @@ print(Client().get("/").content, [Client().get("/").status_code for _ in range(2
 @pytest.mark.processes
 async def test_django(shop: Any, members: Members, tmp_path: Path) -> None:
     codes = programs("django", members.urls["a"])
-    save(tmp_path, [each.replace("> 100", "> 3").replace("ttl=60", "ttl=3600") for each in codes])
+    save(
+        tmp_path,
+        [
+            each.replace("> 100", "> 3").replace("ttl=60", "ttl=3600").replace("within(0.5", "within(60")
+            for each in codes
+        ],
+    )
     site = await asyncio.create_subprocess_exec(
         sys.executable, "-c", DJANGO, cwd=tmp_path, stdout=subprocess.PIPE
     )

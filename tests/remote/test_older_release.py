@@ -1,4 +1,4 @@
-"""In a cluster with a member of 0.1, nothing is logged or stored that this member would not understand."""
+"""Members and clients of 0.2 work with today's, and the cluster can roll back until it uses a new feature."""
 
 from __future__ import annotations
 
@@ -6,84 +6,117 @@ import asyncio
 import os
 import subprocess
 import sys
-from typing import Any
 
 import pytest
 
 import oarlock
-from oarlock.batteries import Dict, Locks, Parts, Queue
+from oarlock.batteries import Dict, Parts
 from oarlock.server.processes import HOST
-from tests.older_release import LATEST, extract
-from tests.polling import PATIENCE, eventually
-from tests.remote.office import Members
+from tests.older_release import environment_of
+from tests.polling import PATIENCE, comes_true
+from tests.remote.test_parts import Branch
 
-OLD_MEMBER = """
-import sys
-from oarlock.batteries import Dict, Locks, Parts, Queue
-from oarlock.sync import Replica
+PROGRAM = """
+import sys, threading
+from oarlock.batteries import Counter, Dict, Parts, Queue
+from oarlock.sync import Replica, connect
+
+class Branch(Parts):
+    def __init__(self):
+        self.stock = Dict[str, int]()
 
 class Depot(Parts):
     def __init__(self):
-        self.stock, self.jobs, self.locks = Dict[str, int](), Queue[str](), Locks()
+        self.hits, self.jobs, self.branch = Counter[str](), Queue[int](), Branch()
 
-depot = Depot()
-_, directory, peers = sys.argv
-with Replica(depot, name="c", data_dir=directory, initial_cluster=peers, request_timeout=60) as member:
-    for _ in sys.stdin:
-        holder = member.part(depot.locks).query(Locks.holder, "door")
-        print(member.part(depot.stock).query(Dict.copy), holder and holder.token, flush=True)
+def member(name, directory, peers, url):
+    with Replica(Depot(), name=name, data_dir=directory, initial_cluster=peers, serve=url) as replica:
+        for _ in sys.stdin:
+            replica.wait_for_leader(60)
+            assert not replica.status().difference
+            print("ready", flush=True)
+
+def client(name, urls):
+    with connect(Depot, urls, request_timeout=60) as client:
+        hits, jobs = client.part(client.machine.hits), client.part(client.machine.jobs)
+        asked, watch, count, token = [], hits.watch(Counter.get, name), 0, 0
+        reader = threading.Thread(target=lambda: [asked.append(line) for line in sys.stdin], daemon=True)
+        reader.start()
+        while reader.is_alive():
+            count += 1
+            assert hits.submit(Counter.add, name, ttl=3600) == count == next(watch)
+            with client.lock("door", ttl=600) as held:
+                assert token < (token := held.token)
+                jobs.submit(Queue.put, token)
+                with jobs.take(ttl=600) as job:
+                    assert job.item == token
+            if asked and asked.pop():
+                print("ready", flush=True)
+
+globals()[sys.argv[1]](*sys.argv[2:])
 """
 
 
 class Depot(Parts):
     def __init__(self) -> None:
-        self.stock, self.jobs, self.locks = Dict[str, int](), Queue[str](), Locks()
+        self.branch = Branch()
 
 
 @pytest.mark.processes
-async def test_the_extensions_wait_for_the_last_upgrade_and_then_prevent_a_rollback(members: Members) -> None:
-    source = extract(members.directory / "release", LATEST)
-    members.peers = {name: f"http://{HOST}:{members.ports.take()}" for name in "abc"}
+async def test_a_rolling_upgrade_under_load_from_clients_of_both_releases(members, tmp_path_factory):
+    old, new, running = environment_of("550fb64b", tmp_path_factory), {}, {}
+    peers = ",".join(f"{name}=http://{HOST}:{members.ports.take()}" for name in "abc")
     members.urls = {name: f"http://{HOST}:{members.ports.take()}" for name in "abc"}
-    peers = ",".join(map("=".join, members.peers.items()))
 
-    async def start_old() -> Any:
-        return await asyncio.create_subprocess_exec(
-            *(sys.executable, "-c", OLD_MEMBER, members.directory / "c", peers),
-            env={**os.environ, "PYTHONPATH": str(source)},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
+    async def start(name, release, **options):
+        if name in members.urls:
+            arguments = "member", name, members.directory / name, peers, members.urls[name]
+        else:
+            arguments = "client", name, ",".join(members.urls.values())
+        options |= {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "env": os.environ | release}
+        running[name] = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", PROGRAM, *arguments, **options
         )
 
-    old = await start_old()
+    async def stop(name):
+        running[name].stdin.close()
+        assert await asyncio.wait_for(running[name].wait(), PATIENCE) == 0
+        del running[name]
+
+    async def check_all():
+        for name, process in running.items():
+            process.stdin.write(b"\n")
+            assert await asyncio.wait_for(process.stdout.readline(), PATIENCE) == b"ready\n", name
+
+    async def deploy(names, release):
+        for name in names:
+            await stop(name)
+            await start(name, release)
+            await check_all()
+
+    client = members.connect("abc", Depot)
+    inner = client.part(client.machine.branch.stock)
     try:
-        await members.start("ab", Depot)
-        client = members.connect("ab", Depot)
-        stock, jobs = client.part(client.machine.stock), client.part(client.machine.jobs)
-        await stock.submit(Dict.set, "oar", 1)
-        new = (
-            stock.submit(Dict.set, "sail", 1, 3600),
-            jobs.submit(Queue.put, "x", 1),
-            client.lock("a").__aenter__(),
-        )
-        for error in await asyncio.gather(*new, return_exceptions=True):
-            assert isinstance(error, oarlock.WrongVersion)
-            assert "down or run 0.1" in str(error)
-        async with client.part(client.machine.locks).lock("door", ttl=3600):
-            old.stdin.write(b"\n")
-            assert await asyncio.wait_for(old.stdout.readline(), PATIENCE) == b"{'oar': 1} 1\n"
+        for name in "abc":
+            await start(name, old)
+        await check_all()
+        await start("old client", old)
+        await start("new client", new)
+        await check_all()
+        await deploy("abc", new)
+        await deploy("c", old)
+        at_a = members.connect("a", Depot)
+        with pytest.raises((oarlock.WrongVersion, oarlock.UsageError), match=r"run 0\.2: .*c|has no command"):
+            await at_a.part(at_a.machine.branch.stock).submit(Dict.set, "oar", 1)
+        await deploy("c", new)
+        await comes_true(lambda: inner.submit(Dict.set, "oar", 1), oarlock.WrongVersion)
+        await check_all()
+        for name in ("old client", "new client", "c"):
+            await stop(name)
+        await start("c", old, stderr=subprocess.PIPE)
+        assert b"format 4, which needs a newer Oarlock" in (await running.pop("c").communicate(b"\n"))[1]
     finally:
-        await old.communicate(b"\n")
-
-    upgraded = await members.start("c", Depot)
-
-    async def enabled() -> bool:
-        return all(each._adapter.extensions.enabled for each in members.running.values())
-
-    await eventually(enabled)
-    await stock.submit(Dict.set, "sail", 1, 3600)
-    assert await upgraded.part(upgraded.machine.stock).query(Dict.copy) == {"oar": 1, "sail": 1}
-    await members.stop("c")
-    _, errors = await (await start_old()).communicate(b"\n")
-    assert b"data format 3 is newer" in errors
+        for process in running.values():
+            if process.returncode is None:
+                process.kill()
+            await process.communicate()

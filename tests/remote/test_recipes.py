@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import threading
+import time
 from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
@@ -15,7 +16,9 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Counter, Dict, Locks, PriorityQueue, Queue
-from oarlock.library.member import waits
+from oarlock.host import clock
+from oarlock.library.member import service, waits
+from oarlock.machine import at, lock_table
 from oarlock.machine.lock_table import LockTable
 from oarlock.server.processes import HOST
 from tests.polling import PATIENCE, eventually, insist
@@ -447,3 +450,105 @@ async def test_a_job_that_outlasts_an_outage_is_acknowledged_unless_its_handler_
             assert jobs.query(Queue.size) == (1 if notice else 0)
 
     await asyncio.to_thread(use)
+
+
+async def test_a_held_lock_and_an_empty_queue_differ_from_an_outage(members: Members) -> None:
+    replica, client = await members.start(), members.connect()
+    async with replica.lock("door", ttl=LONG):
+        with pytest.raises(oarlock.LockHeld):
+            await client.lock("door", timeout=0).__aenter__()
+    with pytest.raises(oarlock.QueueEmpty):
+        await client.part(client.machine.jobs).take(timeout=0).__aenter__()
+    await members.stop("a")
+    brief = client.within(0.01)
+    for recipe in (brief.lock("door", timeout=0), brief.part(client.machine.jobs).take(timeout=0)):
+        with pytest.raises(oarlock.RequestTimeout) as raised:
+            await recipe.__aenter__()
+        assert raised.type is oarlock.RequestTimeout
+
+
+async def test_fail_fast_does_not_wait_during_an_outage_and_recovers(handle: Any, members: Members) -> None:
+    hits = handle.within(LONG, fail_fast=True).part(handle.machine.hits)
+    assert await hits.submit(Counter.add, "a") == 1
+    await members.stop("a")
+
+    async def knows(outage: bool) -> bool:
+        return bool(handle._access.outage()) == outage
+
+    await eventually(partial(knows, True))
+    for call in (hits.submit(Counter.add, "a"), hits.stale(1).query(Counter.get, "a")):
+        with pytest.raises(oarlock.RequestError, match=r"nothing was done|closed"):
+            await asyncio.wait_for(call, PATIENCE)
+    if isinstance(handle, oarlock.RemoteClient):
+        await members.start()
+        await eventually(partial(knows, False))
+        assert await hits.submit(Counter.add, "a") == 2
+
+
+@pytest.mark.parametrize("limit", [(service, "WAITS_MAX"), (waits, "WAITERS_MAX")], ids=["client", "member"])
+async def test_a_watch_beyond_a_limit_raises(members: Members, monkeypatch: Any, limit: Any) -> None:
+    await members.start()
+    watch = members.connect().watch(Office.total)
+    await anext(watch)
+    monkeypatch.setattr(*limit, 0)
+    with pytest.raises(oarlock.Busy, match="limit for watches"):
+        await asyncio.wait_for(anext(watch), PATIENCE)
+
+
+async def test_a_lock_is_lost_after_a_suspend_and_is_not_renewed(members: Members, monkeypatch: Any) -> None:
+    replica, real = await members.start(), time.clock_gettime
+    monkeypatch.setattr(clock, "_suspended", 0.0, raising=False)
+
+    async def hold() -> None:
+        async with replica.lock("door", ttl=LONG) as held:
+            monkeypatch.setattr(
+                time, "clock_gettime", lambda id_: real(id_) + LONG * (id_ == time.CLOCK_BOOTTIME)
+            )
+            with pytest.raises(oarlock.LockLost):
+                held.check()
+            await asyncio.Event().wait()
+
+    with pytest.raises(oarlock.LockLost, match="in time"):
+        await asyncio.wait_for(hold(), PATIENCE)
+    assert "oarlock/locks.renew" not in replica._adapter.last_run
+
+
+def test_the_waiters_of_a_lock_are_limited_and_an_unknown_lock_is_not_held(monkeypatch: Any) -> None:
+    monkeypatch.setattr(lock_table, "OWNERS_MAX", 2)
+    table = LockTable()
+    with at(0):
+        assert table.release("door", "ann") is False
+        for owner, ttl in (("ann", LONG), ("bob", LONG), ("cid", 1), ("bob", LONG)):
+            table.acquire("door", owner, ttl, True, 1)
+        with pytest.raises(oarlock.UsageError, match="2 owners are waiting"):
+            table.acquire("door", "dan", LONG, True, 1)
+    with at(2):
+        table.acquire("door", "dan", LONG, True, 1)
+    assert list(table.semaphores["door"].waiters) == ["bob", "dan"]
+
+
+class Named(Dict[str, int]):
+    @oarlock.query
+    def title(self) -> str:
+        return "settings"
+
+
+class Latest(Dict[str, int]):
+    @oarlock.command
+    def set(self, key: str, value: int, ttl: float | None = None) -> None:
+        self.clear()
+        super().set(key, value)
+
+
+@pytest.mark.parametrize(("kind", "keyed"), [(Named, True), (Latest, False)])
+async def test_a_subclass_keeps_its_topics_unless_it_overrides_a_method(
+    members: Members, kind: Any, keyed: bool
+) -> None:
+    replica = await members.start(kind=kind)
+    await replica.submit(Dict.set, "a", 1)
+    assert await replica.watch(Dict.get, "a").wait_while(1, 0.01) == 1
+    waiting = asyncio.create_task(replica.watch(Dict.get, "a").wait_while(1, PATIENCE))
+    await members.until_waiting(1)
+    assert list(replica._access.frontend.waits._index[""]) == [("a",) if keyed else None]
+    await replica.submit(*((Dict.pop, "a") if keyed else (Dict.setdefault, "b", 2)))
+    assert await waiting is None

@@ -64,7 +64,8 @@ async def test_tokens_rise_with_each_restore_of_one_backup(members):
     before = [await tokens(client, replica) for _ in range(3)][-1]
     for _ in range(2):
         replica = await restore(members)
-        assert min(after := await tokens(client, replica)) > client.epoch > max(before)
+        after = await tokens(client, replica)
+        assert min(after) > client.epoch > max(before)
         before = after
     assert await client.part(client.machine.locks).query(Locks.holder, "held") is None
 

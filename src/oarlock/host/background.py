@@ -92,9 +92,7 @@ def _check_host() -> None:
     """Raise or warn if the host program prevents a background thread from running."""
     patcher = sys.modules.get("eventlet.patcher")
     if patcher is not None and patcher.is_monkey_patched("thread"):
-        raise UsageError(
-            "Oarlock's clients do not work with eventlet's green threads: use gevent, or threads"
-        )
+        raise UsageError("Oarlock does not work with eventlet's green threads: use gevent, or threads")
     if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
         _log.warning("uWSGI stops all threads between requests, so leases can expire: add --enable-threads")
 

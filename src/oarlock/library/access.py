@@ -142,6 +142,10 @@ class Access(ABC):
     def epoch(self) -> int:
         """The latest epoch that this process knows: see `Requests.epoch`. Thread-safe."""
 
+    @abstractmethod
+    def outage(self) -> str:
+        """Return why the cluster is known to be unavailable, or "". Thread-safe."""
+
     def restores(self) -> int:
         """Return how often this object has followed its cluster into a new epoch. Thread-safe."""
         return 0
@@ -179,3 +183,7 @@ class MemberAccess(Access):
     @abstractmethod
     def running(self) -> Runtime:
         """Return the runtime of an in-process member. The caller must be on the member's event loop."""
+
+    def outage(self) -> str:
+        view = self.view()
+        return "there is no leader" if view is not None and view.leader is None else ""

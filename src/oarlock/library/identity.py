@@ -75,6 +75,13 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
         )
 
 
+def either_token(token: str, cluster_token: str | None) -> str:
+    """Return the cluster token, which a program may pass under two names. Raises `UsageError`."""
+    if cluster_token is not None and token not in ("oarlock", cluster_token):
+        raise UsageError("token is an older name of cluster_token: give only cluster_token")
+    return token if cluster_token is None else cluster_token
+
+
 def member_id(token: str, name: str) -> int:
     """Derive an initial member's ID from its name, so that the ID survives a change of address."""
     return _derived_id(b"member", token, name)

@@ -8,6 +8,8 @@ from typing import Any
 
 import msgspec
 
+from oarlock.errors import Busy
+
 EARLY = 0.1
 """A long wait may time out early by this fraction of its timeout."""
 
@@ -25,3 +27,13 @@ def time_out(future: asyncio.Future[Any]) -> None:
     """Resolve a future to None, unless it is done."""
     if not future.done():
         future.set_result(None)
+
+
+def too_many_waits(limit: str) -> Busy:
+    """Return the error for a wait beyond a limit, which a watch does not retry."""
+    error = Busy(
+        f"{limit}, which is the limit for watches, locks and workers together: watch one query "
+        "that covers many keys"
+    )
+    error._lasting = True
+    return error

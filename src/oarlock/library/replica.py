@@ -14,7 +14,7 @@ from oarlock.errors import Stopped, UsageError
 from oarlock.host.addresses import advertised_urls
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
-from oarlock.library.identity import BootstrapArguments
+from oarlock.library.identity import BootstrapArguments, either_token
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.member.monitoring import check_health, make_collector, page_address
@@ -56,11 +56,11 @@ class Replica(ClusterHandle[M]):
             await replica.submit(Counter.add, 5)
             await replica.query(Counter.read)
 
-    Start the initial members with the same `initial_cluster` and `token`, each with its own `name` and
-    `data_dir`. To add a member later, call `add_member` on any member, and start the new member with `join`
-    instead of `initial_cluster`. After the first start, a member reads its identity from its data directory,
-    and the membership from the log. A `Replica` can be started only once: to restart a member, create a new
-    `Replica` with a new state machine.
+    Start the initial members with the same `initial_cluster` and `cluster_token`, each with its own `name`
+    and `data_dir`. To add a member later, call `add_member` on any member, and start the new member with
+    `join` instead of `initial_cluster`. After the first start, a member reads its identity from its data
+    directory, and the membership from the log. A `Replica` can be started only once: to restart a member,
+    create a new `Replica` with a new state machine.
 
     Args:
         machine: The state machine, in its initial state. On startup, its state is restored from the snapshot
@@ -78,7 +78,7 @@ class Replica(ClusterHandle[M]):
         listen: The URL to listen on for peer traffic. The default is this member's peer URL.
         tls: The certificates for https URLs. With a `trusted_ca_file`, the members verify each other. Without
             TLS, anyone who can connect to the port can pose as a member.
-        token: A name that distinguishes clusters whose members have the same names.
+        cluster_token: A name that distinguishes clusters whose members have the same names. It is no secret.
         election_timeout: Seconds without a leader before a member starts an election. The election timeout
             should be at least ten times the network round trip plus the fsync latency.
         heartbeat_interval: Seconds between a leader's heartbeats, at most a fifth of the election timeout.
@@ -97,7 +97,7 @@ class Replica(ClusterHandle[M]):
         monitor: Where to serve the pages for `oarlock doctor`, `oarlock lab`, Prometheus and probes: a port
             on 127.0.0.1, or a URL such as ``http://0.0.0.0:7101``. Anyone who can connect can read the
             monitoring pages. By default, the monitoring pages are not served.
-        unsafe_skip_founding_check: Participate immediately with an empty `data_dir`. Normally, an initial
+        unsafe_skip_bootstrap_check: Participate immediately with an empty `data_dir`. Normally, an initial
             member first waits until enough peers have confirmed that it never had data. A cluster of three
             needs both peers to confirm, and a cluster of five needs three of the four peers. If this check is
             skipped for a member that did have data, acknowledged commands may be lost.
@@ -119,6 +119,7 @@ class Replica(ClusterHandle[M]):
         serve_tls: The certificates for `serve`; with a `trusted_ca_file`, clients need a certificate.
             `serve_tls` defaults to `tls`. With that default, a `token_file` makes client certificates
             optional.
+        token, unsafe_skip_founding_check: Older names of `cluster_token` and `unsafe_skip_bootstrap_check`.
 
     Raises:
         UsageError: An argument is invalid.
@@ -154,13 +155,17 @@ class Replica(ClusterHandle[M]):
         token_file: Path | str | None = None,
         admin_token_file: Path | str | None = None,
         serve_tls: Certificates | None = None,
+        cluster_token: str | None = None,
+        unsafe_skip_bootstrap_check: bool = False,
     ) -> None:
         if not request_timeout > 0:
             raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
         check_unused(machine)
         self._adapter = adapter_for(machine)
         self._name = name
-        origin = BootstrapArguments.of(name, token, initial_cluster, join, peer_url)
+        origin = BootstrapArguments.of(
+            name, either_token(token, cluster_token), initial_cluster, join, peer_url
+        )
         pages = page_address(monitor)
         assembly = Assembly(
             origin=origin,
@@ -182,7 +187,7 @@ class Replica(ClusterHandle[M]):
             own=MemberAttributes(priority=priority, client_urls=advertised_urls(pages, origin.peer_url)),
             policy=snapshots,
             limits=msgspec.structs.replace(limits or RuntimeLimits(), request_timeout=request_timeout),
-            skip_founding_check=unsafe_skip_founding_check,
+            skip_founding_check=unsafe_skip_bootstrap_check or unsafe_skip_founding_check,
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
             serving=ServeSettings.of(serve, origin.peer_url, tls, serve_tls, token_file, admin_token_file),

@@ -9,7 +9,7 @@ import msgspec
 
 from oarlock.batteries.locks import Locks
 from oarlock.batteries.queue import Queue
-from oarlock.errors import UsageError
+from oarlock.errors import RequestTimeout, UsageError
 from oarlock.library.access import Access, QueryCall
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.lock import Lock
@@ -42,13 +42,20 @@ class Requests(Generic[M]):
     """
 
     def __init__(
-        self, access: Access, machine: M, timeout: float, max_staleness: float = 0.0, prefix: str = ""
+        self,
+        access: Access,
+        machine: M,
+        timeout: float,
+        max_staleness: float = 0.0,
+        prefix: str = "",
+        fail_fast: bool = False,
     ) -> None:
         self._access = access
         self.machine = machine
         self._prefix = prefix
         self._timeout = timeout
         self._max_staleness = max_staleness
+        self._fail_fast = fail_fast
         self._checked: tuple[object, MethodSignature] | None = None
         """The most recently submitted command, cached because programs often submit the same one."""
 
@@ -60,11 +67,21 @@ class Requests(Generic[M]):
         """
         return self._access.epoch
 
-    def within(self, seconds: float) -> Requests[M]:
-        """Override the timeout: ``await replica.within(0.5).submit(Counter.add, 5)``."""
+    @property
+    def timeout(self) -> float:
+        """The timeout of each request, in seconds."""
+        return self._timeout
+
+    def within(self, seconds: float, *, fail_fast: bool = False) -> Requests[M]:
+        """Override the timeout: ``await replica.within(0.5).submit(Counter.add, 5)``.
+
+        Args:
+            fail_fast: During a known outage, let `submit` and `query` raise `RequestTimeout` at once,
+                instead of waiting for the cluster to return.
+        """
         if not seconds > 0:
             raise UsageError(f"the timeout must be a positive number of seconds, not {seconds}")
-        return Requests(self._access, self.machine, seconds, self._max_staleness, self._prefix)
+        return Requests(self._access, self.machine, seconds, self._max_staleness, self._prefix, fail_fast)
 
     def stale(self, max_staleness: float) -> Requests[M]:
         """Allow reads with bounded staleness: ``await replica.stale(0.5).query(Counter.read)``.
@@ -76,7 +93,9 @@ class Requests(Generic[M]):
         """
         if not max_staleness > 0:
             raise UsageError(f"max_staleness must be a positive number of seconds, not {max_staleness}")
-        return Requests(self._access, self.machine, self._timeout, max_staleness, self._prefix)
+        return Requests(
+            self._access, self.machine, self._timeout, max_staleness, self._prefix, self._fail_fast
+        )
 
     def part(self, part: Part) -> Requests[Part]:
         """Address a nested state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``.
@@ -89,7 +108,7 @@ class Requests(Generic[M]):
             UsageError: `part` is not nested in the replica's state machine.
         """
         prefix = f"{self._prefix}{name_of_part(self.machine, part)}."
-        return Requests(self._access, part, self._timeout, self._max_staleness, prefix)
+        return Requests(self._access, part, self._timeout, self._max_staleness, prefix, self._fail_fast)
 
     @overload
     async def submit(
@@ -119,6 +138,8 @@ class Requests(Generic[M]):
             UsageError: This is not a command of the state machine, or an argument or the result does not
                 match its annotation.
         """
+        if self._fail_fast:
+            self._check_outage()
         checked = self._checked
         if checked is None or checked[0] is not command:
             if isinstance(command, bytes):
@@ -149,6 +170,8 @@ class Requests(Generic[M]):
         """
         check_method(self.machine, query)
         question = QueryCall(self.machine, self._prefix, query, args, kwargs)
+        if self._fail_fast:
+            self._check_outage()
         return cast(R, await self._access.query(question, self._timeout, self._max_staleness))
 
     def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -195,7 +218,8 @@ class Requests(Generic[M]):
 
         Args:
             ttl: Seconds after which the lock is released if this process dies or is cut off.
-            timeout: Seconds to wait for the lock before `RequestTimeout`; 0: try once; None: no limit.
+            timeout: Seconds to wait for the lock before `LockHeld`; 0: try once; None: no limit. An outage
+                raises its base class, `RequestTimeout`.
 
         Example::
 
@@ -203,14 +227,14 @@ class Requests(Generic[M]):
                 await write_report(fencing_token=held.token)
         """
         table = self if isinstance(self.machine, Locks) else self._built_in_locks()
-        return Lock(table, name, 1, ttl, timeout)
+        return Lock(table, name, 1, ttl, timeout, self._access.new_owner)
 
     def semaphore(self, name: str, permits: int, *, ttl: float = 30.0, timeout: float | None = None) -> Lock:
         """Return a built-in lock that up to `permits` owners can hold at once. See `lock`.
 
         All concurrent users of a name must pass the same `permits`; otherwise, they get `CommandFailed`.
         """
-        return Lock(self._built_in_locks(), name, permits, ttl, timeout)
+        return Lock(self._built_in_locks(), name, permits, ttl, timeout, self._access.new_owner)
 
     def take(
         self: HasQueue[T],
@@ -228,7 +252,7 @@ class Requests(Generic[M]):
 
         Args:
             ttl: Seconds after which another worker gets the item if this process dies or is cut off.
-            timeout: Seconds to wait for an item before `RequestTimeout`; 0: try once; None: no limit.
+            timeout: Seconds to wait for an item before `QueueEmpty`; 0: try once; None: no limit.
             attempts: Failed attempts after which an item becomes a dead letter; None: no limit.
             retry_delay: Seconds before the first retry. The delay doubles with each attempt.
 
@@ -237,7 +261,13 @@ class Requests(Generic[M]):
             async with replica.part(shop.orders).take() as job:
                 await deliver(job.item)
         """
-        return Job(cast("Requests[Any]", self), ttl, timeout, attempts, retry_delay)
+        queue = cast("Requests[Any]", self)
+        return Job(queue._with(queue.machine, queue._prefix), ttl, timeout, attempts, retry_delay)
+
+    def _check_outage(self) -> None:
+        self._access.check()
+        if why := self._access.outage():
+            raise RequestTimeout(0.0, False, why)
 
     def _built_in_locks(self) -> Requests[Any]:
         if not isinstance(self.machine, StateMachine):

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import cast
 
 from oarlock.library.backups import read_backup
-from oarlock.library.identity import BootstrapArguments, cluster_id
+from oarlock.library.identity import BootstrapArguments, cluster_id, either_token
 from oarlock.node.ports import Bootstrap
 from oarlock.node.restore import TERM, begin_with, create_directory
 from oarlock.node.source import write_source
@@ -23,11 +23,13 @@ def restore(
     name: str,
     initial_cluster: Mapping[str, str] | str,
     token: str = "oarlock",
+    cluster_token: str | None = None,
 ) -> int:
     """Create the data directory of one member of a new cluster from a backup.
 
-    Call this function for each member with the same file, `initial_cluster` and `token`. Then start each
-    `Replica` with these arguments. Members of the old cluster cannot join the new one. This function blocks.
+    Call this function for each member with the same file, `initial_cluster` and `cluster_token`. Then start
+    each `Replica` with these arguments. Members of the old cluster cannot join the new one. This function
+    blocks.
 
     Clients continue with the new cluster. Their locks, jobs and sessions end, and fencing tokens continue
     above all earlier ones.
@@ -35,6 +37,7 @@ def restore(
     Args:
         backup: A file from `Replica.backup`.
         data_dir: A new or empty directory.
+        token: An older name of `cluster_token`.
 
     Returns:
         The index of the last entry that the backup includes.
@@ -43,6 +46,7 @@ def restore(
         UsageError: An argument is invalid, or the directory is not empty.
         StorageError: The backup is damaged, or the disk is full.
     """
+    token = either_token(token, cluster_token)
     backup, origin = Path(backup), BootstrapArguments.of(name, token, initial_cluster or {}, None, None)
     bootstrap = cast(Bootstrap, origin.bootstrap)  # never None without `join`
     saved, chunks = read_backup(backup)

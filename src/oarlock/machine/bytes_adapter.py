@@ -85,7 +85,7 @@ class BytesAdapter(MachineAdapter):
             self.inner.close()
 
     def capture(self, *, whole: bool = False) -> Capture:
-        head = msgspec.msgpack.encode((self._sessions.now, self._sessions.records()))
+        head = msgspec.msgpack.encode((self._sessions.now, self._sessions.stored(0)))
         capture = self.inner.capture()
         first = _MAGIC + len(head).to_bytes(_SIZE_BYTES) + head
         return ChunkSource(lambda: chain([first], capture.chunks()), capture.close)

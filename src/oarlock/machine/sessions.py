@@ -149,7 +149,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     Oarlock 0.1 lacks this field, so the field is excluded from `size` and from snapshots.
     """
     call: int = 0
-    """The `checksum_of` the command; 0 if a snapshot of 0.2 has supplied the outcome."""
+    """The `checksum_of` the command; 0 if the outcome is from a snapshot in the format of 0.2."""
 
     @classmethod
     def of_error(cls, kind: int, error: Exception, call: int = 0) -> Outcome:
@@ -185,7 +185,7 @@ class SessionRecord(msgspec.Struct, array_like=True, frozen=True):
     outcomes: list[tuple[int, tuple[int, bytes]]]
     """The kind and data of each cached outcome, by serial number."""
     calls: list[int] = []
-    """`Outcome.call` of each outcome. Release 0.2 ignores it."""
+    """`Outcome.call` of each outcome. Stored from feature level 2 on."""
 
 
 class _Session:
@@ -370,6 +370,10 @@ class Sessions:
             )
             for _, one in sorted(self._sessions.items())
         ]
+
+    def stored(self, level: int) -> list[tuple[object, ...]]:
+        """Return `records` with the fields that the snapshots of a feature level have."""
+        return [msgspec.structs.astuple(each)[: None if level > 1 else -1] for each in self.records()]
 
     @classmethod
     def from_records(cls, now: int, records: Iterable[SessionRecord]) -> Sessions:

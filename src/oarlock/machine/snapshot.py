@@ -225,12 +225,13 @@ class SnapshotMethods:
         Raises:
             CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
         """
-        head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.records()]
+        level = 0 if extensions is None else extensions.level
+        head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.stored(level)]
         tail: list[Any] = []
-        if self._declared.version > 1 or (extensions and extensions.level):
+        if self._declared.version > 1 or level:
             tail = [version, self._defaults() if version < self._declared.version else {}]
-        if extensions and extensions.level:
-            head[0] = LEVEL_FORMATS[extensions.level]
+        if extensions and level:
+            head[0] = LEVEL_FORMATS[level]
             tail.append(msgspec.Raw(extensions.encode()))
         first = _array_header(len(head) + 1 + len(tail)) + b"".join(map(encode_value, head))
         if whole:

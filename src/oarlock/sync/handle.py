@@ -43,9 +43,14 @@ class Requests(Generic[M]):
         """A number that rises when this object learns of a restore or forced recovery; initially 0."""
         return self._requests.epoch
 
-    def within(self, seconds: float) -> Requests[M]:
+    @property
+    def timeout(self) -> float:
+        """The timeout of each request, in seconds."""
+        return self._timeout
+
+    def within(self, seconds: float, *, fail_fast: bool = False) -> Requests[M]:
         """Override the timeout: ``replica.within(0.5).submit(Counter.add, 5)``."""
-        return Requests(self._requests.within(seconds))
+        return Requests(self._requests.within(seconds, fail_fast=fail_fast))
 
     def stale(self, max_staleness: float) -> Requests[M]:
         """Allow reads with bounded staleness: ``replica.stale(0.5).query(Counter.read)``."""

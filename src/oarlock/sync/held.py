@@ -70,8 +70,8 @@ class Held(ABC):
         self._on_lost = on_lost
         self._process = 0
         self._lost: Exception | None = None
-        self._raised: type[BaseException] | None = BaseException
-        """The class of the exception that ended the block; `BaseException` if `__exit__` never runs."""
+        self._raised: BaseException | None = BaseException()
+        """The exception that ended the block; a plain `BaseException` if `__exit__` never runs."""
         self._exits: dict[int, weakref.ref[MethodType]] = {}
         """For each thread that is entering a `with` block, a weak reference to the bound `__exit__`."""
 
@@ -109,11 +109,13 @@ class Held(ABC):
             raise
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None = None, *_: object
+    ) -> None:
         """Release the resource. Raise `_Loss` if the resource was lost and the block did not raise."""
         if os.getpid() != self._process:
             return  # a forked child leaves the block, but the parent is still in it
-        self._raised = kind
+        self._raised = None if kind is None else self._raised if error is None else error
         wait(self._end, self._instead)
         if kind is None and self._lost is not None:
             raise self._lost

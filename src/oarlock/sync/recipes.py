@@ -10,16 +10,19 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Generic, TypeVar
 
 from oarlock.errors import LockLost, RequestTimeout
 from oarlock.host.callbacks import call_blocking, require_blocking
+from oarlock.host.termination import postponing_sigterm
 from oarlock.library.recipes.job import Job as AsyncJob
 from oarlock.library.recipes.leadership import is_interruption
 from oarlock.library.recipes.lease import Lease as AsyncLease
 from oarlock.library.recipes.lock import Lock as AsyncLock
 from oarlock.library.recipes.watch import PAUSE_SECONDS
 from oarlock.library.recipes.watch import Watch as AsyncWatch
+from oarlock.sync.background import wait
 from oarlock.sync.held import Held, OnLost
 from oarlock.sync.items import Items
 
@@ -77,7 +80,7 @@ class _HeldLease(Held, Generic[L]):
             self._lose(lease._loss())
             await lease.__aexit__(LockLost, None, None)
         else:
-            await lease.__aexit__(self._raised, None, None)
+            await lease.__aexit__(None if self._raised is None else type(self._raised), self._raised, None)
             if self._raised is None:
                 self._lost = None  # a job that was acknowledged is not lost
 
@@ -128,20 +131,26 @@ class Job(_HeldLease[AsyncJob[T]], Generic[T]):
     def run(self, handle: Callable[[Job[T]], object]) -> None:
         """Process items from the queue sequentially: see `oarlock.Job.run`."""
         require_blocking(handle, INSTEAD)
-        while True:
-            job = Job(self._lease._another(), self._on_lost)
-            try:
-                with job:
-                    call_blocking(handle, job)
-            except Exception as error:
-                if not job._lease._survives(error):
-                    return
+        with postponing_sigterm():
+            while True:
+                job = Job(self._lease._another(), self._on_lost)
+                try:
+                    with job:
+                        call_blocking(handle, job)
+                except (Exception, asyncio.CancelledError) as error:
+                    if not job._lease._survives(error):
+                        return
+
+    def stop(self) -> None:
+        """Make `run` finish its current item and return. Safe in any thread, and in a signal handler."""
+        self._lease.stop()
 
 
 class QueryWatch(Generic[R]):
     """An endless iterator over the results of a query, returned by `Replica.watch`."""
 
     def __init__(self, watch: AsyncWatch[R]) -> None:
+        self._watch = watch
         self._items = Items(_Boxed(watch), asyncio.Lock(), INSTEAD)
 
     def __iter__(self) -> QueryWatch[R]:
@@ -156,6 +165,10 @@ class QueryWatch(Generic[R]):
         if boxed is None:
             raise RequestTimeout(timeout, False, "the result has not changed")
         return boxed[0]
+
+    def wait_while(self, value: R, timeout: float, *, claim: bool = False) -> R:
+        """Wait until the result differs from `value`, and return it: see `oarlock.QueryWatch.wait_while`."""
+        return wait(partial(self._watch.wait_while, value, timeout, claim=claim), INSTEAD, timeout)
 
 
 class _Boxed(Generic[R]):

@@ -79,6 +79,8 @@ class Replica(ClusterHandle[M]):
         token_file: Path | str | None = None,
         admin_token_file: Path | str | None = None,
         serve_tls: Certificates | None = None,
+        cluster_token: str | None = None,
+        unsafe_skip_bootstrap_check: bool = False,
     ) -> None:
         self._replica = AsyncReplica(
             machine,
@@ -106,6 +108,8 @@ class Replica(ClusterHandle[M]):
             token_file=token_file,
             admin_token_file=admin_token_file,
             serve_tls=serve_tls,
+            cluster_token=cluster_token,
+            unsafe_skip_bootstrap_check=unsafe_skip_bootstrap_check,
         )
         super().__init__(self._replica)
         self._shared = shared

@@ -28,6 +28,7 @@ from oarlock.library.consistency.checksum_files import (
 from oarlock.library.consistency.extension_checksums import extension_sums
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.bytes_adapter import BytesAdapter, ChunkSource
+from oarlock.machine.extensions import ENABLE
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, first_conflict
 from oarlock.machine.snapshot import StateSums
 from oarlock.raft.types import Configuration, Snapshot
@@ -240,7 +241,8 @@ class CheckedMachine:
             return  # the next snapshot reports it
         self._seconds += monotonic() - began
         if any(found.get(key, value) != value for key, value in expected.items()):
-            names = ", ".join(self.adapter.fingerprints.names(self._equal_at + 1, index)[:NAMES_MAX])
+            ran = self.adapter.fingerprints.names(self._equal_at + 1, index)
+            names = ", ".join([name for name in ran if name != ENABLE][:NAMES_MAX])
             raise ReplayDiffers(
                 f"the commands from index {self._equal_at + 1} to {index} ({names}) leave another state than "
                 "when they were first applied",

@@ -14,9 +14,10 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from oarlock.errors import DECODE_ERRORS, Busy, OarlockError, UsageError, WireError
+from oarlock.errors import DECODE_ERRORS, OarlockError, UsageError, WireError
 from oarlock.host import keep_connection_from_children
 from oarlock.library.access import Access
+from oarlock.library.long_polls import too_many_waits
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
@@ -208,7 +209,8 @@ class Connection(asyncio.Protocol):
             return
         waits = isinstance(request, Wait | NextChange)
         if waits and (self._counts[True] >= WAITS_MAX or self._bytes[True] >= REQUEST_BYTES_MAX):
-            request, waits = Busy(f"this client already has {self._counts[True]} waits in progress"), False
+            used = f"{self._counts[True]:,} waits in progress, with {self._bytes[True]:,} bytes"
+            request, waits = too_many_waits(f"this client already has {used}"), False
         self._tasks[number] = task = self._loop.create_task(self._respond(number, request))
         self._counts[waits] += 1
         self._bytes[waits] += len(data)

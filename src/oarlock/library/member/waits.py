@@ -21,8 +21,8 @@ from typing import Any
 
 import msgspec
 
-from oarlock.errors import DECODE_ERRORS, Busy, RequestError, Stopped
-from oarlock.library.long_polls import EARLY, digest, time_out
+from oarlock.errors import DECODE_ERRORS, RequestError, Stopped
+from oarlock.library.long_polls import EARLY, digest, time_out, too_many_waits
 from oarlock.library.member.reads import Reads
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.peer_messages import send, subscribe
@@ -163,7 +163,7 @@ class Waits:
         if digest(result) != known:
             return result
         if self._count >= WAITERS_MAX:
-            raise Busy(f"{WAITERS_MAX:,} callers are already waiting on this member")
+            raise too_many_waits(f"{WAITERS_MAX:,} callers are already waiting on this member")
         group = self._groups.get((call, rationed)) or self._add(call, query, rationed)
         self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
         future: asyncio.Future[bytes | None] = self._loop.create_future()

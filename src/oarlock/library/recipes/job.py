@@ -16,17 +16,27 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from types import TracebackType
+from typing import Any, Generic, TypeVar
+
+import msgspec
 
 from oarlock.batteries.queue import Queue, Task
-from oarlock.errors import LockLost, OarlockError, OutcomeUnknown, RequestError, RequestTimeout, UsageError
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import (
+    LockLost,
+    OarlockError,
+    OutcomeUnknown,
+    QueueEmpty,
+    RequestError,
+    RequestTimeout,
+    UsageError,
+)
 from oarlock.host.callbacks import NeverRuns, call_async
-from oarlock.library.recipes.lease import ABANDON_SECONDS, Lease
-from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
-from oarlock.machine import encode_query
-
-if TYPE_CHECKING:
-    from oarlock.library.requests import Requests
+from oarlock.host.termination import begin_work, end_work, is_shutdown, postponing_sigterm
+from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
+from oarlock.library.recipes.watch import OUTAGE, pause_after
+from oarlock.machine.calls import UnreadableResult
 
 T = TypeVar("T")
 
@@ -34,6 +44,25 @@ _log = logging.getLogger("oarlock.library")
 
 _DOUBLINGS_MAX = 10
 """The retry delay doubles with each failed attempt, up to this many times."""
+_decode_task = msgpack_decoder(Task[msgspec.Raw]).decode
+
+
+class _Stop:
+    """The request to stop, which all jobs of a worker share. It has no lock, because of signal handlers."""
+
+    def __init__(self) -> None:
+        self.requested = False
+        self.waits: dict[asyncio.Timeout, asyncio.AbstractEventLoop] = {}
+
+    def request(self) -> None:
+        self.requested = True
+        for wait, loop in self.waits.copy().items():
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(self._interrupt, wait)
+
+    def _interrupt(self, wait: asyncio.Timeout) -> None:
+        if self.waits.pop(wait, None) is not None:
+            wait.reschedule(0)
 
 
 class Job(Lease, Generic[T]):
@@ -49,7 +78,7 @@ class Job(Lease, Generic[T]):
 
     def __init__(
         self,
-        queue: Requests[Any],
+        queue: Handle,
         ttl: float,
         timeout: float | None,
         attempts: int | None,
@@ -63,95 +92,146 @@ class Job(Lease, Generic[T]):
             raise UsageError(f"attempts must be None or an integer from 1, not {attempts!r}")
         if not 0 <= retry_delay < math.inf:
             raise UsageError(f"retry_delay must be a number of seconds from 0, not {retry_delay}")
-        super().__init__("the job", ttl, timeout)
-        self._queue = queue
+        super().__init__(queue, "the job", ttl, timeout)
+        self._stop = _Stop()
         self._attempts = attempts
         self._retry_delay = float(retry_delay)
 
     async def run(self, handle: Callable[[Job[T]], Awaitable[object]]) -> None:
         """Process items sequentially. An exception in `handle` is logged as a failed attempt.
 
-        This method returns when no item has arrived within the `timeout`. Without a timeout, it runs until it
-        is cancelled.
+        This method returns after `stop`, or when no item has arrived within the `timeout`. In the main thread
+        of a program that has no handler for SIGTERM, that signal ends the process after the current item.
         """
-        while True:
-            job = self._another()
-            try:
-                async with job:
-                    await call_async(handle, job)
-            except Exception as error:
-                if not job._survives(error):
-                    return
+        with postponing_sigterm():
+            while True:
+                job = self._another()
+                try:
+                    async with job:
+                        await call_async(handle, job)
+                except (Exception, asyncio.CancelledError) as error:
+                    if not job._survives(error):
+                        return
+
+    def stop(self) -> None:
+        """Make `run` finish its current item and return. Safe in any thread, and in a signal handler."""
+        self._stop.request()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        """Acknowledge the item, or return it to the queue if the block raised."""
+        try:
+            await super().__aexit__(kind, error, traceback)
+        finally:
+            end_work(self)
 
     def _another(self) -> Job[T]:
-        return Job(self._queue, self._ttl, self._timeout, self._attempts, self._retry_delay)
+        job: Job[T] = Job(self._handle, self._ttl, self._timeout, self._attempts, self._retry_delay)
+        job._stop = self._stop
+        return job
 
-    def _survives(self, error: Exception) -> bool:
-        """Return whether `run` continues after an exception. Re-raise it if no item was being processed."""
-        if isinstance(error, NeverRuns):
+    def _survives(self, error: BaseException) -> bool:
+        """Return whether `run` continues after an exception. Re-raise it unless it concerns one item."""
+        if not self.token and isinstance(error, QueueEmpty):
+            return False
+        if not self.token or _is_worker_stopping(error):
             raise error
-        if self.token:
-            _log.error("attempt %d of job %d has failed", self.attempt, self.token, exc_info=error)
-        elif not self._drained:
-            raise error
-        return bool(self.token)
+        _log.error("attempt %d of job %d has failed", self.attempt, self.token, exc_info=error)
+        return True
 
     async def _acquire(self, deadline: float) -> None:
-        queue, clock, self._drained = self._queue, self._loop.time, False
-        call = encode_query(queue.machine, Queue.waiting, (), {}, prefix=queue._prefix)
-        linearizable, maybe_taken = queue._with(queue.machine, queue._prefix), False
-        while True:
-            if (seconds := deadline - clock()) > 0:
-                available = await wait_while_zero(queue._access, call, seconds, rationed=True)
-            else:  # only a linearizable read can confirm that the queue is empty
-                limited = linearizable.within(self._request_seconds(queue._timeout, deadline))
-                try:
-                    available = await limited.query(Queue.waiting)
-                except RequestTimeout as error:
-                    if not maybe_taken:
-                        raise
-                    raise RequestTimeout(
-                        self._timeout or 0.0, True, "the cluster does not respond"
-                    ) from error
-                if not available:
-                    self._drained = True
-                    raise RequestTimeout(self._timeout or 0.0, maybe_taken, "the queue is empty")
-            if not available:
+        self._maybe_taken = False
+        while not self._stop.requested:
+            seconds = deadline - self._loop.time()
+            available = await (self._await_item(seconds) if seconds > 0 else self._require_item(deadline))
+            if not available or self._stop.requested:
                 continue
-            self._renewed_at = clock()
+            if not begin_work(self):
+                await asyncio.sleep(ABANDON_SECONDS)  # the process ends when its other jobs are finished
+                continue
             try:
-                task = await self._get(deadline)
-            except OUTAGE as error:  # an item that was handed out returns after the TTL
-                maybe_taken |= error.outcome_unknown
-                if seconds <= 0:
-                    raise RequestTimeout(self._timeout or 0.0, maybe_taken, str(error)) from None
-                await asyncio.sleep(PAUSE_SECONDS)
-                continue
-            if task is not None:
-                self.token, self.item, self.attempt = task.token, task.item, task.attempt
-                latency = clock() - self._renewed_at
-                try:
-                    if self._is_fresh or await self._refresh():
-                        return
-                except asyncio.CancelledError:
-                    await self._refund()
-                    raise
-                await self._refund()
-                self._count_stale_grant(latency)
+                if await self._claim(deadline, last=seconds <= 0):
+                    return
+            finally:
+                if not self.token:
+                    end_work(self)
+        raise QueueEmpty(self._timeout or 0.0, self._maybe_taken, "the worker was stopped")
+
+    async def _await_item(self, seconds: float) -> bool:
+        """Return whether an item may be available, after at most `seconds`, or after `stop`."""
+        wait = asyncio.timeout(None)
+        try:
+            async with wait:
+                self._stop.waits[wait] = self._loop
+                if not self._stop.requested:
+                    return bool(await self._handle.watch(Queue.waiting).wait_while(0, seconds, claim=True))
+        except TimeoutError:
+            pass
+        except OUTAGE as error:
+            self._stop.waits.pop(wait, None)
+            await pause_after(error)
+        finally:
+            self._stop.waits.pop(wait, None)
+        return False
+
+    async def _require_item(self, deadline: float) -> bool:
+        """Raise `QueueEmpty` if no item is available, which only a linearizable read can confirm."""
+        try:
+            if await self._until(deadline).query(Queue.waiting):
+                return True
+        except RequestTimeout as error:
+            if not self._maybe_taken:
+                raise
+            raise RequestTimeout(self._timeout or 0.0, True, "the cluster does not respond") from error
+        raise QueueEmpty(self._timeout or 0.0, self._maybe_taken, "the queue is empty")
+
+    async def _claim(self, deadline: float, *, last: bool) -> bool:
+        """Try to get an item. `token` is set only if the result is True."""
+        self._renewed_at = self._now()
+        try:
+            task = await self._get(deadline)
+        except OUTAGE as error:  # an item that was handed out returns after the TTL
+            self._maybe_taken |= error.outcome_unknown
+            if last:
+                raise RequestTimeout(self._timeout or 0.0, self._maybe_taken, str(error)) from None
+            await pause_after(error)
+            return False
+        except UnreadableResult as error:  # a worker with newer code may get the next attempt
+            raw = _decode_task(error.encoded)
+            _log.error(
+                "attempt %d of job %d has failed, because this worker cannot read the item: %s",
+                raw.attempt,
+                raw.token,
+                error,
+            )
+            await self._fail(raw.token, raw.attempt)
+            return False
+        if task is None:
+            return False
+        self.token, self.item, self.attempt = task.token, task.item, task.attempt
+        latency = self._now() - self._renewed_at
+        try:
+            if self._is_fresh or await self._refresh():
+                return True
+        except (asyncio.CancelledError, OarlockError):
+            await self._refund()
+            raise
+        await self._refund()
+        self._count_stale_grant(latency)
+        return False
 
     async def _get(self, deadline: float) -> Task[T] | None:
         """Call `Queue.get`. If the caller is cancelled, try to return the item to the queue."""
-        queue, seconds = self._queue, self._request_seconds(self._queue._timeout, deadline)
-        limited = queue if seconds == queue._timeout else queue.within(seconds)
         getting: asyncio.Task[Task[T] | None]
-        getting = self._loop.create_task(limited.submit(Queue.get, self._ttl, self._attempts))
+        getting = self._loop.create_task(self._until(deadline).submit(Queue.get, self._ttl, self._attempts))
         try:
             return await asyncio.shield(getting)
         except asyncio.CancelledError:
             with suppress(TimeoutError, OarlockError):  # the task then expires
                 async with asyncio.timeout(ABANDON_SECONDS):
                     if (task := await getting) is not None:
-                        await queue.submit(Queue.give_back, task.token, None, True)
+                        await self._handle.submit(Queue.give_back, task.token, None, True)
             raise
 
     async def _refresh(self) -> bool:
@@ -166,24 +246,29 @@ class Job(Lease, Generic[T]):
         token, self.token = self.token, 0
         with suppress(TimeoutError, OarlockError):  # the task then expires
             async with asyncio.timeout(ABANDON_SECONDS):
-                await self._queue.submit(Queue.give_back, token, None, True)
+                await self._handle.submit(Queue.give_back, token, None, True)
 
     def _renew(self) -> Awaitable[bool]:
-        return self._queue.submit(Queue.extend, self.token, self._ttl)
+        return self._handle.submit(Queue.extend, self.token, self._ttl)
 
-    async def _release(self, kind: type[BaseException] | None) -> None:
-        if kind is None:
-            return await self._acknowledge()
-        submit: Any = self._queue.submit
-        if _is_worker_stopping(kind):  # which is not the item's fault
-            request = partial(submit, Queue.give_back, self.token, None, True)
-        elif self._attempts is not None and self.attempt >= self._attempts:
-            request = partial(submit, Queue.bury, self.token)
+    async def _release(self, error: BaseException | None) -> None:
+        if error is None:
+            await self._acknowledge()
+        elif _is_worker_stopping(error):  # which is not the item's fault
+            await self._try(Queue.give_back, self.token, None, True)
         else:
-            delay = self._retry_delay * 2 ** min(self.attempt - 1, _DOUBLINGS_MAX)
-            request = partial(submit, Queue.give_back, self.token, delay)
+            await self._fail(self.token, self.attempt)
+
+    async def _fail(self, token: int, attempt: int) -> None:
+        if self._attempts is not None and attempt >= self._attempts:
+            await self._try(Queue.bury, token)
+        else:
+            await self._try(Queue.give_back, token, self._retry_delay * 2 ** min(attempt - 1, _DOUBLINGS_MAX))
+
+    async def _try(self, *call: Any) -> None:
         with suppress(TimeoutError, OarlockError):  # the task then expires
-            await self._retry(request, self._loop.time() + min(self._queue._timeout, self._ttl))
+            deadline = self._loop.time() + min(self._handle.timeout, self._ttl)
+            await self._retry(partial(self._handle.submit, *call), deadline)
 
     async def _release_lost(self, completed: bool) -> bool:
         if completed:  # `Queue.done` succeeds unless another worker has been given the item
@@ -196,27 +281,29 @@ class Job(Lease, Generic[T]):
         async def done() -> bool:
             nonlocal maybe_applied
             try:
-                return await self._queue.submit(Queue.done, self.token)
+                return bool(await self._handle.submit(Queue.done, self.token))
             except RequestError as error:
                 maybe_applied |= error.outcome_unknown
                 raise
 
         try:
-            if await self._retry(done, self._loop.time() + max(self._queue._timeout, self._ttl)):
+            if await self._retry(done, self._loop.time() + max(self._handle.timeout, self._ttl)):
                 return
         except TimeoutError:
             maybe_applied = True
+        if self._is_restored:
+            raise LockLost("the job is lost: the cluster was restored or recovered")
         if not maybe_applied:
             raise LockLost("the job is lost: it has expired or was removed")
-        if self._loop.time() >= self._expires:  # until then, no other worker can have been given the item
+        if self._now() >= self._expires:  # until then, no other worker can have been given the item
             raise OutcomeUnknown(
                 "the job could not be acknowledged in time, so its item may be handed out again"
             )
 
 
-def _is_worker_stopping(kind: type[BaseException]) -> bool:
-    """Return whether an exception comes from outside the handler: Ctrl-C, or the task's cancellation."""
-    if issubclass(kind, asyncio.CancelledError):  # a handler also gets one by awaiting a cancelled future
-        task = asyncio.current_task()
+def _is_worker_stopping(error: BaseException) -> bool:
+    """Return whether an exception has a cause outside the item, such as a signal or a cancellation."""
+    if isinstance(error, asyncio.CancelledError):  # a handler also gets one by awaiting a cancelled future
+        task = asyncio.current_task() if asyncio._get_running_loop() else None
         return task is not None and task.cancelling() > 0
-    return issubclass(kind, KeyboardInterrupt | NeverRuns)
+    return isinstance(error, NeverRuns) or is_shutdown(error)

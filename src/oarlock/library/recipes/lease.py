@@ -12,10 +12,11 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Self
+from typing import Any, Protocol, Self
 
 from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
-from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS
+from oarlock.host.clock import suspended
+from oarlock.library.recipes.watch import OUTAGE, Watch, pause_after
 from oarlock.machine.clock import SECONDS_MAX
 
 RENEW_AFTER = 1 / 3
@@ -28,6 +29,30 @@ _STALE_GRANTS_MAX = 4
 """Limit on consecutive lease grants that arrive with too little of their TTL left to be used."""
 _TRUSTED = 0.9
 """The fraction of the TTL for which the holder considers a renewed lease valid."""
+_TIMER_SECONDS = 0.001
+"""How early a timer may fire."""
+_CHECK_SECONDS = 0.5
+"""How often a holder looks for a suspend or a restore, which no timer announces."""
+
+
+class Handle(Protocol):
+    """The public calls of a replica or a client that the recipes use."""
+
+    machine: Any
+
+    @property
+    def timeout(self) -> float: ...
+
+    @property
+    def epoch(self) -> int: ...
+
+    def within(self, seconds: float) -> Handle: ...
+
+    async def submit(self, command: Any, /, *args: Any) -> Any: ...
+
+    async def query(self, query: Any, /, *args: Any) -> Any: ...
+
+    def watch(self, query: Any, /, *args: Any) -> Watch[Any]: ...
 
 
 class Lease(ABC):
@@ -38,17 +63,18 @@ class Lease(ABC):
             so that the resource can reject late requests from earlier holders.
     """
 
-    def __init__(self, what: str, ttl: float, timeout: float | None) -> None:
+    def __init__(self, handle: Handle, what: str, ttl: float, timeout: float | None) -> None:
         if not 0 < ttl <= SECONDS_MAX:
             raise UsageError(f"ttl must be more than 0 s and at most a day, not {ttl} s")
         if timeout is not None and not timeout >= 0:
             raise UsageError(f"timeout must be None or a number of seconds from 0, not {timeout}")
         self.token = 0
+        self._handle = handle
         self._what = what
         self._ttl = float(ttl)
         self._timeout = timeout
         self._renewed_at = -math.inf
-        """When the latest successful renewal was sent, on the event loop's clock."""
+        """When the latest successful renewal was sent, on the clock of `_now`."""
         self._stale_grants = 0
         self._used = False
         self._ended = "it has not been acquired yet"
@@ -62,8 +88,8 @@ class Lease(ABC):
         """Renew the lease, and return whether it was still held."""
 
     @abstractmethod
-    async def _release(self, kind: type[BaseException] | None) -> None:
-        """Release the lease. The argument is the class of the exception that ended the block, if any."""
+    async def _release(self, error: BaseException | None) -> None:
+        """Release the lease. The argument is the exception that ended the block, if any."""
 
     @abstractmethod
     async def _release_lost(self, completed: bool) -> bool:
@@ -74,23 +100,39 @@ class Lease(ABC):
 
         The `async with` block can only be cancelled at an `await`, so call `check` after a long computation.
         """
-        if self._ended or self._loop.time() >= self._expires:
+        if self._why_lost():
             raise self._loss()
 
     def _loss(self) -> LockLost:
-        return LockLost(f"{self._what} is lost: {self._ended or 'it could not be renewed in time'}")
+        return LockLost(f"{self._what} is lost: {self._why_lost()}")
+
+    def _why_lost(self) -> str:
+        if self._ended:
+            return self._ended
+        if self._is_restored:
+            return "the cluster was restored or recovered"
+        return "it could not be renewed in time" if self._now() >= self._expires else ""
+
+    @property
+    def _is_restored(self) -> bool:
+        return self._handle.epoch > min(self._epoch, self.token)
+
+    def _now(self) -> float:
+        """Return the event loop's time, plus that of suspends, during which the cluster's clock continues."""
+        return self._loop.time() + (suspended() - self._suspended)
 
     async def __aenter__(self) -> Self:
         if self._used:
             raise UsageError(f"this object for {self._what} was used before: each block needs a new one")
         self._used, self._loop = True, asyncio.get_running_loop()
+        self._suspended = suspended()
         await self._acquire(math.inf if self._timeout is None else self._loop.time() + self._timeout)
-        self._ended = ""
+        self._epoch, self._ended = self._handle.epoch, ""
         self._block = asyncio.timeout(None)
         await self._block.__aenter__()
         # Most blocks end before their first renewal, and a timer is cheaper than a task.
         self._renewing: asyncio.TimerHandle | asyncio.Task[None]
-        self._renewing = self._loop.call_at(self._renewed_at + RENEW_AFTER * self._ttl, self._start_renewing)
+        self._renewing = self._loop.call_later(self._next_check(), self._start_renewing)
         return self
 
     async def __aexit__(
@@ -106,12 +148,12 @@ class Lease(ABC):
         try:
             self.check()
         except LockLost as lost:
-            self._ended = self._ended or "it could not be renewed in time"
+            self._ended = self._why_lost()
             if not await self._release_lost(completed) and kind is None:
                 raise lost from None
             return
         self._ended = "it was released at the end of its block"
-        await self._release(kind)
+        await self._release(error if error is not None or kind is None else BaseException())
 
     @property
     def _expires(self) -> float:
@@ -120,13 +162,13 @@ class Lease(ABC):
     @property
     def _is_fresh(self) -> bool:
         """Whether the lease has enough time left to enter the `async with` block."""
-        return self._loop.time() < self._renewed_at + 2 * RENEW_AFTER * self._ttl
+        return self._now() < self._renewed_at + 2 * RENEW_AFTER * self._ttl
 
-    def _request_seconds(self, usual: float, deadline: float) -> float:
-        """Return the timeout for one request in `_acquire`, which limits the delay during an outage."""
-        if self._timeout == 0:  # the only attempt gets its full time
-            return usual
-        return min(usual, max(deadline - self._loop.time(), _REQUEST_SECONDS_MIN))
+    def _until(self, deadline: float) -> Handle:
+        """Return the handle for one request in `_acquire`, which limits the delay during an outage."""
+        seconds = max(deadline - self._loop.time(), _REQUEST_SECONDS_MIN)
+        usual = self._timeout == 0 or seconds >= self._handle.timeout  # the only attempt gets its full time
+        return self._handle if usual else self._handle.within(seconds)
 
     def _count_stale_grant(self, latency: float) -> None:
         """Raise `RequestTimeout` if grants keep arriving when most of their TTL is over."""
@@ -139,25 +181,28 @@ class Lease(ABC):
         """Retry an idempotent request during an outage. Raises `TimeoutError` at the deadline."""
         async with asyncio.timeout_at(deadline):
             while True:
-                self._sent_at = self._loop.time()
+                self._sent_at = self._now()
                 try:
                     return await request()
-                except OUTAGE:
-                    await asyncio.sleep(PAUSE_SECONDS)
+                except OUTAGE as error:
+                    await pause_after(error)
+
+    def _next_check(self) -> float:
+        return min(self._renewed_at + RENEW_AFTER * self._ttl - self._now(), _CHECK_SECONDS)
 
     def _start_renewing(self) -> None:
         self._renewing = self._loop.create_task(self._keep_alive())
 
     async def _keep_alive(self) -> None:
         try:
-            while True:
-                await asyncio.sleep(self._renewed_at + RENEW_AFTER * self._ttl - self._loop.time())
-                if self._loop.time() >= self._expires:
-                    raise TimeoutError
-                if not await self._retry(self._renew, self._expires):
-                    self._ended = "it has expired or was revoked"
-                    break
-                self._renewed_at = self._sent_at
+            while not (why := self._why_lost()):
+                if (seconds := self._next_check()) > _TIMER_SECONDS:
+                    await asyncio.sleep(seconds)
+                elif await self._retry(self._renew, self._loop.time() + self._expires - self._now()):
+                    self._renewed_at = self._sent_at
+                else:
+                    self._ended = self._why_lost() or "it has expired or was revoked"
+            self._ended = why
         except TimeoutError:
             self._ended = "it could not be renewed in time"
         except OarlockError as error:

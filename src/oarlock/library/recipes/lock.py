@@ -13,20 +13,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from oarlock.batteries.locks import Locks
-from oarlock.errors import OarlockError, RequestTimeout, UsageError
+from oarlock.errors import LockHeld, OarlockError, RequestTimeout, UsageError
 from oarlock.host.callbacks import call_async
 from oarlock.library.long_polls import EARLY
 from oarlock.library.recipes.leadership import is_interruption
-from oarlock.library.recipes.lease import ABANDON_SECONDS, RENEW_AFTER, Lease
-from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
-from oarlock.machine import encode_query
+from oarlock.library.recipes.lease import ABANDON_SECONDS, RENEW_AFTER, Handle, Lease
+from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS, pause_after
 from oarlock.machine.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
-
-if TYPE_CHECKING:
-    from oarlock.library.requests import Requests
 
 R = TypeVar("R")
 
@@ -40,17 +36,23 @@ class Lock(Lease):
     """
 
     def __init__(
-        self, table: Requests[Any], name: str, permits: int, ttl: float, timeout: float | None
+        self,
+        table: Handle,
+        name: str,
+        permits: int,
+        ttl: float,
+        timeout: float | None,
+        new_owner: Callable[[], str],
     ) -> None:
         """Called by `Replica`, for a lock in the built-in lock table or in a `Locks` collection."""
         if not isinstance(name, str) or len(name) > NAME_MAX:
             raise UsageError(f"the name of a lock must be a string of at most {NAME_MAX} characters")
         if type(permits) is not int or not 0 < permits <= OWNERS_MAX:
             raise UsageError(f"permits must be an integer from 1 to {OWNERS_MAX:,}, not {permits!r}")
-        super().__init__(f"the {'lock' if permits == 1 else 'semaphore'} {name!r}", ttl, timeout)
+        super().__init__(table, f"the {'lock' if permits == 1 else 'semaphore'} {name!r}", ttl, timeout)
         self.name = name
-        self.owner = table._access.new_owner()
-        self._table = table
+        self.owner = new_owner()
+        self._new_owner = new_owner
         self._kind: Any = LockTable if isinstance(table.machine, LockTable) else Locks
         self._permits = permits
 
@@ -62,7 +64,8 @@ class Lock(Lease):
         propagates.
 
         Raises:
-            RequestTimeout: An attempt to acquire the lock took longer than the lock's `timeout`.
+            LockHeld: Others held the lock for longer than the lock's `timeout`.
+            RequestTimeout: The cluster did not respond within that time.
         """
         while True:
             lock = self._another()
@@ -75,7 +78,7 @@ class Lock(Lease):
             await asyncio.sleep(PAUSE_SECONDS)
 
     def _another(self) -> Lock:
-        return Lock(self._table, self.name, self._permits, self._ttl, self._timeout)
+        return Lock(self._handle, self.name, self._permits, self._ttl, self._timeout, self._new_owner)
 
     async def _acquire(self, deadline: float) -> None:
         try:
@@ -86,47 +89,56 @@ class Lock(Lease):
             raise
 
     async def _wait_in_queue(self, deadline: float) -> int:
-        table, clock, waits = self._table, self._loop.time, self._timeout != 0
+        waits = self._timeout != 0
         options = (waits, self._permits) if self._kind is LockTable else (self._ttl if waits else 0.0,)
         while True:
-            sent_at, self._maybe_queued = clock(), True
-            seconds = self._request_seconds(table._timeout, deadline)
-            limited = table if seconds == table._timeout else table.within(seconds)
+            sent_at, self._maybe_queued, outage = self._now(), True, ""
             try:
-                token = await limited.submit(self._kind.acquire, self.name, self.owner, self._ttl, *options)
+                table = self._until(deadline)
+                token = await table.submit(self._kind.acquire, self.name, self.owner, self._ttl, *options)
             except OUTAGE as error:
-                why = str(error)
-                await asyncio.sleep(PAUSE_SECONDS)
+                outage = str(error)
+                await pause_after(error)
             else:
-                why, self._renewed_at = f"{self._what} is held by others", sent_at
-                self._maybe_queued = waits or token is not None
+                self._renewed_at, self._maybe_queued = sent_at, waits or token is not None
                 if token is None:
                     self._stale_grants = 0
                 elif not self._is_fresh:
-                    self._count_stale_grant(clock() - sent_at)
+                    self._count_stale_grant(self._now() - sent_at)
                 if token is None and waits:
-                    token = await self._await_turn(deadline)
+                    token, outage = await self._await_turn(deadline)
                 if token and self._is_fresh:  # a grant inherits the lease of the place in the wait queue
                     return int(token)
-            if clock() >= deadline:
-                raise RequestTimeout(self._timeout or 0.0, False, why)
+                if token:
+                    outage = f"{self._what} was granted too late for ttl={self._ttl:g}"
+            if self._loop.time() >= deadline:
+                kind = RequestTimeout if outage else LockHeld
+                raise kind(self._timeout or 0.0, False, outage or f"{self._what} is held by others")
 
-    async def _await_turn(self, deadline: float) -> int | None:
-        """Wait for the lock. Return its fencing token, or a false value if `acquire` has to be retried."""
-        table, turn = self._table, WAITING
-        call = encode_query(table.machine, self._kind.turn, (self.name, self.owner), {}, prefix=table._prefix)
+    async def _await_turn(self, deadline: float) -> tuple[int | None, str]:
+        """Wait for the lock.
+
+        Returns:
+            The fencing token, or a false value if `acquire` has to be retried; and the current outage, or "".
+        """
+        watch, turn, outage = self._handle.watch(self._kind.turn, self.name, self.owner), WAITING, ""
         interval = RENEW_AFTER * self._ttl
-        due = self._renewed_at + interval
-        # If the member ends a wait early, renew now, together with the other waiters.
-        while turn == WAITING and (now := self._loop.time()) < min(due - EARLY * interval, deadline):
-            turn = await wait_while_zero(table._access, call, min(due, deadline) - now)
-        return turn
+        while turn == WAITING:
+            due, left = self._renewed_at + interval - self._now(), deadline - self._loop.time()
+            if due <= EARLY * interval or left <= 0:  # after an early end, renew together with the others
+                break
+            try:
+                turn, outage = await watch.wait_while(WAITING, min(due, left)), ""
+            except OUTAGE as error:
+                outage = str(error)
+                await pause_after(error)
+        return turn, outage
 
     def _renew(self) -> Awaitable[bool]:
-        return self._table.submit(self._kind.renew, self.name, self.owner, self._ttl)
+        return self._handle.submit(self._kind.renew, self.name, self.owner, self._ttl)
 
-    async def _release(self, kind: type[BaseException] | None) -> None:
-        await self._leave(min(self._table._timeout, self._ttl))
+    async def _release(self, error: BaseException | None) -> None:
+        await self._leave(min(self._handle.timeout, self._ttl))
 
     async def _release_lost(self, completed: bool) -> bool:
         await self._leave(ABANDON_SECONDS)  # the cluster may still count this owner as the holder
@@ -135,6 +147,9 @@ class Lock(Lease):
     async def _leave(self, seconds: float) -> None:
         with suppress(TimeoutError, OarlockError):  # the lease then expires
             await self._retry(
-                lambda: self._table.submit(self._kind.release, self.name, self.owner),
+                lambda: self._handle.submit(self._kind.release, self.name, self.owner),
                 self._loop.time() + seconds,
             )
+
+
+ReplicaLock = Lock

@@ -9,14 +9,20 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Generic, TypeVar
+import logging
+import math
+from typing import Generic, TypeVar
 
-from oarlock.errors import Busy, OutcomeUnknown, RequestTimeout
+from oarlock.errors import Busy, OutcomeUnknown, RequestError, RequestTimeout
+from oarlock.host.clock import monotonic
 from oarlock.library.access import Access
-from oarlock.library.long_polls import ZERO, digest
+from oarlock.library.long_polls import digest
 from oarlock.machine.calls import decode_call
+from oarlock.machine.pydantic_models import encode_value
 
 R = TypeVar("R")
+
+_log = logging.getLogger("oarlock.library")
 
 OUTAGE = (RequestTimeout, OutcomeUnknown, Busy)
 """The transient errors after which watches, locks and queue jobs retry."""
@@ -24,6 +30,9 @@ PAUSE_SECONDS = 0.05
 """Delay before retrying after a transient error."""
 WAIT_SECONDS = 60.0
 """Long-poll timeout: how long a member holds a request before the caller sends a new one."""
+_WARNING_SECONDS = 60.0
+"""Recipes retry for ever, so a process logs the reason at most once in this period."""
+_warned_at = -math.inf
 
 
 class Watch(Generic[R]):
@@ -36,6 +45,7 @@ class Watch(Generic[R]):
     def __init__(self, access: Access, call: bytes) -> None:
         self._access = access
         self._call = call
+        self._decode = access.methods.decoder(decode_call(call).name)
         self._encoded: bytes | None = None
 
     def __aiter__(self) -> Watch[R]:
@@ -45,6 +55,7 @@ class Watch(Generic[R]):
         """Wait for the next result, however long an outage lasts.
 
         Raises:
+            Busy: Too many callers are waiting. The message names the limit.
             Stopped: The replica or the client has stopped.
             Exception: Any exception that the query raises. The next iteration runs the query again.
         """
@@ -55,23 +66,54 @@ class Watch(Generic[R]):
                 encoded = await access.wait(
                     call, b"" if before is None else digest(before), False, WAIT_SECONDS
                 )
-            except OUTAGE:
-                await asyncio.sleep(PAUSE_SECONDS)
+            except OUTAGE as error:
+                if isinstance(error, Busy) and error._lasting:
+                    raise
+                await pause_after(error)
                 continue
             if encoded is None or self._encoded is not before:  # another task has consumed the change
                 continue
             self._encoded = encoded
-            result: R = access.methods.decoder(decode_call(call).name)(encoded)
+            result: R = self._decode(encoded)
             # Another member may encode an equal result differently, such as a set.
-            if before is None or result != access.methods.decoder(decode_call(call).name)(before):
+            if before is None or result != self._decode(before):
                 return result
 
+    async def wait_while(self, value: R, timeout: float, *, claim: bool = False) -> R:
+        """Wait until the query's result differs from `value`, and return it. On timeout, return `value`.
 
-async def wait_while_zero(access: Access, call: bytes, seconds: float, *, rationed: bool = False) -> Any:
-    """Wait up to `seconds` for a query to return something other than 0, and return its result."""
-    try:
-        encoded = await access.wait(call, ZERO, rationed, min(max(seconds, 0.001), WAIT_SECONDS))
-    except OUTAGE:
-        await asyncio.sleep(PAUSE_SECONDS)
-        return 0
-    return 0 if encoded is None else access.methods.decoder(decode_call(call).name)(encoded)
+        Locks and queue workers are built on this call and `submit`. The result includes this client's own
+        commands. The call does not affect the iteration.
+
+        Args:
+            timeout: The timeout in seconds. One of 5 seconds or more may end up to half a second early.
+            claim: The result counts available items, of which the caller will try to take one with a command.
+                Only that many callers are woken, perhaps just before an item is committed.
+
+        Raises:
+            RequestTimeout, Busy, Stopped: See `Replica.query`.
+        """
+        clock, known = asyncio.get_running_loop().time, digest(encode_value(value))
+        deadline = clock() + timeout
+        while True:
+            left = max(deadline - clock(), 0.001)
+            encoded = await self._access.wait(self._call, known, claim, min(left, WAIT_SECONDS))
+            if encoded is not None:
+                result: R = self._decode(encoded)
+                if result != value:
+                    return result
+                known = digest(encoded)  # the member encodes an equal value differently
+            elif left <= WAIT_SECONDS:
+                return value
+
+
+QueryWatch = Watch
+
+
+async def pause_after(error: RequestError) -> None:
+    """Pause before a retry, and log the reason unless one was logged recently."""
+    global _warned_at
+    if monotonic() >= _warned_at + _WARNING_SECONDS:
+        _warned_at = monotonic()
+        _log.warning("a lock, worker or watch keeps trying: %s", error)
+    await asyncio.sleep(PAUSE_SECONDS)

@@ -37,6 +37,10 @@ class RemoteAccess(LinkAccess[FailoverLink]):
     async def start(self) -> None:
         await self._connect(self._timeout)
 
+    def outage(self) -> str:
+        link = self.link
+        return link.obstacle() if link is not None and link.in_outage else ""
+
     def applied_index(self) -> int:
         self.check()
         link = self.link

@@ -175,13 +175,21 @@ class ObservedMachine:
     def _note(self, parts: _Parts, results: list[Any], given: list[Any]) -> None:
         """Check the results of the sub-batch that was just applied."""
         some, index = parts.popleft()
-        self._checker.applied(self._name, some, given)
+        self._checker.applied(self._name, some, list(map(self._decoded, some, given)))
         results += given
         if index % self._every == 0:
             self._checker.state(self._name, index, some[-1] if some else None, self.machine)
         self._half_way = bool(parts)
         if not parts:
             self._on_applied(index)
+
+    def _decoded(self, command: Command, result: Any) -> Any:
+        """Decode the result for a remote caller, which the other members have in decoded form."""
+        call, machine = command.request, self.machine
+        if not (isinstance(call, Call) and isinstance(result, bytes) and isinstance(machine, MachineAdapter)):
+            return result
+        found = machine.commands.by_name.get(call.name)
+        return msgspec.msgpack.decode(result) if found is None else found.spec.decode_result(result)
 
     def _cuts(self, commands: Sequence[Command], applied_index: int) -> Iterable[tuple[int, int]]:
         """Yield the points at which to split a batch to compare states, as (command count, log index)."""

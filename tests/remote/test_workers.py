@@ -1,0 +1,140 @@
+"""Workers stop gracefully, and survive bad items."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import signal
+import subprocess
+import sys
+from contextlib import nullcontext
+
+import pytest
+
+import oarlock
+from oarlock.batteries import Queue
+from tests.polling import PATIENCE
+
+LONG = 3600.0
+Old, New = enum.Enum("Old", "OAR"), enum.Enum("New", "OAR SAIL")
+
+
+async def test_an_unreadable_item_fails_like_any_other_and_stays_whole(members, caplog):
+    replica, seen = await members.start(kind=Queue[New]), []
+    for item in (New.SAIL, New.OAR):
+        await replica.submit(Queue.put, item)
+
+    async def handle(job):
+        seen.append(job.item)
+
+    await members.connect(kind=Queue[Old]).take(timeout=0, attempts=2, retry_delay=0).run(handle)
+    assert (seen, await replica.query(Queue.dead_letters)) == ([Old.OAR], [New.SAIL])
+    assert caplog.text.count("cannot read the item") == 2
+
+
+async def test_the_last_attempt_is_buried_at_once_and_a_cancelled_future_ends_no_worker(members):
+    replica = await members.start(kind=Queue[str])
+    await replica.submit(Queue.put, "x")
+
+    async def handle(job):
+        raise asyncio.CancelledError
+
+    await asyncio.wait(
+        [worker := asyncio.create_task(replica.take(timeout=0, attempts=1, retry_delay=LONG).run(handle))]
+    )
+    assert not worker.cancelled()
+    assert await replica.query(Queue.dead_letters) == ["x"]
+
+
+async def test_stop_finishes_the_current_item_and_wakes_idle_workers(members):
+    replica = await members.start(kind=Queue[str])
+    worker = members.connect(kind=Queue[str]).take()
+
+    async def handle(job):
+        await asyncio.to_thread(worker.stop)
+        await replica.submit(Queue.put, "second")
+
+    running = asyncio.gather(worker.run(handle), worker.run(handle))
+    await members.until_waiting(2)
+    await replica.submit(Queue.put, "first")
+    await asyncio.wait_for(running, PATIENCE / 2)
+    task = await replica.submit(Queue.get)
+    assert (task.item, task.attempt, await replica.query(Queue.size)) == ("second", 1, 1)
+
+
+@pytest.mark.parametrize("late", [False, True])
+async def test_a_lost_acknowledgement_is_unknown_only_after_the_ttl(members, late):
+    replica = await members.start(kind=Queue[str])
+    await replica.submit(Queue.put, "x")
+
+    async def lose_the_response(*call):
+        del replica._access.submit
+        await replica._access.submit(*call)
+        job._renewed_at -= late * LONG
+        raise oarlock.OutcomeUnknown
+
+    with pytest.raises(oarlock.OutcomeUnknown, match="handed out again") if late else nullcontext():
+        async with replica.take(ttl=LONG) as job:
+            replica._access.submit = lose_the_response
+    assert await replica.query(Queue.size) == 0
+
+
+WORKER = """
+import asyncio, signal, sys
+import oarlock, oarlock.sync
+from oarlock.batteries import Queue
+
+def handle(job):
+    signal.raise_signal(signal.SIGTERM)
+    print("finished", job.item)
+
+async def handle_async(job):
+    handle(job)
+
+def leave(number, frame):
+    signal.signal(number, signal.SIG_DFL)
+    raise RuntimeError("shutting down")
+
+_, url, way = sys.argv
+client = (oarlock if way == "asyncio" else oarlock.sync).connect(Queue[str], url, request_timeout=60)
+worker = client.take(attempts=1)
+handlers = {"stop": lambda *_: worker.stop(), "exit": lambda *_: sys.exit(), "raise": leave}
+signal.signal(signal.SIGTERM, handlers.get(way, signal.SIG_DFL))
+asyncio.run(worker.run(handle_async)) if way == "asyncio" else worker.run(handle)
+"""
+
+
+async def start_worker(members, way):
+    arguments = sys.executable, "-c", WORKER, members.urls["a"], way
+    return await asyncio.create_subprocess_exec(*arguments, stdout=subprocess.PIPE)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("way", "code", "finishes"),
+    [
+        ("default", -15, True),
+        ("asyncio", -15, True),
+        ("stop", 0, True),
+        ("exit", 0, False),
+        ("raise", 1, False),
+    ],
+)
+async def test_sigterm_costs_no_attempt(members, way, code, finishes):
+    replica = await members.start(kind=Queue[str])
+    for item in "xy":
+        await replica.submit(Queue.put, item)
+    worker = await start_worker(members, way)
+    assert ((await worker.communicate())[0], worker.returncode) == (b"finished x\n" * finishes, code)
+    task = await replica.submit(Queue.get)
+    assert (task.item, task.attempt, await replica.query(Queue.size)) == ("xy"[finishes], 1, 2 - finishes)
+
+
+@pytest.mark.processes
+async def test_sigterm_ends_an_idle_worker(members):
+    await members.start(kind=Queue[str])
+    worker = await start_worker(members, "default")
+    await members.until_waiting(1)
+    worker.terminate()
+    await asyncio.wait_for(worker.communicate(), PATIENCE / 2)
+    assert worker.returncode == -signal.SIGTERM
