@@ -17,6 +17,7 @@ from oarlock.client import Election as AsyncElection
 from oarlock.client import LeaseLost, txn
 from oarlock.client import Watch as AsyncWatch
 from oarlock.errors import RequestTimeout, UsageError
+from oarlock.host import clock
 from oarlock.rpc.grpc import RpcError
 from oarlock.sync import Client, Election, Watch
 from tests.polling import PATIENCE
@@ -123,6 +124,32 @@ def test_a_lease_that_may_have_expired_counts_as_lost(client: Client) -> None:
         with pytest.raises(LeaseLost, match="in time"):
             lease.check()
     assert client.get("k").kvs == []
+
+
+def test_a_lock_is_lost_after_a_suspend_that_outlasts_it(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lost = threading.Event()
+    lock = client.lock("l", ttl=3000, on_lost=lost.set).__enter__()
+    monkeypatch.setattr(clock, "_suspended", clock.suspended() + 100)
+    lock.check()
+    monkeypatch.setattr(clock, "_suspended", clock.suspended() + 3000)
+    with pytest.raises(LeaseLost):
+        lock.check()
+    assert lost.wait(PATIENCE)
+
+
+def test_a_job_that_would_never_run_is_refused(client: Client) -> None:
+    async def coroutine(_: object) -> None:
+        pass
+
+    def generator(_: object) -> Iterator[None]:
+        yield
+
+    for job in (coroutine, generator, lambda _: coroutine(None)):
+        with pytest.raises(UsageError, match="would never run"):
+            client.election("e").run(job)
+    assert client.leases() == []
 
 
 def test_a_leader_can_be_elected_and_observed(client: Client) -> None:

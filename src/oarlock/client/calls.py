@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl as tls
+import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
 from typing import Any, TypeVar
@@ -15,11 +16,11 @@ from typing import Any, TypeVar
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
-from oarlock.client.endpoints import Endpoint, parse
+from oarlock.client.connections import Pool
+from oarlock.client.endpoints import parse
 from oarlock.client.login import Login, Token
 from oarlock.client.retry import RetryDecision, classify
-from oarlock.errors import OutcomeUnknown, RequestTimeout, UsageError
-from oarlock.host import LoopAffinity
+from oarlock.errors import OutcomeUnknown, RequestTimeout
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, ClientStream, RpcError, StatusCode
 
@@ -50,16 +51,14 @@ class Calls:
         password: str = "",
         token: str = "",
     ) -> None:
-        self._endpoints = [
-            Endpoint(address, ssl, dial_timeout) for address in parse(endpoints, ssl is not None)
-        ]
-        self._own_loop: LoopAffinity | None = None
-        """The event loop that uses the connections."""
-        self._closed = False
-        self._current = 0
+        # Without retries there is no failover, so a child must not choose an endpoint that may be down.
+        self._pool = Pool(parse(endpoints, ssl is not None), ssl, dial_timeout, spread=retry)
+        weakref.finalize(self, self._pool.abort).atexit = False
         self._timeout = timeout
         self._retry = retry
         self._login = Login(user, password, token)
+        self._abandoned: list[int] = []
+        """The leases that this client failed to renew or revoke, which may still exist after an outage."""
 
     async def call(
         self,
@@ -92,29 +91,6 @@ class Calls:
         request, response = messages_of(method)
         return await self.call(method, request(**fields), response, write=write, timeout=timeout)
 
-    def _bind_loop(self) -> LoopAffinity:
-        """Bind the client to the running event loop, discarding any connections of a loop that has stopped.
-
-        Raises:
-            UsageError: The client is in use on another event loop that is still running.
-        """
-        own = self._own_loop
-        if own is not None:
-            if own.is_here:
-                return own
-            if own.runs:
-                own.check()
-            self._endpoints = [endpoint.unconnected() for endpoint in self._endpoints]
-            self._login.forget_loop()
-        self._own_loop = LoopAffinity("this Client", "client.get(…)", "make another Client here")
-        return self._own_loop
-
-    def _check_open(self) -> None:
-        """Raise `UsageError` if the client is closed or in use on another event loop."""
-        self._bind_loop()
-        if self._closed:
-            raise UsageError("this Client was closed: create a new one")
-
     async def _unary(self, path: str, data: bytes, write: bool, timeout: float | None) -> bytes:
         async def attempt(channel: Channel, token: Token, seconds: float) -> bytes:
             return await channel.unary(path, data, timeout=seconds, metadata=token)
@@ -123,7 +99,9 @@ class Calls:
 
     async def _with_retries(self, attempt: Attempt[Result], write: bool, timeout: float | None) -> Result:
         """Retry until an attempt succeeds, a retry would be unsafe, or the timeout expires."""
-        self._check_open()
+        pool = self._pool
+        connections = pool.here()
+        count = len(connections.endpoints)
         seconds = self._timeout if timeout is None else timeout
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
@@ -131,21 +109,25 @@ class Calls:
         failures = logins = 0
         last: RpcError | None = None
         while (left := deadline - loop.time()) > 0:
-            number = self._current
+            number = pool.current
             token = self._login.token
+            connections.calls += 1
             try:
-                channel = await self._endpoints[number].channel(left)
+                channel = await connections.endpoints[number].channel(left)
                 left = max(deadline - loop.time(), 0.001)
                 if self._login.needed:
                     logins += 1
-                    await self._login.renew(channel, left)
-                    token, left = self._login.token, max(deadline - loop.time(), 0.001)
+                    await self._login.renew(channel, left, connections.logging_in)
+                    left = max(deadline - loop.time(), 0.001)
+                token = self._login.token
                 # A read leaves time for the other endpoints, in case this one hangs. A write does not: timing
                 # out early would only turn a slow response into an unknown outcome.
-                share = left if write else min(left, seconds / len(self._endpoints))
+                share = left if write else min(left, seconds / count)
                 return await attempt(channel, token, share)
             except RpcError as error:
                 last = error
+            finally:
+                connections.calls -= 1
             decision = classify(last, write=write)
             if decision is RetryDecision.LOG_IN and self._login.has_user and logins < LOGINS_MAX:
                 self._login.invalidate(token)
@@ -154,12 +136,12 @@ class Calls:
                 decision is RetryDecision.RETRY and not self._retry
             ):
                 raise last
-            if self._current == number:
-                self._current = (number + 1) % len(self._endpoints)
+            if pool.current == number:
+                pool.current = (number + 1) % count
             if decision is RetryDecision.UNKNOWN:
                 raise OutcomeUnknown(f"the request may or may not have been applied: {last}") from last
             failures += 1
-            if failures % len(self._endpoints) == 0:
+            if failures % count == 0:
                 await asyncio.sleep(min(backoff, max(deadline - loop.time(), 0)))
                 backoff = min(2 * backoff, BACKOFF_MAX)
         expired = RequestTimeout(seconds, outcome_unknown=False)

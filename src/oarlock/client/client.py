@@ -17,10 +17,10 @@ class Client(Locks, Elections, Cluster, Auth, Maintenance):
     """A client for the whole etcd v3 API.
 
     The client uses one endpoint until it fails, then fails over to the next. The client connects lazily, with
-    at most one connection per endpoint. Any number of calls may run concurrently.
+    at most one connection per endpoint and event loop. Any number of calls may run concurrently.
 
-    A client works on one event loop at a time, and can be reused in a later `asyncio.run`. Each thread needs
-    its own client.
+    Threads, event loops and forked children can share a client. A watch, lease or lock belongs to the event
+    loop that entered it.
 
     Args:
         endpoints: `host:port` or URLs, in a list or separated by commas. `unix:///path` is a Unix socket.
@@ -49,10 +49,5 @@ class Client(Locks, Elections, Cluster, Auth, Maintenance):
         await self.close()
 
     async def close(self) -> None:
-        """Close all connections. In-flight calls fail. Idempotent."""
-        if self._closed:
-            return
-        self._bind_loop()
-        self._closed = True
-        for endpoint in self._endpoints:
-            await endpoint.close()
+        """Close all connections of this process. In-flight calls fail. Idempotent."""
+        await self._pool.close()

@@ -100,11 +100,10 @@ class Cluster(Calls):
             RpcError: "etcdserver: not leader" if the leader is not among the endpoints, or the leader's error
                 if it rejects the transfer.
         """
-        self._check_open()
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (self._timeout if timeout is None else timeout)
         problem = RpcError(StatusCode.FAILED_PRECONDITION, NOT_LEADER)
-        for endpoint in self._endpoints:
+        for endpoint in self._pool.here().endpoints:
             try:
                 return MoveLeaderResponse(await self._transfer_leadership(endpoint, target, deadline))
             except RpcError as error:
@@ -121,7 +120,7 @@ class Cluster(Calls):
         loop = asyncio.get_running_loop()
         channel = await endpoint.channel(deadline - loop.time())
         if self._login.needed:
-            await self._login.renew(channel, deadline - loop.time())
+            await self._login.renew(channel, deadline - loop.time(), self._pool.here().logging_in)
 
         async def ask(method: str, request: Message) -> bytes:
             path, data = f"/etcdserverpb.Maintenance/{method}", request.SerializeToString()

@@ -65,9 +65,11 @@ class Address:
 
     def channel(self, ssl: tls.SSLContext | None, limits: Limits | None = None) -> Channel:
         """Return an unconnected channel. Without `ssl`, TLS trusts the system's CAs."""
-        if self.secure and ssl is None:
-            ssl = client_context(Certificates(), PROTOCOLS)
-        return Channel(self.host, self.port, ssl=ssl if self.secure else None, limits=limits)
+        return Channel(self.host, self.port, ssl=self.context(ssl), limits=limits)
+
+    def context(self, ssl: tls.SSLContext | None) -> tls.SSLContext | None:
+        """Return the TLS context for this address, or None if it does not use TLS."""
+        return (ssl or client_context(Certificates(), PROTOCOLS)) if self.secure else None
 
 
 class Endpoint:
@@ -75,7 +77,7 @@ class Endpoint:
 
     def __init__(self, address: Address, ssl: tls.SSLContext | None, dial_timeout: float) -> None:
         self.address = address
-        self._ssl = ssl
+        self._ssl = ssl = address.context(ssl)  # once, because loading the CAs is slow
         self._dial_timeout = dial_timeout
         self._channel = address.channel(ssl, LIMITS)
         self._attempt: asyncio.Task[str] | None = None
@@ -114,6 +116,13 @@ class Endpoint:
             self._attempt.cancel()
             await asyncio.wait([self._attempt])
         await self._channel.close()
+
+    def abort(self) -> None:
+        """Like `close`, but without waiting."""
+        self._closed = True
+        if self._attempt is not None:
+            self._attempt.cancel()
+        self._channel.abort()
 
     async def _connect(self) -> str:
         """Connect to the server. Return "" on success, or an error message on failure."""

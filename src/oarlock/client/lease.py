@@ -14,6 +14,7 @@ revoked and the key deleted. If the lease cannot be renewed in time, the block i
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any
@@ -21,11 +22,24 @@ from typing import Any
 from oarlock.client.calls import Calls
 from oarlock.client.errors import LeaseLost
 from oarlock.client.results import LeaseGrantResponse, LeaseTimeToLiveResponse, header
-from oarlock.errors import OarlockError
+from oarlock.errors import OarlockError, UsageError
 from oarlock.host import LoopAffinity
+from oarlock.host.clock import suspended
 
 RENEWALS_PER_TTL = 3
 """Renewing three times per TTL, as Go's client does, tolerates two consecutive failed renewals."""
+SUSPEND_POLL_SECONDS = 0.5
+"""How soon a lease notices that the machine was suspended, during which timers stand still."""
+
+
+def _now() -> float:
+    """Return the time on a clock that, like the server's, continues while this machine is suspended."""
+    return asyncio.get_running_loop().time() + suspended()
+
+
+async def _sleep_until(time: float) -> None:
+    while (left := time - _now()) > 0:  # noqa: ASYNC110 (no event reports a suspend)
+        await asyncio.sleep(min(left, SUSPEND_POLL_SECONDS))
 
 
 class Lease:
@@ -36,48 +50,73 @@ class Lease:
     Attributes:
         id: The lease's ID. `Client.put(…, lease=id)` attaches a key to the lease.
         ttl: Seconds after which the lease expires unless it is renewed.
-        expires: The time at which the lease expires unless it is renewed, on the event loop's clock
-            (`loop.time()`).
     """
 
     def __init__(self, calls: Leases, ttl: int, lease_id: int) -> None:
         self._calls = calls
         self._ours = not lease_id
         self._lost: LeaseLost | None = None
-        self.expires = 0.0
+        self._entered = threading.Lock()
+        """Held during the block. Nothing waits for it."""
+        self._deadline = 0.0
         self.id = lease_id
         self.ttl = ttl
 
+    @property
+    def expires(self) -> float:
+        """When the lease expires unless it is renewed, on the event loop's clock (`loop.time()`)."""
+        return self._deadline - suspended()
+
+    @expires.setter
+    def expires(self, time: float) -> None:
+        self._deadline = time + suspended()
+
     async def __aenter__(self) -> Lease:
         """Grant or renew the lease. Raises `LeaseLost` if the lease to renew no longer exists."""
-        self._own_loop = LoopAffinity("this lease", "client.lease_revoke(lease.id)", "create another one")
-        loop = asyncio.get_running_loop()
-        began = loop.time()
-        if self._ours:
-            granted = await self._calls.lease_grant(self.ttl)
-            self.id, self.ttl = granted.id, granted.ttl
-            await self._calls._revoke_abandoned()
-            if loop.time() - began > self.ttl / RENEWALS_PER_TTL:
-                began = loop.time()  # the grant was slow, so the server's TTL may have started much later
-                self.ttl = await self._calls.lease_renew(self.id)
-        else:
-            self.ttl = await self._calls.lease_renew(self.id)
-        # Conservative: the server's TTL started after the request was sent.
-        self.expires = began + self.ttl
-        self._body = asyncio.current_task()
-        self._cancels_before = self._body.cancelling() if self._body else 0
-        self._guards: list[asyncio.Task[None]] = []
-        self._guard(self._keep_alive())
+        if not self._entered.acquire(blocking=False):
+            raise UsageError("this Lease is in use: each `async with` block needs another one")
+        try:
+            await self._begin()
+        except BaseException:
+            self._entered.release()
+            raise
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._own_loop.check()
+        try:
+            await self._end(kind)
+        finally:
+            self._entered.release()
+
+    async def _begin(self) -> None:
+        self._lost = None
+        self._own_loop = LoopAffinity("this lease", "client.lease_revoke(lease.id)", "create another one")
+        began = _now()
+        if self._ours:
+            granted = await self._calls.lease_grant(self.ttl)
+            self.id, self.ttl = granted.id, granted.ttl
+            await self._calls._revoke_abandoned()
+            if _now() - began > self.ttl / RENEWALS_PER_TTL:
+                began = _now()  # the grant was slow, so the server's TTL may have started much later
+                self.ttl = await self._calls.lease_renew(self.id)
+        else:
+            self.ttl = await self._calls.lease_renew(self.id)
+        # Conservative: the server's TTL started after the request was sent.
+        self._deadline = began + self.ttl
+        self._body = asyncio.current_task()
+        self._cancels_before = self._body.cancelling() if self._body else 0
+        self._guards: list[asyncio.Task[None]] = []
+        self._guard(self._keep_alive())
+        self._guard(self._notice_suspends())
+
+    async def _end(self, kind: type[BaseException] | None) -> None:
         for guard in self._guards:
             guard.cancel()
         await asyncio.wait(self._guards)
         if self._lost is not None:
             if self._ours:
-                self._calls._abandoned += (self.id,)
+                self._calls._abandoned.append(self.id)
             # As in `asyncio.timeout`: only this lease's own cancellation is converted to an error.
             still = self._body.uncancel() if self._body else 0
             cancelled = kind is not None and issubclass(kind, asyncio.CancelledError)
@@ -87,7 +126,7 @@ class Lease:
             try:
                 await self._calls.lease_revoke(self.id)
             except OarlockError:
-                self._calls._abandoned += (self.id,)
+                self._calls._abandoned.append(self.id)
 
     def _guard(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a background task that monitors the lease until the `async with` block exits."""
@@ -103,15 +142,21 @@ class Lease:
         if self._body is not None:
             self._body.cancel()
 
+    async def _notice_suspends(self) -> None:
+        """Lose the lease if it expires during a suspend, which the timeout of a renewal does not count."""
+        # Slightly late, so that a renewal that times out reports its own error.
+        while _now() < (limit := self._deadline + SUSPEND_POLL_SECONDS):
+            await _sleep_until(limit)
+        self._lose(LeaseLost(f"lease {self.id:x} could not be renewed in time"))
+
     async def _keep_alive(self) -> None:
         """Renew the lease until it is lost."""
-        loop = asyncio.get_running_loop()
         try:
             while True:
-                await asyncio.sleep(self.ttl / RENEWALS_PER_TTL)
-                began = loop.time()
-                self.ttl = await self._calls.lease_renew(self.id, timeout=max(self.expires - began, 0))
-                self.expires = began + self.ttl
+                await _sleep_until(self._deadline - self.ttl + self.ttl / RENEWALS_PER_TTL)
+                began = _now()
+                self.ttl = await self._calls.lease_renew(self.id, timeout=max(self._deadline - began, 0))
+                self._deadline = began + self.ttl
         except LeaseLost as error:
             self._lose(error)
         except OarlockError as error:
@@ -125,12 +170,6 @@ class Leases(Calls):
 
     `lease` and `lease_keep_alive` renew a lease in the background. The `lease_grant` and `lease_renew`
     methods are for programs that renew their leases themselves.
-    """
-
-    _abandoned: tuple[int, ...] = ()
-    """The leases that this client failed to renew or revoke.
-
-    The abandoned leases may still exist on the server after an outage.
     """
 
     def lease(self, ttl: int) -> Lease:
@@ -204,7 +243,7 @@ class Leases(Calls):
 
     async def _revoke_abandoned(self) -> None:
         """Revoke the leases that this client lost in an outage, instead of waiting for them to expire."""
-        abandoned, self._abandoned = self._abandoned, ()
-        for lease_id in abandoned:
-            with suppress(OarlockError):  # the lease has expired, or will
-                await self.lease_revoke(lease_id)
+        for _ in range(len(self._abandoned)):
+            # The lease has expired, or will; or another thread has taken it from the list.
+            with suppress(OarlockError, IndexError):
+                await self.lease_revoke(self._abandoned.pop())

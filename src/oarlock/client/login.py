@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from oarlock.host.clock import monotonic
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError
 
@@ -22,6 +23,8 @@ Token = tuple[tuple[str, str | bytes], ...]
 class Login:
     """A user name and password, and the token that the server issued for that user.
 
+    All event loops share the token. A race between them costs at most another login.
+
     Attributes:
         token: The token to send with every call, as gRPC metadata; empty if there is none.
         needed: Whether the client must log in before the next call.
@@ -29,19 +32,18 @@ class Login:
 
     def __init__(self, user: str, password: str, token: str = "") -> None:
         self._request = rpc_pb2.AuthenticateRequest(name=user, password=password).SerializeToString()
-        self._lock = asyncio.Lock()
         self._since = 0.0
         self.has_user = bool(user)
         self.needed = self.has_user
         self.token: Token = (("token", token),) if token else ()
 
-    async def renew(self, channel: Channel, timeout: float) -> None:
-        """Log in; concurrent calls share one login, because password checks are expensive.
+    async def renew(self, channel: Channel, timeout: float, turn: asyncio.Lock) -> None:
+        """Log in; calls with the same `turn` share one login, because password checks are expensive.
 
         Raises:
             RpcError: The server rejects the login.
         """
-        async with self._lock:
+        async with turn:
             if not self.needed:
                 return
             try:
@@ -52,12 +54,8 @@ class Login:
                     # The call that needs the token has not been sent yet.
                     raise RpcError(error.code, error.message, not_processed=True) from None
                 self.token = ()  # this server requires no login
-            self._since = asyncio.get_running_loop().time()
+            self._since = monotonic()
             self.needed = False
-
-    def forget_loop(self) -> None:
-        """Create a new login mutex for a new event loop: an interrupted login may hold the old mutex."""
-        self._lock = asyncio.Lock()
 
     def invalidate(self, token: Token) -> None:
         """Record that the server rejected this token."""
@@ -66,5 +64,5 @@ class Login:
 
     def refresh_for_stream(self) -> None:
         """Schedule a new login if the token is too old for opening a stream."""
-        if self.has_user and asyncio.get_running_loop().time() - self._since > STREAM_TOKEN_SECONDS:
+        if self.has_user and monotonic() - self._since > STREAM_TOKEN_SECONDS:
             self.needed = True

@@ -21,7 +21,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import Any, Literal, Unpack
 
 import msgspec
@@ -75,6 +76,8 @@ class Watch:
         self._stream: ClientStream | None = None
         self._own_loop: LoopAffinity | None = None
         """The event loop that the stream uses."""
+        self._cancel_stream: Callable[[], None]
+        """Cancels the stream from another event loop."""
         self._id = 0
         self._events: deque[Event] = deque()
         """Events that were received but not returned yet."""
@@ -115,6 +118,7 @@ class Watch:
             ClusterRestored: The cluster has lost the history that the watch was following.
             RpcError: The server rejects the watch, for example because the user may not read these keys.
         """
+        self._claim()
         while not self._events:
             self._events.extend((await self._receive()).events)
         return self._events.popleft()
@@ -142,11 +146,24 @@ class Watch:
 
         Raises `UsageError` if another event loop is using the watch.
         """
-        if self._stream is not None and self._calls._bind_loop() is not self._own_loop:
-            self._stream = None
+        self._claim()
         return self._stream
 
+    def _claim(self) -> None:
+        """Move the watch to the running loop. Raises `UsageError` if its previous loop is still running."""
+        if self._own_loop is not None:
+            if self._own_loop.is_here:
+                return
+            if self._own_loop.runs:
+                self._own_loop.check()
+        self._own_loop = LoopAffinity("this watch", "anext(watch)", "start another watch here")
+        if self._stream is not None:
+            self._stream = None
+            self._cancel_stream()
+
     async def _begin(self) -> None:
+        self._claim()
+        connections = self._calls._pool.here()
         request = rpc_pb2.WatchRequest(create_request=self._request)
         stream, created = await self._calls._open_stream(
             "Watch/Watch", request, rpc_pb2.WatchResponse, _WITH_LEADER
@@ -156,11 +173,12 @@ class Watch:
                 raise _reason(created)
             if self._seen:
                 await self._check_history()
+            self._claim()
         except BaseException:
             stream.cancel()
             raise
         self._stream, self._id = stream, created.watch_id
-        self._own_loop = self._calls._bind_loop()
+        self._cancel_stream = partial(connections.soon, stream.cancel)
         self._partial.clear()
         self._cluster_id = self._cluster_id or created.header.cluster_id
         if not self._request.start_revision:

@@ -5,17 +5,16 @@ The client's methods are documented in `oarlock.client.Client`.
 
 from __future__ import annotations
 
-import os
 import ssl as tls
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from functools import partial
 from typing import TypeVar
 
 from oarlock.client import Client as AsyncClient
 from oarlock.client import KeyValue
 from oarlock.client.election import PAUSE_SECONDS, OutageTracker
 from oarlock.client.keys import Key
+from oarlock.host.callbacks import call_blocking, require_blocking
 from oarlock.sync.background import makes, wait, waits
 from oarlock.sync.held import OnLost
 from oarlock.sync.lease import INSTEAD, Leadership, Lease, Lock
@@ -50,8 +49,7 @@ class Client:
         password: str = "",
         token: str = "",
     ) -> None:
-        self._make = partial(
-            AsyncClient,
+        self._client = AsyncClient(
             endpoints,
             timeout=timeout,
             dial_timeout=dial_timeout,
@@ -61,9 +59,7 @@ class Client:
             password=password,
             token=token,
         )
-        self._client = self._make()
         self._timeout = timeout
-        self._process = os.getpid()
 
     def __enter__(self) -> Client:
         return self
@@ -72,9 +68,6 @@ class Client:
         self.close()
 
     def _asynchronous(self) -> AsyncClient:
-        """Return this process's asynchronous client. Only the background thread calls this method."""
-        if self._process != os.getpid() and not self._client._closed:
-            self._client, self._process = self._make(), os.getpid()
         return self._client
 
     close = waits(AsyncClient.close)
@@ -216,12 +209,13 @@ class Election:
 
             client.election("scheduler").run(schedule, value="host-7:8080", ttl=10)
         """
+        require_blocking(job, INSTEAD)
         outages = OutageTracker(self._name)
         while True:
             try:
                 with self.campaign(value, ttl=ttl, on_lost=on_lost) as leadership:
                     outages.over()
-                    return job(leadership)
+                    return call_blocking(job, leadership)
             except Exception as error:
                 if not outages.explain(error):
                     raise

@@ -164,6 +164,14 @@ class Channel:
         self._reason = "the channel was closed"
         self._wheel.close()
 
+    def abort(self) -> None:
+        """Like `close`, but without waiting. The socket is closed in the loop's next iteration."""
+        self._fail_waiting("the channel was closed")
+        if self._connection is not None and self._shell is not None:
+            self._connection.connection_lost("the channel was closed")
+            self._shell.abort()
+        self._wheel.close()
+
     async def _drop(self) -> None:
         if self._connection is not None and self._shell is not None:
             gone = self._gone
