@@ -16,6 +16,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.host import read_text
 from oarlock.host.addresses import Address, advertised_urls, is_loopback, parse_peer_url
+from oarlock.library.config_files import ClientFile, ConfigPath, MemberFile, read_file
 from oarlock.tls import Certificates
 
 TOKEN_LENGTHS = range(16, 1025)
@@ -24,8 +25,17 @@ _COMMENT = re.compile(r"\ufeff?\s*(#|(;+|//+|--)(\s|$))")
 """The start of a comment line. Concatenated files may have a byte-order mark on any line."""
 
 
-def read_tokens(path: str) -> list[str]:
-    """Return the lines of a token file, without blank lines and comment lines. Raises `UsageError`."""
+def read_tokens(path: str, key: str = "") -> list[str]:
+    """Return the lines of a token file, without blank lines and comment lines. Raises `UsageError`.
+
+    Args:
+        key: For a `ConfigPath`: the list of tokens in a member's file, or "" for a client's file.
+    """
+    if isinstance(path, ConfigPath):
+        listed = getattr(read_file(path, MemberFile), key) if key else [read_file(path, ClientFile).token]
+        if any(len(token) not in TOKEN_LENGTHS for token in listed):
+            raise UsageError(f"{path}: a token has {TOKEN_LENGTHS[0]} to {TOKEN_LENGTHS[-1]} characters")
+        return listed
     lines = [line.strip() for line in read_text(path).splitlines()]
     tokens = [line for line in lines if line and not _COMMENT.match(line)]
     if not tokens:
@@ -43,6 +53,8 @@ def read_tokens(path: str) -> list[str]:
 
 def absolute(path: Path | str | None) -> str:
     """Return the absolute form of a path, which stays valid after `os.chdir`, or "" for None."""
+    if isinstance(path, ConfigPath):
+        return ConfigPath(os.path.abspath(path))
     return "" if path is None else os.path.abspath(path)
 
 
@@ -92,8 +104,8 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
             token_file=absolute(token_file),
             admin_token_file=absolute(admin_token_file),
         )
-        paths = filter(None, (settings.token_file, settings.admin_token_file))
-        tokens = [set(map(_secret, read_tokens(path))) for path in paths]
+        paths = {"client_tokens": settings.token_file, "admin_tokens": settings.admin_token_file}
+        tokens = [set(map(_secret, read_tokens(path, key))) for key, path in paths.items() if path]
         if len(tokens) == 2 and tokens[0] & tokens[1]:
             raise UsageError("token_file and admin_token_file share a token: every client could administer")
         return settings
@@ -104,9 +116,13 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             UsageError: A token file has become unusable.
         """
-        if self.token_file and _matches(token, self.token_file):
+        if self.token_file and _matches(token, read_tokens(self.token_file, "client_tokens")):
             return False
-        if self.admin_token_file and token and _matches(token, self.admin_token_file):
+        if (
+            self.admin_token_file
+            and token
+            and _matches(token, read_tokens(self.admin_token_file, "admin_tokens"))
+        ):
             return True
         if self.token_file:
             raise PermissionError("the token is wrong" if token else "it needs a token: pass token_file=…")
@@ -119,8 +135,8 @@ def _secret(line: str) -> bytes:
     return (token if len(token) in TOKEN_LENGTHS else line).encode()
 
 
-def _matches(token: str, path: str) -> bool:
-    return any([hmac.compare_digest(_secret(token), _secret(each)) for each in read_tokens(path)])  # noqa: C419
+def _matches(token: str, accepted: list[str]) -> bool:
+    return any([hmac.compare_digest(_secret(token), _secret(each)) for each in accepted])  # noqa: C419
 
 
 def check_endpoint(address: Address, certificates: Certificates) -> str:
