@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
+import yaml
 
 from oarlock.errors import UsageError
 from oarlock.server.settings import Settings, load_settings
@@ -165,3 +167,53 @@ def test_a_member_does_not_leave_the_data_of_the_other_reading_behind(
 def test_odd_toml_gets_a_message(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(UsageError, match=message):
         load(tmp_path / "a.toml", text)
+
+
+K3S = {
+    "advertise-client-urls": "https://10.0.0.1:2379",
+    "client-transport-security": {
+        "cert-file": "c",
+        "client-cert-auth": True,
+        "key-file": "k",
+        "trusted-ca-file": "a",
+    },
+    "data-dir": "/var/lib/rancher/k3s/server/db/etcd",
+    "election-timeout": 5000,
+    "experimental-corrupt-check-time": 3600 * 10**9,
+    "experimental-initial-corrupt-check": True,
+    "experimental-watch-progress-notify-interval": 5 * 10**9,
+    "heartbeat-interval": 500,
+    "initial-advertise-peer-urls": "https://10.0.0.1:2380",
+    "initial-cluster": "node-1a2b=https://10.0.0.1:2380",
+    "initial-cluster-state": "new",
+    "listen-client-http-urls": "https://127.0.0.1:2382",
+    "listen-client-urls": "https://127.0.0.1:2379,https://10.0.0.1:2379",
+    "listen-metrics-urls": "http://127.0.0.1:2381",
+    "listen-peer-urls": "https://127.0.0.1:2380,https://10.0.0.1:2380",
+    "log-outputs": ["stderr"],
+    "logger": "zap",
+    "name": "node-1a2b",
+    "peer-transport-security": {
+        "cert-file": "c",
+        "client-cert-auth": True,
+        "key-file": "k",
+        "trusted-ca-file": "a",
+    },
+    "snapshot-count": 10000,
+    "socket-options": {"reuse-address": True, "reuse-port": True},
+}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [yaml.dump(K3S), json.dumps(K3S, indent="\t", separators=(",", ":\t"))],
+    ids=["YAML", "JSON with tabs"],
+)
+def test_the_file_that_k3s_writes_is_obeyed(tmp_path: Path, text: str) -> None:
+    settings = load(tmp_path / "config", text)
+    assert (settings.watch_progress_notify_interval, settings.corrupt_check_time) == (5, 3600)
+
+
+def test_broken_json_is_not_taken_for_toml(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match=r"not YAML: .*line 3"):
+        load(tmp_path / "config", '{\n\t"name": "a"\n\t"data-dir": "b"}')

@@ -1,4 +1,4 @@
-"""Reads the file given by ``--config-file``: TOML with flags as keys, or etcd's YAML.
+"""Reads the file given by ``--config-file``: TOML with flags as keys, or etcd's YAML or JSON.
 
 The result maps flags to values, and is validated like the command line. etcd's file groups the certificates
 in sections and writes durations as numbers of nanoseconds.
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from oarlock.errors import UsageError
 from oarlock.host import read_text
 from oarlock.host.text_files import odd_character
-from oarlock.server import flag_table, value_parsers
+from oarlock.server import flag_table, unsupported_flags, value_parsers
 
 if TYPE_CHECKING:
     from yaml import Node
@@ -102,12 +102,14 @@ def _parse(content: str, suffix: str) -> dict[str, str]:
     try:
         nodes = read_yaml(content)
     except ValueError as error:
-        is_toml = wrong and str(error).startswith("not YAML") and not re.search(r"(?m)^[\w-]+:\s", content)
+        is_toml = (
+            wrong and str(error).startswith("not YAML") and not re.search(r"(?m)^[\w-]+:\s|\A\s*{", content)
+        )
         raise ValueError(wrong if is_toml else str(error)) from None
     found: dict[str, str] = {}
     for key, flag, node in _flattened(nodes):
         try:
-            text = _from_yaml(flag, node)
+            text = _from_yaml(unsupported_flags.RENAMED.get(flag, flag), node)
         except ValueError as error:
             raise ValueError(f"{key}: {error}") from None
         if text and found.setdefault(flag, text) != text:

@@ -16,10 +16,14 @@ from yaml import MappingNode, Node, ScalarNode, SequenceNode
 from oarlock.host.text_files import odd_character
 
 _TAG = "tag:yaml.org,2002:"
+_QUOTED_OR_TAB = re.compile(r"""("(?:[^"\\\n]|\\.)*"|'[^'\n]*')|\t""")
 
 
 def read_yaml(content: str) -> dict[str, Node]:
     """Return the settings of a document. Raises `ValueError`, or `RecursionError`."""
+    if content.lstrip().startswith("{"):
+        # JSON allows tabs between its tokens, and so does YAML, but PyYAML does not.
+        content = _QUOTED_OR_TAB.sub(lambda found: found[1] or " ", content)
     try:
         root = yaml.compose(content, yaml.SafeLoader)
     except yaml.YAMLError as error:
