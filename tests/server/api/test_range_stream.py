@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -58,3 +59,9 @@ async def test_a_refused_range_ends_the_stream_with_the_reason(channel: Channel)
         with pytest.raises(RpcError) as refused:
             await parts_of(channel, request)
         assert refused.value.code is code
+
+
+async def test_a_burst_of_small_lists_is_served(channel: Channel) -> None:
+    request = rpc_pb2.RangeRequest(key=b"empty/", range_end=b"empty0")
+    answers = await asyncio.gather(*(parts_of(channel, request) for _ in range(1000)))
+    assert {(part.count, part.header.revision) for [part] in answers} == {(0, PAIRS + 1)}

@@ -1,6 +1,6 @@
 """The KV service: reads and writes keys with Range, Put, DeleteRange and Txn.
 
-Write requests are appended to the log verbatim, without being encoded again. All code here uses callbacks,
+Write requests are appended to the log verbatim, without being encoded again. Unary calls use callbacks,
 because a task or a future per request would cost more than the request itself. The service's other method,
 Compact, is in `oarlock.server.api.background.compaction`.
 """
@@ -13,8 +13,9 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError
 
+from oarlock.errors import OarlockError
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.rpc.grpc import Call, Server, StatusCode
+from oarlock.rpc.grpc import Call, RpcError, Server, ServerStream, StatusCode
 from oarlock.server.api.errors import MALFORMED, NO_SPACE, REQUEST_TOO_LARGE, failure, status_of
 from oarlock.server.api.handlers import parsed, reply_with
 from oarlock.server.api.large_reads import LargeReads
@@ -78,7 +79,7 @@ class KvService(Service):
 
     def register(self, server: Server) -> None:
         server.add_unary("/etcdserverpb.KV/Range", self.range)
-        server.add_stream("/etcdserverpb.KV/RangeStream", self._large.range_stream)
+        server.add_stream("/etcdserverpb.KV/RangeStream", self.range_stream)
         server.add_unary("/etcdserverpb.KV/Put", self.put)
         server.add_unary("/etcdserverpb.KV/DeleteRange", self.delete_range)
         server.add_unary("/etcdserverpb.KV/Txn", self.txn)
@@ -196,13 +197,37 @@ class KvService(Service):
         ):
             return
         try:
-            found = read(request, INLINE_KEYS, BUSY_INLINE_BYTES if self._large.busy else INLINE_BYTES)
+            found = read(request, INLINE_KEYS, self._inline_bytes)
         except KvError as refusal:
             call.fail(*status_of(refusal))
         except TooManyKeys:
             self._large.answer(call, partial(read_in_thread, request), lambda access: check(access, request))
         else:
             call.reply(encode(self._headers.encode(found.revision), found))
+
+    @property
+    def _inline_bytes(self) -> int:
+        return BUSY_INLINE_BYTES if self._large.busy else INLINE_BYTES
+
+    async def range_stream(self, stream: ServerStream) -> None:
+        """Serve `RangeStream` of etcd 3.7. As with `Range`, only large reads queue for a worker thread."""
+        request = parsed(rpc_pb2.RangeRequest, await stream.receive() or b"")
+
+        def read() -> None:
+            self._authorizer.require(stream, partial(AccessChecker.range, request=request))
+            for chunk in self._large.chunks(self._store.range(request, INLINE_KEYS, self._inline_bytes)):
+                stream.write(chunk)
+
+        try:
+            if not request.serializable:
+                await self._replica.barrier(self._limits.timeout)
+            try:
+                return await self._scheduler.run(stream, read)
+            except TooManyKeys as error:
+                error.__traceback__ = None  # it refers to the pairs that were read so far
+            await self._large.stream(stream, request)
+        except OarlockError as error:
+            raise RpcError(*status_of(error)) from None
 
     # ---- Txn
 

@@ -10,19 +10,17 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import chain, groupby
 from typing import cast
 
-from oarlock.errors import OarlockError
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.rpc.grpc import Call, RpcError, ServerStream
+from oarlock.rpc.grpc import Call, ServerStream
 from oarlock.rpc.grpc.server_calls import UnaryCall
 from oarlock.server.api.errors import status_of
 from oarlock.server.api.gateway.calls import GatewayCall
-from oarlock.server.api.handlers import parsed
 from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.responses import encode_in_parts, encode_pairs, encode_range
 from oarlock.server.api.scheduling.worker import Worker
@@ -55,7 +53,7 @@ Read = Callable[[ReadBudget | None], RangeResult | TxnResult]
 
 
 class LargeReads(Service):
-    """Serves the large reads of one member's KV service, and `RangeStream`, which etcd added in 3.7."""
+    """Serves the large reads of one member's KV service."""
 
     def __init__(self, parts: ServiceContext) -> None:
         super().__init__(parts)
@@ -124,40 +122,32 @@ class LargeReads(Service):
             finally:
                 timer.cancel()
 
-    async def range_stream(self, stream: ServerStream) -> None:
-        """Stream a range of any size in chunks.
-
-        As in etcd, only the last chunk contains the response header and the key count.
-        """
-        request = parsed(rpc_pb2.RangeRequest, await stream.receive() or b"")
-        check = partial(AccessChecker.range, request=request)
-        try:
-            if not request.serializable:
-                await self._replica.barrier(self._limits.timeout)
-            self._authorizer.require(stream, check)
-            with self._keeping_history():
-                read = partial(self._store.range_in_thread, request, ReadBudget(PART_BYTES, math.inf))
-                found = await self._worker.run(stream, read)
-                self._authorizer.require(stream, check)  # permissions may have changed during the read
-                rest = chain.from_iterable(self._store.load_lazily(found.unread)) if found.unread else ()
-                await self._send(stream, found, chain(found.kvs, rest))
-        except OarlockError as error:
-            raise RpcError(*status_of(error)) from None
-
-    async def _send(self, stream: ServerStream, found: RangeResult, pairs: Iterable[bytes]) -> None:
-        part: list[bytes] = []
-        size = 0
-        for pair in pairs:
-            if size >= PART_BYTES:
-                stream.write(field(b"\x0a", encode_pairs(part)))
+    async def stream(self, stream: ServerStream, request: rpc_pb2.RangeRequest) -> None:
+        """Stream a range of any size, which a worker thread reads."""
+        with self._keeping_history():
+            read = partial(self._store.range_in_thread, request, ReadBudget(PART_BYTES, math.inf))
+            found = await self._worker.run(stream, read)
+            # Permissions may have changed during the read.
+            self._authorizer.require(stream, partial(AccessChecker.range, request=request))
+            for chunk in self.chunks(found):
+                stream.write(chunk)
                 if found.unread:  # a fully loaded result counts against the client once queued
                     await stream.drain()
                 await asyncio.sleep(0)  # a fast reader must not starve the event loop
+
+    def chunks(self, found: RangeResult) -> Iterator[bytes]:
+        """Yield the messages of `RangeStream`. As in etcd, only the last has the header and the key count."""
+        rest = chain.from_iterable(self._store.load_lazily(found.unread)) if found.unread else ()
+        part: list[bytes] = []
+        size = 0
+        for pair in chain(found.kvs, rest):
+            if size >= PART_BYTES:
+                yield field(b"\x0a", encode_pairs(part))
                 part, size = [], 0
             part.append(pair)
             size += len(pair)
         last = RangeResult(found.revision, part, found.more, found.count)
-        stream.write(field(b"\x0a", encode_range(self._headers.encode(found.revision), last)))
+        yield field(b"\x0a", encode_range(self._headers.encode(found.revision), last))
 
 
 def _joined(parts: list[bytes | LazyKeyValues]) -> Iterator[bytes | LazyKeyValues]:
