@@ -129,10 +129,14 @@ def test_kubeadm_accepts_the_files_in_the_guide_and_starts_a_member(tmp_path: Pa
     program, command_name, *flags = container["command"]
     assert (program, command_name) == ("oarlock", "serve")
     assert load_settings(flags, {}).warnings == ()
-    assert (container["image"], container["securityContext"]) == (
-        "registry.example/oarlock",
-        {"runAsUser": 0},
-    )
+    assert container["image"].startswith("registry.example/oarlock")
+    assert container["securityContext"] == {"runAsUser": 0}
+
+
+def test_kubeadm_can_compare_the_tag_of_the_image_with_the_version_of_etcd() -> None:
+    """`kubeadm upgrade` aborts on a tag that is no semantic version, and skips a pod with a newer one."""
+    image = yaml.safe_load(blocks(KUBERNETES, "yaml")[1])[0]["value"]
+    assert re.fullmatch(r"[0-2]\.\d+\.\d+", image.partition(":")[2])
 
 
 @pytest.mark.processes
