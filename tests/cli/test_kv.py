@@ -168,3 +168,26 @@ def test_servers_are_found_in_dns(oarlock: Oarlock, member: ProcessCluster) -> N
     assert code == 1
     assert "ignoring discovered insecure endpoint http://localhost:" in err
     assert "a.test has no SRV records for etcd-client-ssl-x or etcd-client-x that can be used" in err
+
+
+@pytest.mark.usefixtures("filled")
+def test_get_and_del_have_the_options_of_recent_etcdctl(member: ProcessCluster, oarlock: Oarlock) -> None:
+    def run(*arguments: str) -> str:
+        code, out, err = oarlock(*arguments, "--endpoints", member.endpoints[0])
+        assert (code, err) == (0, "")
+        return out
+
+    for key in ("a", "b/2", "c"):
+        run("put", key, "x" * 600_000)  # two chunks
+    revision = json.loads(run("get", "b/1", "-w", "json"))["kvs"][0]["mod_revision"]
+    filters = {
+        "min-create": "b/1 b/2 c",
+        "max-create": "a b b/1",
+        "min-mod": "a b/1 b/2 c",
+        "max-mod": "b b/1",
+    }
+    for name, keys in filters.items():
+        assert run("get", "", "--prefix", "--keys-only", f"--{name}-rev={revision}").split() == keys.split()
+    for option in ("--write-out=json", "--count-only", "--limit=2"):
+        assert run("get", "", "--prefix", option, "--stream") == run("get", "", "--prefix", option)
+    assert run("del", "a", "c", "--range") == "4\n"

@@ -6,22 +6,34 @@ Keys and values are treated as raw bytes, both in the arguments and in the outpu
 
 from __future__ import annotations
 
+import asyncio
 import os
 import sys
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from oarlock.cli.connection import ask
+from oarlock.cli.connection import ask, run_client
 from oarlock.cli.failure import BAD_ARGUMENTS, Failure
 from oarlock.cli.flags import INT64, LEASE_ID, command
-from oarlock.cli.options import client_options, consistency_option, range_arguments
+from oarlock.cli.options import client_options, consistency_option, range_arguments, together
 from oarlock.cli.output import pair_lines, show
 from oarlock.client import keys
+from oarlock.client.calls import decoded
+from oarlock.errors import RequestTimeout
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 
+if TYPE_CHECKING:
+    from oarlock.client import Client
+
 SORT_KEYS = {"CREATE": "create", "KEY": "key", "MODIFY": "mod", "VALUE": "value", "VERSION": "version"}
+_REVISION_FILTERS = {
+    "min_create": "created at or after",
+    "max_create": "created at or before",
+    "min_mod": "last modified at or after",
+    "max_mod": "last modified at or before",
+}
 
 
 @command("put")
@@ -52,19 +64,44 @@ def put_command(**options: Any) -> None:
 @click.option("--keys-only", is_flag=True, help="Print no values.")
 @click.option("--count-only", is_flag=True, help="Print only the number of keys.")
 @click.option("--print-value-only", is_flag=True, help="Print only values.")
+@together(
+    *(
+        click.option(
+            f"--{name.replace('_', '-')}-rev", default=0, type=INT64, help=f"Only keys {when} this revision."
+        )
+        for name, when in _REVISION_FILTERS.items()
+    )
+)
+@click.option("--stream", is_flag=True, help="Receive the keys in chunks. Needs Oarlock or etcd 3.7.")
 @client_options()
 def get_command(**options: Any) -> None:
     """Read KEY, or all keys from KEY up to, but not including, RANGE_END."""
     request = get_request(options)
     if options["print_value_only"] and options["write_out"] != "simple":
         raise Failure("--print-value-only is only for `--write-out=simple`", BAD_ARGUMENTS)
-    response = ask(options, "KV/Range", request)
+    if options["stream"]:
+        response = run_client(lambda client: _streamed(client, request, options["command_timeout"]), options)
+    else:
+        response = ask(options, "KV/Range", request)
     show(options, response, lambda: get_lines(response, options))
+
+
+async def _streamed(client: Client, request: rpc_pb2.RangeRequest, seconds: float) -> rpc_pb2.RangeResponse:
+    """Read a range with `RangeStream`, and merge its chunks, each of which has to arrive within `seconds`."""
+    method, chunk = "KV/RangeStream", rpc_pb2.RangeStreamResponse
+    stream, whole = await client._open_stream(method, request, chunk, only=True)
+    try:
+        while (data := await asyncio.wait_for(stream.receive(), seconds)) is not None:
+            whole.MergeFrom(decoded(method, data, chunk))
+    except TimeoutError:
+        raise RequestTimeout(seconds, outcome_unknown=False) from None
+    return whole.range_response
 
 
 @command("del")
 @range_arguments("Delete")
 @click.option("--prev-kv", is_flag=True, help="Also print the deleted keys and values.")
+@click.option("--range", is_flag=True, expose_value=False, help="Ignored: RANGE_END needs no confirmation.")
 @client_options()
 def del_command(**options: Any) -> None:
     """Delete KEY, or all keys from KEY up to, but not including, RANGE_END."""
@@ -101,6 +138,7 @@ def get_request(options: dict[str, Any]) -> rpc_pb2.RangeRequest:
     chosen: Any = {
         **range_options(options),
         **{name: options[name] for name in ("limit", "keys_only", "count_only")},
+        **{f"{name}_revision": max(options[f"{name}_rev"], 0) for name in _REVISION_FILTERS},
         "revision": max(options["rev"], 0),
         "serializable": options["consistency"] == "s",
         "sort_by": SORT_KEYS[options["sort_by"] or "KEY"],
