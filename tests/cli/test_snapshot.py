@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import subprocess
@@ -78,3 +79,24 @@ def test_a_damaged_snapshot_is_refused(oarlock: Oarlock, member: ProcessCluster,
     code, out, err = oarlock("snapshot", "status", str(file))
     assert (code, out) == (1, "")
     assert "its checksum is wrong" in err
+
+
+@pytest.mark.parametrize("command", [("snapshot", "status"), ("hashkv",)])
+def test_a_snapshot_can_be_checked_on_a_read_only_root(
+    oarlock: Oarlock, member: ProcessCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command
+) -> None:
+    file, mkdir = str(tmp_path / "backup.db"), os.mkdir
+    oarlock("snapshot", "save", file, f"--endpoints={member.endpoints[0]}")
+    usual = oarlock(*command, file)
+
+    def only_in_volumes(path, *arguments) -> None:
+        if not any(map(Path(path).is_relative_to, volumes)):
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+        mkdir(path, *arguments)
+
+    monkeypatch.setattr(os, "mkdir", only_in_volumes)
+    volumes = [tmp_path]
+    assert oarlock(*command, file) == usual
+    assert os.listdir(tmp_path) == ["backup.db"]
+    volumes.clear()
+    assert "set TMPDIR to a writable directory" in oarlock(*command, file)[2]

@@ -22,6 +22,7 @@ WAYS = {
     "old macs": lambda data: data.replace(b"\n", b"\r"),
     "utf-16": lambda data: codecs.BOM_UTF16_LE + data.decode().encode("utf-16-le"),
     "indented": lambda data: b"    " + data.replace(b"\n", b"\n    "),
+    "first indented": lambda data: b"  " + data.replace(b"\n", b"\n  ", 3),
     "comments": lambda data: "# Türkisch\n\n".encode("latin-1") + data + b"the end",
     "no last line end": lambda data: data.rstrip(b"\n"),
 }
@@ -33,8 +34,13 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_connections_work_however_the_files_were_saved(authority: Authority, tmp_path, way) -> None:
+@pytest.mark.parametrize("has_memfd", [True, False])
+def test_connections_work_however_the_files_were_saved(
+    authority: Authority, tmp_path, monkeypatch, way, has_memfd
+) -> None:
     """The file has two authorities, and the first one is needed."""
+    if not has_memfd:
+        monkeypatch.delattr("os.memfd_create", raising=False)
     good, revoked = authority.issue("good"), authority.issue("bad")
     other = Authority(tmp_path).file.read_bytes()
 

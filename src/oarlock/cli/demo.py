@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import tempfile
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -17,6 +16,7 @@ import click
 
 from oarlock.cli.flags import command
 from oarlock.cli.runners import run_async
+from oarlock.host.temporary import temporary_directory
 
 
 @command("demo")
@@ -30,7 +30,7 @@ def demo_command(check: bool, lab: bool, no_browser: bool) -> int:
 
     The members' data is kept in a temporary directory, which is removed on exit.
     """
-    with tempfile.TemporaryDirectory(prefix="oarlock-demo-", ignore_cleanup_errors=True) as name:
+    with temporary_directory("demo") as name:
         if check:
             from oarlock.cli.demo_check import check_cluster
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sys
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -89,9 +90,15 @@ async def _watch(port: int, browser: bool, endpoints: list[str], ssl: SSLContext
 async def until_stopped() -> None:
     """Wait for Ctrl-C, SIGTERM or SIGHUP."""
     stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    await stop.wait()
+    with suppress(NotImplementedError):  # on Windows, Ctrl-C cancels this task instead
+        for name in ("SIGINT", "SIGTERM", "SIGHUP"):
+            asyncio.get_running_loop().add_signal_handler(signal.Signals[name], stop.set)
+    with suppress(asyncio.CancelledError):
+        await stop.wait()
+
+
+def _has_display() -> bool:
+    return sys.platform in ("darwin", "win32") or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY")))
 
 
 @asynccontextmanager
@@ -116,7 +123,7 @@ async def open_lab(
         if pages is None:
             load_simulator()
         # Without a display, `webbrowser` would start a text-mode browser in this terminal.
-        if browser and (os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")):
+        if browser and _has_display():
             import webbrowser
 
             await asyncio.to_thread(webbrowser.open, site.url + fragment)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -19,6 +19,7 @@ from oarlock.cli.flags import command, group
 from oarlock.cli.options import client_options
 from oarlock.cli.output import comma_rows, header_fields, human_bytes, json_line, lines, show, show_as, table
 from oarlock.cli.streams import OutputError
+from oarlock.host.temporary import temporary_directory
 from oarlock.rpc.etcd_pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ def temporary_store(file: Path) -> Iterator[Store]:
     from oarlock.server.kv.file.from_backup import create_store
 
     with (
-        tempfile.TemporaryDirectory(prefix="oarlock-snapshot-") as name,
+        temporary_directory("snapshot", file.parent) as name,
         closing(create_store(file, Path(name))) as store,
     ):
         yield store
@@ -139,6 +140,13 @@ def save_command(file: str, **options: Any) -> None:
 
     The snapshot comes from the first endpoint that responds. If FILE is -, write to standard output.
     """
+    if file == "-" and os.name == "nt":  # standard output has no path there
+        with temporary_directory("snapshot") as directory, exit_code(INTERRUPTED):
+            copy = Path(directory, "snapshot")
+            run_client(lambda client: client.snapshot(copy), options)
+            with copy.open("rb") as saved:
+                shutil.copyfileobj(saved, sys.stdout.buffer)
+        return click.echo("Snapshot saved at -", err=True)
     path = "/dev/stdout" if file == "-" else file
     to_output = os.path.exists(path) and os.path.samestat(os.stat(path), os.fstat(sys.stdout.fileno()))
     try:

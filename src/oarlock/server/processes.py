@@ -6,8 +6,8 @@ only sends signals to processes that it has started. On Linux with `setpriv`, th
 their parent exits.
 
 The members' ports are below the kernel's ephemeral range, so a port is still free when its member restarts. A
-`PortReservation` reserves a port by listening on the same port number at another loopback address. Two
-clusters therefore never pick the same port, even in different processes.
+`PortReservation` reserves a TCP port by binding the UDP port of the same number. Two clusters therefore never
+pick the same port, even in different processes.
 """
 
 from __future__ import annotations
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
 OARLOCK = (sys.executable, "-m", "oarlock.cli", "serve")
 HOST = "127.0.0.1"
-_RESERVATION_HOST = "127.0.0.2"
 _PORTS = range(20_000, 32_000)
 _POLL_SECONDS = 0.02
 _LOG_TAIL_LINES = 15
@@ -63,12 +62,12 @@ class PortReservation:
         rng = random.SystemRandom()
         for _ in range(500):
             port = rng.choice(_PORTS)
-            lock = socket.socket()
+            lock = socket.socket(type=socket.SOCK_DGRAM)
             try:
-                lock.bind((_RESERVATION_HOST, port))
-                lock.listen(1)
+                lock.bind((HOST, port))
                 with socket.socket() as probe:
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    if os.name != "nt":  # there, the option allows a port that is in use
+                        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                     probe.bind((HOST, port))
             except OSError:
                 lock.close()
@@ -164,7 +163,8 @@ class MemberProcess:
         if self.running:
             self.signal(signal.SIGSTOP)
             # A process with several threads stops a little later than kill() returns.
-            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            if hasattr(os, "waitid"):  # on macOS, since Python 3.13
+                os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
             self.stopped = True
 
     def thaw(self) -> None:

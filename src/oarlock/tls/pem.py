@@ -1,7 +1,8 @@
 """Reads PEM files even if they are in UTF-16, are indented, or have non-Unix line endings.
 
 OpenSSL silently skips what it does not recognise, so it would ignore an indented certificate in a CA bundle.
-This module therefore gives OpenSSL a normalized, in-memory copy of any irregularly formatted file.
+This module therefore gives OpenSSL a normalized copy of any irregularly formatted file: in memory where the
+system allows it, and otherwise in a private directory, for as long as OpenSSL reads it.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ from typing import NamedTuple
 
 from oarlock.errors import UsageError
 from oarlock.host import marked_encoding
+from oarlock.host.temporary import temporary_directory
 
 _BEGIN = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----$", re.MULTILINE)
+_BLOCK = re.compile(rb"^-----BEGIN .*?^-----END ", re.MULTILINE | re.DOTALL)
 _BINARY = re.compile(rb"\x30[\x80-\x84]")
 """The first bytes of DER files and PKCS #12 archives: an ASN.1 sequence."""
 
@@ -44,15 +47,17 @@ def clean(file: str, content: PemType) -> Iterator[str]:
     Raises like `read`.
     """
     text = read(file, content)
-    if text == _bytes(file) or not hasattr(os, "memfd_create"):
+    if _BLOCK.findall(text) == _BLOCK.findall(_bytes(file).replace(b"\r\n", b"\n")):
         yield file
-        return
-    copy = os.memfd_create("pem", os.MFD_CLOEXEC)
-    try:
-        os.write(copy, text)
-        yield f"/proc/self/fd/{copy}"
-    finally:
-        os.close(copy)
+    elif hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
+        with open(os.memfd_create("pem"), "wb", buffering=0) as copy:
+            copy.write(text)
+            yield f"/proc/self/fd/{copy.fileno()}"
+    else:
+        with temporary_directory("certificates") as directory:
+            path = Path(directory, "copy.pem")
+            path.write_bytes(text)
+            yield str(path)
 
 
 def read(file: str, content: PemType) -> bytes:

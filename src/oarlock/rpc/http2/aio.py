@@ -198,7 +198,8 @@ class _ServerProtocol(HttpProtocol):
         interval = max(1, int(min(self._limits.keepalive_timeout, _PROBE_SECONDS_MAX) / 3))
         try:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle)
+            idle_option = getattr(socket, "TCP_KEEPALIVE", None) or socket.TCP_KEEPIDLE  # macOS, or others
+            sock.setsockopt(socket.IPPROTO_TCP, idle_option, idle)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
         except (OSError, AttributeError):
