@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASE = "bd32c9a"
-"""The oldest release."""
-LATEST = "b0107f85"
-"""The latest release. It knows no history IDs."""
+RELEASE = "550fb64b"
+"""The previous release, 0.2, whose members work with today's."""
+BUILDS_OF_0_1 = ("bd32c9a", "b0107f85")
+"""Their data still opens."""
 _ROOT = Path(__file__).parents[1]
 
 

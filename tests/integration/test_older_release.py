@@ -27,8 +27,6 @@ async def test_a_cluster_with_a_member_of_the_previous_release_loses_nothing(
     older: Mapping[str, str], tmp_path: Path
 ) -> None:
     assert await check_cluster(tmp_path, {"m1": older}) == 0
-    assert not (tmp_path / "m1" / "FOUNDING").exists(), "m1 is not the previous release"
-    assert (tmp_path / "m2" / "FOUNDING").exists()
 
 
 async def test_the_lab_shows_a_cluster_with_an_older_leader_and_its_votes(
@@ -49,7 +47,7 @@ async def test_the_lab_shows_a_cluster_with_an_older_leader_and_its_votes(
         cluster.members[2].environment = {}
         cluster.members[2].start()
         await comes_true(shown)
-        assert any("agreed to vote" in point["text"] for point in live.view()["story"])
+        assert any(point["kind"] == "vote" for point in live.view()["story"])
 
 
 async def lead(cluster: ProcessCluster, number: int) -> None:
@@ -88,26 +86,20 @@ async def test_members_that_lost_their_data_return_to_a_mixed_cluster(
 
         await restart(lost, {}, 1)
         await lose(lost)
-        lost.start()
-        assert await asyncio.to_thread(lost.wait, PATIENCE) == 2
-        assert "upgrade another initial member" in lost.log_tail()
+        await returns(cluster, lost, 1)
 
         await restart(another, {}, 2)
-        await lead(cluster, 0)
-        await returns(cluster, lost, 2)
-
         await lead(cluster, 1)
         await lose(lost)
+        lost.environment = older
         await returns(cluster, lost, 2)
 
-        await restart(lost, older, 3)
-        await restart(another, older, 4)
+        await restart(another, older, 3)
 
 
 async def test_members_of_both_releases_get_snapshots_from_each_other(
     older: Mapping[str, str], tmp_path: Path
 ) -> None:
-    """An older member only fetches from the leader, and an older leader knows no other source."""
     flags = (*UNSYNCED, "--snapshot-count", "100")
     async with ProcessCluster(tmp_path, flags=flags, environments={"m1": older}) as cluster:
         old, new, other = cluster.members

@@ -14,18 +14,18 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
 
 import pytest
 
+from oarlock.client import Client
 from oarlock.linearizability import REGISTER, Operation, check
 from oarlock.server.processes import HOST, MemberProcess, PortReservation, ProcessCluster
 from tests.integration import replicated_registers
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import status_of
 from tests.integration.upgrade_load import Load
-from tests.older_release import LATEST, RELEASE, environment_of
-from tests.polling import comes_true, eventually
+from tests.older_release import BUILDS_OF_0_1, environment_of
+from tests.polling import PATIENCE, comes_true, eventually
 
 ROUNDS = int(os.environ.get("ROUNDS", "0"))
 """Number of long rounds; 0: a single short one."""
@@ -35,12 +35,6 @@ TODAY: Mapping[str, str] = {}
 SNAPSHOTS = ("--snapshot-count", "10")
 MISSED = 10
 """Number of writes that a member misses, so that it needs a snapshot."""
-
-
-@pytest.fixture(scope="module")
-def latest(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
-    """The environment variables with which `oarlock` is the latest release."""
-    return environment_of(LATEST, tmp_path_factory)
 
 
 async def restarts(
@@ -65,6 +59,7 @@ async def test_a_cluster_is_upgraded_under_load_and_goes_back(
     environments = dict.fromkeys(("m1", "m2", "m3"), older)
     value_bytes, attempts = (4000, 5) if ROUNDS else (100, 2)
     async with ProcessCluster(tmp_path, flags=(*UNSYNCED, *SNAPSHOTS), environments=environments) as cluster:
+        before = [await status_of(member) for member in cluster.members]
         load = Load(cluster.endpoints, value_bytes=value_bytes, attempts=attempts)
         async with load.running():
             await load.progress(2)
@@ -75,44 +70,40 @@ async def test_a_cluster_is_upgraded_under_load_and_goes_back(
                 await load.progress(2)  # the next member stops under full load
         await load.check()
         print(load.summary)
+        for member, earlier in zip(cluster.members, before, strict=True):
+            status = await status_of(member)
+            assert (status["id"], status["conflicts"], status["quarantined"]) == (earlier["id"], [], [])
 
 
-async def test_a_cluster_gets_its_history_id_once_all_are_upgraded_and_can_still_go_back(
-    latest: Mapping[str, str], tmp_path: Path
+@pytest.mark.parametrize("release", BUILDS_OF_0_1)
+async def test_a_peer_of_0_1_is_rejected_but_its_data_opens(
+    release: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    environments = dict.fromkeys(("m1", "m2", "m3"), latest)
-    value_bytes, attempts = (4000, 5) if ROUNDS else (100, 2)
-    histories: set[str] = set()
+    environments = dict.fromkeys(("m1", "m2"), environment_of(release, tmp_path_factory))
+    async with ProcessCluster(tmp_path, size=2, flags=UNSYNCED, environments=environments) as cluster:
+        ids = [(await status_of(member))["id"] for member in cluster.members]
 
-    async def statuses() -> list[Any]:
-        return [await status_of(member) for member in cluster.members]
+        async def upgrade(member: MemberProcess) -> None:
+            await asyncio.to_thread(member.terminate)
+            member.environment = TODAY
+            member.start()
 
-    async def all_have_an_id() -> None:
-        found = {status["history"]["id"] for status in await statuses()}
-        assert all(found)
-        histories.update(found)
+        async def both_say_why() -> bool:
+            return all("upgrade to 0.2 first" in member.log_file.read_text() for member in cluster.members)
 
-    async with ProcessCluster(tmp_path, flags=(*UNSYNCED, *SNAPSHOTS), environments=environments) as cluster:
-        ids = [status["id"] for status in await statuses()]
-        load = Load(cluster.endpoints, value_bytes=value_bytes, attempts=attempts)
-        async with load.running():
-            await load.progress(2)
-            async for member in restarts(cluster.members, TODAY, latest, TODAY):
-                await load.progress(MISSED)
-                member.start()
-                await member.wait_ready(page="/readyz")
-                upgraded = [status for status in await statuses() if "history" in status]
-                assert len(upgraded) == sum(each.environment is TODAY for each in cluster.members)
-                assert not any(status["conflicts"] or status["quarantined"] for status in upgraded)
-                if len(upgraded) == len(cluster.members):
-                    await comes_true(all_have_an_id)
-                elif not histories:
-                    assert not any(status["history"]["id"] for status in upgraded)
-                await load.progress(2)  # the next member stops under full load
-        await load.check()
-        print(load.summary)
-        assert len(histories) == 1
-        assert [status["id"] for status in await statuses()] == ids, "a member was replaced"
+        async def share_a_history() -> None:
+            statuses = [await status_of(member) for member in cluster.members]
+            assert [status["id"] for status in statuses] == ids
+            assert statuses[0]["history"]["id"] == statuses[1]["history"]["id"] != ""
+
+        async with Client(cluster.endpoints, timeout=PATIENCE) as client:
+            await client.put("key", "value")
+            await upgrade(cluster.members[0])
+            await eventually(both_say_why)
+            await upgrade(cluster.members[1])
+            await cluster.wait_ready()
+            await comes_true(share_a_history)
+            assert (await client.get("key")).kvs[0].value == b"value"
 
 
 class Program(MemberProcess):
@@ -172,13 +163,11 @@ async def programs(directory: Path, environment: Mapping[str, str]) -> AsyncIter
         ports.close()
 
 
-@pytest.mark.parametrize("release", [RELEASE, LATEST])
 async def test_programs_with_a_replica_are_upgraded_and_go_back(
-    release: str, older: Mapping[str, str], latest: Mapping[str, str], tmp_path: Path
+    older: Mapping[str, str], tmp_path: Path
 ) -> None:
-    earlier = latest if release == LATEST else older
-    async with programs(tmp_path, earlier) as members:
-        async for member in restarts(members, TODAY, earlier):
+    async with programs(tmp_path, older) as members:
+        async for member in restarts(members, TODAY, older):
             await members[members.index(member) - 1].progress()
             member.start()
             await member.progress()

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from oarlock.node import rules
-from oarlock.node.bootstrap import BootstrapQuorum
+from oarlock.node.bootstrap import is_confirmed
 from oarlock.node.high_water_marks import HighWaterMarks
 from oarlock.raft.log import RaftLog
 from tests.model.properties import (
@@ -289,7 +289,7 @@ NEEDED = {
         "restarts",
         SERVES,
     ),
-    Clause("both other founders confirm", BootstrapQuorum._needed, "return max(1,", "return min(1,"): (
+    Clause("both other founders confirm", is_confirmed, "confirmations >=", "confirmations + 1 >="): (
         "interrupted bootstrap",
         HEALS,
     ),

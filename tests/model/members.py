@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from oarlock import raft
 from oarlock.errors import LogForked
 from oarlock.node import rules
-from oarlock.node.bootstrap import BOOTSTRAP_INDEX, BootstrapQuorum
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX, is_confirmed
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.rules import (
     HandshakeParty,
@@ -251,10 +251,8 @@ class Members:
 
     def _confirm(self, member: Member, founder: int) -> Member:
         confirmed_by = member.confirmed_by | {founder}
-        roll = BootstrapQuorum(member.disk.member, member.disk.config.voters)
-        for each in confirmed_by:
-            roll.bound(each, takes_part=False)
-        if not roll.complete:
+        voters = member.disk.config.voters
+        if not is_confirmed(len(voters), len(confirmed_by & voters)):
             return member.but(confirmed_by=confirmed_by)
         return member.but(disk=member.disk.but(unconfirmed=0), state=State.SERVING, confirmed_by=frozenset())
 

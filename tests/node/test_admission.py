@@ -15,14 +15,14 @@ from oarlock.raft.messages import AppendEntries, AppendEntriesReply, PreVote
 from oarlock.raft.types import Configuration, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
-from oarlock.transport import TcpTransport
+from oarlock.transport import Founding, TcpTransport
 from oarlock.wire.handshake import Hello
 from tests.transport.test_tcp import closing, member_of, until
 
 
 async def member(node_id: int, founders: Iterable[int] = ()) -> tuple[TcpTransport, Admission]:
     transport = TcpTransport(77, node_id, listen=[("127.0.0.1", 0)], random=Random(node_id))
-    admission = Admission(Incarnations(None, {*founders} - {node_id}), transport, patience=60)
+    admission = Founding(Incarnations(None, {*founders} - {node_id}), transport, patience=60)
     await transport.start()
     return transport, admission
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from oarlock.node.quarantine import move_to_quarantine
 from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion, stored_suspicion
 from oarlock.storage import DataDir, RealFiles
-from tests.older_release import extract
+from tests.older_release import BUILDS_OF_0_1, extract
 
 IDENTIFY = """
 import sys
@@ -21,7 +21,7 @@ print(DataDir.identity(Path(sys.argv[1])))
 
 
 def test_an_older_release_refuses_data_that_must_not_be_used(tmp_path: Path) -> None:
-    environment = {**os.environ, "PYTHONPATH": str(extract(tmp_path))}
+    environment = {**os.environ, "PYTHONPATH": str(extract(tmp_path, BUILDS_OF_0_1[0]))}
     directory = tmp_path / "data"
 
     def identify() -> str:
@@ -40,3 +40,10 @@ def test_an_older_release_refuses_data_that_must_not_be_used(tmp_path: Path) -> 
     move_to_quarantine(RealFiles(), directory, SuspectData("stale"), 0)
     DataDir.open(directory, cluster_id=0xC, member_id=0xB).close(clean=True)
     assert "member_id='b'" in identify()
+
+    opened = DataDir.open(directory, cluster_id=0xC, member_id=0xB)
+    opened.mark_extended()  # as a `Replica` does
+    opened.close(clean=True)
+    store_suspicion(RealFiles(), directory, SuspectData("stale"))
+    clear_suspicion(RealFiles(), directory)
+    assert "use the newer version of Oarlock" in identify()

@@ -98,18 +98,6 @@ async def test_a_server_with_the_address_of_a_running_member_does_not_wait_until
     await successions.close()
 
 
-async def test_a_lost_learner_does_not_take_its_old_id_from_an_older_release(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(replacement, "REJECTED_SECONDS", 0.05)
-
-    async def ask(address: Address, join: Join) -> JoinResponse | HelloRejected:
-        return JoinResponse(7, 3, ALL)
-
-    with pytest.raises(UsageError, match="cannot replace member 3"):
-        await join_cluster(lost=True, ask=ask)
-
-
 async def test_a_single_refusal_after_a_long_wait_is_not_final(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replacement, "REJECTED_SECONDS", 0.05)
     monkeypatch.setattr(replacement, "_PAUSE_SECONDS", 0.01)

@@ -10,7 +10,7 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.sessions import Sessions, _Session
 from oarlock.machine.snapshot import SnapshotMethods
 from oarlock.node import quarantine, rules
-from oarlock.node.bootstrap import BootstrapQuorum
+from oarlock.node.admission import Admission
 from oarlock.node.replacement import JoinHandler
 from oarlock.raft import reconfiguration
 from oarlock.runtime import recovery as replica_recovery
@@ -353,9 +353,9 @@ RETURN = (
         Mutation(
             "founder_without_data_takes_part",
             "a founding member without data takes part only if the others confirm that it is new",
-            BootstrapQuorum._needed,
-            "return max(1, (len(self._others) - excused + self._losses - 1) // 2 + 1)",
-            "return 0",
+            Admission.begin,
+            "and self._record.unconfirmed:",
+            "and False:",
         ),
         "node",
         has("lose_data"),

@@ -47,17 +47,16 @@ def mixed(earlier: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machines, "_equal", equal)
 
 
-def without_old_copies(plan: Plan) -> Plan:
-    """Leave out the old copies and accidents, because members of the previous release do not notice them."""
-    faults = tuple(fault for fault in plan.faults if fault.kind != "old_copy")
-    return msgspec.structs.replace(plan, faults=faults, accident=None)
+def without_accident(plan: Plan) -> Plan:
+    """Leave out the accident, because the checkers expect this release's response to it."""
+    return msgspec.structs.replace(plan, accident=None)
 
 
 def plans(workload: str) -> Iterator[Plan]:
     """Yield plans from the first seed on, without the longest ones."""
     for plan in (draw(seed, workload=workload) for seed in count(seed_or(FIRST_SEED))):
         if plan.parameters.safety_seconds <= SAFETY_SECONDS:
-            yield without_old_copies(plan)
+            yield without_accident(plan)
 
 
 @pytest.mark.parametrize("workload", ["kv", "sessions"])
@@ -70,11 +69,12 @@ def test_members_of_both_releases_form_one_cluster(mixed: None, workload: str) -
 
 
 @pytest.mark.parametrize("seed", [22500154, 22500337])
-def test_a_returning_member_takes_its_seat_before_it_goes_back(mixed: None, seed: int) -> None:
+def test_a_member_is_replaced_in_a_mixed_cluster(mixed: None, seed: int) -> None:
     log = EventLog(keep_all=True)
-    outcome = run_plan(without_old_copies(draw(seed, workload=("kv", "sessions")[seed % 2])), log)
+    outcome = run_plan(without_accident(draw(seed, workload=("kv", "sessions")[seed % 2])), log)
     assert outcome.passed, outcome.failure
     assert any("returns as" in line for line in log.lines())
+    assert any("with the previous release" in line for line in log.lines())
 
 
 def test_a_seed_gives_the_same_run_with_both_releases(mixed: None) -> None:
@@ -88,7 +88,7 @@ def test_a_logged_command_does_the_same_in_both_releases(earlier: None, tmp_path
     """The commands are those of today's clients and members, with transactions, leases, users and alarms."""
     simulation = Simulation(next(plans("etcd")))
     assert simulation.run().failure is None
-    stores = [Store.open(tmp_path / "today"), View(before("kv").Store.open(tmp_path / "earlier"))]
+    stores = [Store.open(tmp_path / "today"), View(before("server.kv").Store.open(tmp_path / "earlier"))]
     commands = [command for command, _ in simulation.checkers.applied_commands()]
     assert len(commands) > 10
     for command in commands:

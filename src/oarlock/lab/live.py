@@ -182,7 +182,7 @@ class Live:
                 continue
             answered = time.time() - (asyncio.get_running_loop().time() - source.answered_at)
             for vote in status.votes:
-                if vote.member not in remembering:  # compat: 0.1
+                if vote.member not in remembering:  # the lab cannot reach it
                     voter = self.polling.members.get(vote.member)
                     name = voter.name if voter is not None and voter.name else vote.member
                     verb = "agreed" if vote.granted else "refused"

@@ -91,9 +91,8 @@ class Source:
             return
         self.id, self.status, self.problem = status.id, status, ""
         self.answered_at = asyncio.get_running_loop().time()
-        # compat: 0.1 does not serve /events.
-        history = await fetch(f"{url}/turning-points?since={self._mark}", EventHistory)
-        if isinstance(history, EventHistory):  # compat: 0.1 (early builds lack this route)
+        history = await fetch(f"{url}/events?since={self._mark}", EventHistory)
+        if isinstance(history, EventHistory):
             self.remember(history)
 
 

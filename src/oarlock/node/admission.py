@@ -27,10 +27,10 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from oarlock.errors import DataDirError, DataLost, LogForked, StorageError, UsageError
+from oarlock.errors import DataLost, LogForked, StorageError, UsageError
 from oarlock.host.addresses import Address, parse_peer_url
 from oarlock.node import rules
-from oarlock.node.bootstrap import BOOTSTRAP_INDEX, BootstrapQuorum
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX, is_confirmed
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import GROUP, NodeTransport
@@ -39,7 +39,7 @@ from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
 from oarlock.transport.handshake import HandshakePolicy
-from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Origin, RejectionCode
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
 
@@ -54,7 +54,7 @@ JOINED_SECONDS = 10.0
 so that its leader can reach it."""
 _DIALERS_MAX = 16
 _SKIP = (
-    "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_founding_check=True` (a Replica)"
+    "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` (a Replica)"
 )
 
 _SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
@@ -88,7 +88,7 @@ _CONFLICTS = {
     HistoryRelation.OTHER: "the two members belong to different histories: see `oarlock doctor`",
     HistoryRelation.FORKED: "the two members have different committed entries: see `oarlock doctor`",
 }
-_TOO_OLD = "one of the two members runs Oarlock 0.1, but the cluster has enabled commands that need 0.2"
+TOO_OLD = "one of the two members runs Oarlock 0.1: upgrade to 0.2 first"
 _ONE_IS_EMPTY = "one of the two members has started without its data, and needs a new ID"
 
 
@@ -124,7 +124,6 @@ class Admission(HandshakePolicy):
         patience: seconds to wait for replies before participating with the existing data.
         skip: whether to participate without waiting for the replies. Skipping the check is unsafe if this
             member has lost its data.
-        history: this member's history. If it is None, history IDs are not compared in handshakes.
         peer_urls: this member's own peer URLs.
         joined: whether a cluster has just given this member its ID.
 
@@ -139,17 +138,16 @@ class Admission(HandshakePolicy):
         self,
         record: IncarnationStore,
         transport: NodeTransport,
+        history: HistoryTracker,
         *,
-        patience: float = 0.5,
+        patience: float,
         skip: bool = False,
-        history: HistoryTracker | None = None,
         peer_urls: tuple[str, ...] = (),
         joined: bool = False,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.admitted = False
         self.fork = ""
-        self._rejects_0_1 = False
         self._record = record
         self._transport = transport
         self._timeout = patience
@@ -173,7 +171,8 @@ class Admission(HandshakePolicy):
         the error."""
         self._lost: DataLost | None = None
         self._deferred_to: set[NodeId] = set()
-        self._quorum: BootstrapQuorum | None = None
+        self._missing: set[NodeId] = set()
+        """The initial members whose confirmation this member waits for; empty if it needs none."""
         self._grace_deadline = math.inf
         """The time by which the other initial members must confirm that this member is new."""
         self._yields_from = (
@@ -185,8 +184,7 @@ class Admission(HandshakePolicy):
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         transport.handshaker.guard = self
-        if history is not None:
-            history.on_conflict = transport.disconnect
+        history.on_conflict = transport.disconnect
         if record.unconfirmed and not skip:
             transport.ask_founders(record.unconfirmed)
 
@@ -219,40 +217,34 @@ class Admission(HandshakePolicy):
         self._configuration = configuration
         self._position = position
         self._has_leader = has_leader
-        if self._history is not None and raft is not None:
+        if raft is not None:
             self._history.attach(raft)
         if not (self._has_data() or self._skip) and self._record.unconfirmed:
-            self._quorum = BootstrapQuorum(self._transport.node_id, configuration().voters)
-        quorum = self._quorum
+            self._missing = set(configuration().voters) - {self._transport.node_id}
+        is_new = bool(self._missing)
         if self._early_hello is not None:
             self._on_hello(self._early_hello, self._check_hello(self._early_hello) is None)
         for member, answer in (*self._early.items(), *self._replies.items()):
             if answer is not None:
                 self.review(member, answer)
-        await self._await_replies(lambda: quorum is not None and quorum.complete)
+        await self._await_replies(lambda: is_new and not self._missing)
         if self._lost is not None:
             raise self._lost
         self._fail = fail
-        if quorum is None or quorum.complete:
+        if not self._missing:
             self._confirmed(take_part)
         else:
-            self._task = asyncio.get_running_loop().create_task(self._wait(quorum, take_part, fail))
+            self._task = asyncio.get_running_loop().create_task(self._wait(take_part, fail))
 
     def heard(self, messages: list[Message]) -> None:
         """Handle Raft messages that arrive before this member is admitted."""
-        if self._quorum is None:
-            return
-        for message in messages:
-            self._quorum.heard(message)
-        self._changed.set()
         # A leader proves that the others have a quorum, which they need to replace this member.
         if any(isinstance(message, AppendEntries | InstallSnapshot) for message in messages):
             self._fail_if_grace_expired()
 
     def committed(self) -> None:
         """Called when the first entry of a new term, a configuration or a snapshot is committed."""
-        if self._history is not None:
-            self._history.update()
+        self._history.update()
         # A replacement that was requested while the volume was missing may commit after it is back.
         if self._raft is not None and self._raft.removed and not self._skip:
             members = self._raft.committed_configuration.members
@@ -268,14 +260,6 @@ class Admission(HandshakePolicy):
         for peer in sorted({leader, *self._transport.peer_status()}):
             self._transport.disconnect(peer)
 
-    def reject_0_1(self) -> None:
-        """Reject release 0.1 peers from now on, and disconnect any peer that might run 0.1. Idempotent."""
-        if not self._rejects_0_1:
-            self._rejects_0_1 = True
-            for peer in sorted(self._transport.peer_status()):
-                if self._history is not None and self._history.of(peer) is None:
-                    self._transport.disconnect(peer)
-
     async def close(self) -> None:
         """Stop waiting. Idempotent."""
         if self._task is not None:
@@ -285,9 +269,11 @@ class Admission(HandshakePolicy):
     # ---- Called by the transport
 
     def introduce(self, hello: Hello) -> Hello:
-        return replace(hello, history=self._own_history(), has_leader=self._has_leader())
+        return replace(hello, history=self._history.current(), has_leader=self._has_leader())
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
+        if hello.history is None:
+            return HelloRejected(TOO_OLD)
         rejection = self._check_hello(hello)
         if self._position is None:
             self._early_hello = hello
@@ -298,8 +284,6 @@ class Admission(HandshakePolicy):
             if is_stranger and isinstance(usual, HelloRejected) and rejection.code == RejectionCode.HISTORY:
                 rejection = replace(rejection, reason=usual.reason)  # that reason names the flags to check
             return rejection
-        if self._rejects_0_1 and hello.history is None and isinstance(usual, HelloAccepted):  # compat: 0.1
-            usual = HelloRejected(_TOO_OLD)
         if isinstance(usual, HelloAccepted):
             usual = self._bind(hello, usual)
         mark = self._marks.of(hello.sender)
@@ -309,22 +293,22 @@ class Admission(HandshakePolicy):
             seen_index=mark.index,
             seen_entry_term=mark.entry_term,
             seen_vote=mark.voted,
-            history=self._own_history(),
+            history=self._history.current(),
         )
 
     def review(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
         self._replies[peer] = answer
         self._changed.set()
-        rejection = self._check_reply(peer, answer)
+        if answer.history is None:
+            return HelloRejected(TOO_OLD) if isinstance(answer, HelloAccepted) else answer
+        rejection = self._check_reply(peer, answer, answer.history)
         if self._position is None:
             self._early[peer] = max(self._early.get(peer, answer), answer, key=_evidence)
         elif rejection is None:
             self._on_reply(peer, answer)
-        elif answer.history is not None and not self._is_alone():
+        elif not self._is_alone():
             # A sole member only dials back, which does not show that the peer's cluster expects it.
             self._yield_to(HandshakeParty(peer, answer.history))
-        if self._rejects_0_1 and answer.history is None and isinstance(answer, HelloAccepted):  # compat: 0.1
-            return HelloRejected(_TOO_OLD)
         return rejection or answer
 
     def unreachable(self, peer: NodeId) -> None:
@@ -341,20 +325,11 @@ class Admission(HandshakePolicy):
 
     # ---- Comparing histories
 
-    def _own_history(self) -> History | None:
-        return None if self._history is None else self._history.current()
-
     def _check_hello(self, hello: Hello) -> HelloRejected | None:
         """Return a rejection if a connecting peer's log is unrelated to the local log, or has diverged."""
         tracker = self._history
-        if tracker is None:
-            return None
         own, theirs = tracker.current(), hello.history or History(hello.cluster_id)
-        if hello.history is None and hello.cluster_id == own.cluster_id:
-            tracker.forget(hello.sender)  # compat: 0.1
-            relation = HistoryRelation.SAME
-        else:
-            relation = tracker.meet(hello.sender, theirs, learn=hello.to == self._transport.node_id)
+        relation = tracker.meet(hello.sender, theirs, learn=hello.to == self._transport.node_id)
         if rules.supersedes(own, theirs):
             return HelloRejected(
                 f"member {hello.sender:x} belongs to cluster {hello.cluster_id:x}, which cluster "
@@ -364,19 +339,11 @@ class Admission(HandshakePolicy):
             )
         return self._rejection(tracker, hello.sender, theirs, relation)
 
-    def _check_reply(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloRejected | None:
+    def _check_reply(
+        self, peer: NodeId, answer: HelloAccepted | HelloRejected, theirs: History
+    ) -> HelloRejected | None:
         """Return a rejection if a handshake reply shows that the peer's log is unrelated or has diverged."""
-        tracker, theirs = self._history, answer.history
-        if tracker is None:
-            return None
-        if theirs is None:  # compat: 0.1
-            if isinstance(answer, HelloAccepted):
-                tracker.forget(peer)
-            return (
-                HelloRejected(_CONFLICTS[HistoryRelation.FORKED], RejectionCode.HISTORY)
-                if self.fork
-                else None
-            )
+        tracker = self._history
         relation = tracker.meet(peer, theirs, learn=isinstance(answer, HelloAccepted))
         if isinstance(answer, HelloRejected) and answer.code in (
             RejectionCode.HISTORY,
@@ -401,7 +368,7 @@ class Admission(HandshakePolicy):
 
     def _yield_to(self, peer: HandshakeParty) -> None:
         """Mark this member's data as unusable if a peer's log conflicts with it and takes precedence."""
-        if self._history is None or self._skip:
+        if self._skip:
             return
         if asyncio.get_running_loop().time() < self._yields_from:
             # A new member has no data and no leader yet. If it yielded, it would request ID after ID.
@@ -437,7 +404,7 @@ class Admission(HandshakePolicy):
         elif self._is_alone():
             # Adding a member needs this one's vote, so an unknown peer means that data was lost here.
             self._suspect(LossCause.SPLIT)
-        elif self._quorum is not None and hello.to not in self._configuration().voters:
+        elif self._missing and hello.to not in self._configuration().voters:
             # The peer may be dialing an ID that this member had before it lost its data.
             self._later_member_exists()
             if len(self._dialers) > 1:  # a single peer may be left over from an earlier cluster
@@ -449,16 +416,12 @@ class Admission(HandshakePolicy):
             self._compare(member, answer)
         if isinstance(answer, HelloAccepted):
             self._defer_to(member, answer)
-            if self._quorum is not None and answer.bound:
-                self._quorum.bound(member, answer.takes_part)
-            elif self._quorum is not None:
-                self._quorum.unaware(member)
-        elif answer.code == RejectionCode.SUPERSEDED:
-            # compat: 0.1 sends this code to every member with a removed ID, even a restored one.
-            origin = Origin.UPGRADE if self._history is None else self._history.current().origin
-            if not (self._skip or self._has_leader()) and origin in (Origin.UPGRADE, Origin.BOOTSTRAP):
-                self._suspect(LossCause.SUPERSEDED)
-        elif self._quorum is not None and answer.code in _SEEN_BEFORE:
+            if answer.bound and member in self._missing:
+                self._missing.remove(member)
+                size = len(self._configuration().voters)
+                if is_confirmed(size, size - 1 - len(self._missing)):
+                    self._missing.clear()
+        elif self._missing and answer.code in _SEEN_BEFORE:
             if member in self._configuration().voters:
                 self._suspect(LossCause.EMPTY)
             else:
@@ -528,35 +491,26 @@ class Admission(HandshakePolicy):
             pass
 
     def _confirmed(self, take_part: Callable[[], None]) -> None:
-        self._quorum = None
         self._record.begin()
         self._transport.ask_founders(0)
         self.admitted = True
         take_part()
         for peer, answer in self._replies.items():
-            if self._history is not None and self._history.of(peer) is not None:
+            if self._history.of(peer) is not None:
                 self._defer_to(peer, answer)
         self.on_admitted()
 
-    async def _wait(
-        self, quorum: BootstrapQuorum, take_part: Callable[[], None], fail: Callable[[BaseException], None]
-    ) -> None:
+    async def _wait(self, take_part: Callable[[], None], fail: Callable[[BaseException], None]) -> None:
         patience = WARN_SECONDS
         clock = asyncio.get_running_loop().time
         warn_at = clock() + patience
         try:
-            while self._lost is None and not quorum.complete:
-                if quorum.hopeless:
-                    raise DataDirError(
-                        "this member has no data, and its peers are too old to tell whether it "
-                        "ever had any. If it did, upgrade another initial member and restart this one, "
-                        f"which then rejoins the cluster. If it never ran, {_SKIP}"
-                    )
+            while self._lost is None and self._missing:
                 try:
                     async with asyncio.timeout_at(warn_at):
                         await self._changed.wait()
                 except TimeoutError:
-                    if self._lost is None and not quorum.complete:
+                    if self._lost is None and self._missing:
                         _log.warning("%s", self.waiting_for())
                     patience = min(2 * patience, WARN_SECONDS_MAX)
                     warn_at = clock() + patience
@@ -570,15 +524,11 @@ class Admission(HandshakePolicy):
         """Return a message naming the initial members that have yet to confirm this member as new, or ""."""
         statuses = self._transport.peer_status()
         missing = []
-        for member_id in () if self._quorum is None else self._quorum.missing:
+        for member_id in sorted(self._missing):
             member = self._configuration().member(member_id)
             name = f"{member_id:x}" if member is None else member.label
             status = statuses.get(member_id)
-            why = (
-                ""
-                if status is None
-                else status.last_error or ("runs an older release" if status.connected else "")
-            )
+            why = "" if status is None else status.last_error
             missing.append(f"{name} at {status.address if status else '?'}" + (f" ({why})" if why else ""))
         if not missing:
             return ""
@@ -591,8 +541,7 @@ class Admission(HandshakePolicy):
         self._grace_deadline = min(self._grace_deadline, asyncio.get_running_loop().time() + GRACE_SECONDS)
 
     def _fail_if_grace_expired(self) -> None:
-        waits = self._quorum is not None and not self._quorum.complete
-        if waits and asyncio.get_running_loop().time() >= self._grace_deadline:
+        if self._missing and asyncio.get_running_loop().time() >= self._grace_deadline:
             self._suspect(
                 LossCause.EMPTY,
                 "this member has no data, and too few initial members are left to confirm that it is new",

@@ -2,8 +2,8 @@
 
 Cluster IDs and member IDs are derived from flags, so unrelated logs can share them. Each bootstrap, restore
 and forced recovery therefore generates a random *history ID* for the log, and every handshake carries that
-ID. A leader commits the history ID as part of the configuration, once all members are connected and support
-history IDs. Until the history ID is committed, the incarnations (random data directory IDs) of the initial
+ID. A leader commits the history ID as part of the configuration, once all members are connected.
+Until the history ID is committed, the incarnations (random data directory IDs) of the initial
 members are compared instead.
 
 Logs with the same history ID can still diverge (*fork*), if a majority starts with stale data. To detect a
@@ -296,12 +296,8 @@ class HistoryTracker:
         return _is_blank(theirs) or raft is None or (raft.term, raft.log.last_index) <= (1, BOOTSTRAP_INDEX)
 
     def of(self, peer: NodeId) -> History | None:
-        """Return the history of an accepted peer; None if it is unknown, or if the peer runs release 0.1."""
+        """Return the history of an accepted peer; None if it is unknown."""
         return self._peers.get(peer)
-
-    def forget(self, peer: NodeId) -> None:
-        """Discard the `History` recorded for a peer that has been downgraded to release 0.1."""
-        self._peers.pop(peer, None)
 
     def update(self) -> None:
         """Update this member's `History` from the committed log, and recheck all peers for conflicts."""

@@ -102,7 +102,6 @@ class MemberInstance:
         self._identity = identity
         self._quarantines = quarantines
         self._background: BackgroundFiles
-        self._directory: DataDir | None = None
 
     async def open(self, application: Application, join_response: JoinResponse | None) -> None:
         """Open everything except the application's services. Raises like `Runtime.start`.
@@ -112,7 +111,7 @@ class MemberInstance:
         """
         settings, environment, parts = self._settings, self._environment, self.parts
         cluster_id, member_id = self._identity
-        self._directory = directory = self._open_directory()
+        directory = self._open_directory()
         stored = self._stored_history(directory)
         initial = self._initial_configuration(stored)
         others = () if initial is None else [voter for voter in initial.voters if voter != member_id]
@@ -136,8 +135,6 @@ class MemberInstance:
             peer_urls=settings.peer_urls,
             joined=join_response is not None,
         )
-        if directory is not None and directory.extended:
-            self.admission.reject_0_1()
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)
         transport.set_members(GROUP, [itself])
@@ -175,15 +172,6 @@ class MemberInstance:
             if isinstance(self._files, RealFiles):
                 parts.callback(runtime.spawn(self._watch_mount(self._files, directory.path)).cancel)
             self._store_peers(directory.path)
-
-    def exclude_0_1(self) -> None:
-        """Permanently prevent release 0.1 from opening the data directory or connecting to this member.
-
-        Raises `StorageError`.
-        """
-        if self._directory is not None:
-            self._directory.mark_extended()
-        self.admission.reject_0_1()
 
     def _open_directory(self) -> DataDir | None:
         settings = self._settings
@@ -257,7 +245,7 @@ class MemberInstance:
         if join_response is not None and join_response.history is not None:
             return replace(join_response.history, cluster_id=cluster_id, landmarks=())
         if not is_new:
-            return History(cluster_id)  # compat: 0.1
+            return History(cluster_id)  # data of release 0.1
         incarnation = incarnations.unconfirmed or self._environment.random.getrandbits(64) or 1
         began = int(self._environment.date())
         return History(cluster_id, 0, Origin.BOOTSTRAP, began, ((member_id, incarnation),))
@@ -277,7 +265,7 @@ class MemberInstance:
         return HistoryTracker(member_id, history, store, partial(self._background.write, LANDMARKS))
 
     async def _commit_history_id(self) -> None:
-        """As the leader, commit a history ID once all members are connected and support history IDs."""
+        """As the leader, commit a history ID once all members are connected."""
         runtime, history = self.runtime, self.history
         while not logged_id(runtime.raft):
             if runtime.role is Role.LEADER and all(

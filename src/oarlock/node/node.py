@@ -17,8 +17,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, invariant
+from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, UsageError, invariant
 from oarlock.node import force_new_cluster, quarantine, rules
+from oarlock.node.admission import TOO_OLD
 from oarlock.node.background_files import to_completion
 from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.force_new_cluster import locked
@@ -392,6 +393,8 @@ class Node:
                 self._log_once(logging.WARNING, f"{reason}. This member keeps retrying")
 
         join_response = await retry_join(ask, on_wait, forever=lost)
+        if join_response.history is None:
+            raise UsageError(f"cannot join the cluster: {TOO_OLD}")
         self._new_id = 0
         return join_response
 

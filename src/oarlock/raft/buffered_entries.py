@@ -15,7 +15,7 @@ entries to its log::
 
 Buffering is safe, because it is equivalent to a network delay, and buffered entries never count towards a
 commit. If a restart loses the buffer, the next heartbeat reveals the loss, and the follower needs a newer
-snapshot. Early builds of release 0.1 do not support buffering, so their followers never request it.
+snapshot.
 """
 
 from __future__ import annotations

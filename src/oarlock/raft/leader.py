@@ -180,7 +180,7 @@ def _on_match(raft: Raft, peer: NodeId, progress: Progress, match_index: Index) 
         progress.state is ProgressState.SNAPSHOT and progress.match_index >= raft.log.base_index
     ):
         if progress.snapshot_transfer.offered is not None:
-            leading_of(raft).permits.pop(peer, None)  # compat: 0.1 may not return its permit after a fetch
+            leading_of(raft).permits.pop(peer, None)  # the message that returns it may be lost
         progress.become_replicate()
     if advanced:
         update_commit(raft)

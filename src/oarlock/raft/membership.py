@@ -53,7 +53,7 @@ _decoder = msgspec.msgpack.Decoder(Configuration)
 
 def encode_configuration(configuration: Configuration) -> bytes:
     """Encode the data of a configuration entry."""
-    # compat: 0.1. Initial members of both releases have to write the same first entry.
+    # Initial members of all releases have to write the same first entry.
     fields = msgspec.structs.astuple(configuration)
     return _encoder.encode(fields if configuration.history else fields[:-1])
 

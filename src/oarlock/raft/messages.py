@@ -77,11 +77,10 @@ class AppendEntries(_Message, frozen=True, tag=5):
     knows that it was still the leader when the round started (see `oarlock.raft.reads`)."""
     stored_index: Index = 0
     """The leader's own log is durable up to this index. Peers use this index to detect a later restart from a
-    stale data directory: see `oarlock.node.high_water_marks`. Early builds of release 0.1 always leave this
-    field at 0."""
+    stale data directory: see `oarlock.node.high_water_marks`."""
     early_after: Index = 0
     """If nonzero, the index after which a follower that waits for a snapshot should buffer entries. See
-    `oarlock.raft.buffered_entries`. Early builds of release 0.1 ignore this field."""
+    `oarlock.raft.buffered_entries`."""
 
 
 class AppendEntriesReply(_Message, frozen=True, tag=6):
@@ -109,8 +108,7 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
     The field is false if the buffer is full, or if entries before the request are missing.
     """
     unwatched: bool = False
-    """On success, whether none of the follower's clients is waiting for a change. Release 0.1 ignores this
-    hint."""
+    """On success, whether none of the follower's clients is waiting for a change."""
 
 
 class ReadIndex(_Message, frozen=True, tag=7):
@@ -172,8 +170,7 @@ class InstallSnapshot(_Message, frozen=True, tag=11):
     round: int = 0
     """The number of the leader's latest heartbeat round, as in `AppendEntries`."""
     source: NodeId = NOBODY
-    """The follower that holds the snapshot, or `NOBODY` for the leader. Early builds of release 0.1 ignore
-    this field."""
+    """The follower that holds the snapshot, or `NOBODY` for the leader."""
 
     @property
     def holder(self) -> NodeId:
@@ -249,8 +246,7 @@ class SnapshotPermitReply(_Message, frozen=True, tag=17):
     granted: bool
     needed: Index = 0
     """If not 0, the leader needs a snapshot that covers at least this index. The receiver should report an
-    existing snapshot, or request permission to write a new one. Early builds of release 0.1 ignore this
-    field."""
+    existing snapshot, or request permission to write a new one."""
 
 
 Message = (

@@ -9,8 +9,7 @@ first if necessary::
       InstallSnapshot(source=2) ────────────────────────────────▶ fetches it from follower 2
 
 The leader falls back to its own snapshot if no follower provides one in time, or if the lagging follower
-cannot download the other follower's snapshot. The leader's own snapshot is also used with early builds of
-release 0.1, which ignore the fields `needed` and `source`.
+cannot download the other follower's snapshot.
 
 A snapshot covers only committed entries, and the leader only offers a snapshot whose last entry matches the
 leader's own log, including the compacted part. The follower's log then matches the leader's up to the

@@ -3,8 +3,8 @@
 To start a check, a member picks a portion of the data, called a *part*. The member broadcasts the ID of that
 portion, together with a locally computed value such as a checksum. Every other member then broadcasts its own
 value, such as a checksum, for the same portion of the data. Each member thus collects the values of all
-members, and can determine whether it has diverged (`oarlock.runtime.divergence`). Members that are down, or
-run an early build of 0.1, do not respond.
+members, and can determine whether it has diverged (`oarlock.runtime.divergence`). Members that are down
+do not respond.
 
 The state machine decides how its data is divided for comparison, and how the value for each portion is
 computed. Members with identical data must compute identical values.

@@ -1,7 +1,7 @@
 """Out-of-band messages: small, best-effort messages between members that bypass the log.
 
-Release 0.1 closes the connection on an unknown message type, but ignores messages for unknown Raft groups
-(compat: 0.1). Each out-of-band payload is therefore wrapped in a `Propose` message with a separate Raft group
+A member closes the connection on an unknown message type, but ignores messages for unknown Raft groups.
+Each out-of-band payload is therefore wrapped in a `Propose` message with a separate Raft group
 ID.
 """
 

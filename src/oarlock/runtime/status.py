@@ -202,7 +202,7 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     code_version: int
     """The version declared by this member's state machine class."""
     members: dict[str, int]
-    """Each member's state machine version, by name; 0 if the member is down or runs Oarlock 0.1."""
+    """Each member's state machine version, by name; 0 if the member is down."""
     held_back_by: tuple[str, ...] = ()
     """The members whose outdated code blocks the switch to a new version."""
     manual: bool = False

@@ -19,7 +19,7 @@ __all__ = [
     "Address",
     "ChannelNetwork",
     "ChannelTransport",
-    "Founding",
+    "Founding",  # compat: 0.1
     "PeerStatus",
     "TcpTransport",
     "ask_to_join",
@@ -30,5 +30,5 @@ __all__ = [
 
 def __getattr__(name: str) -> Any:
     if name == "Founding":  # compat: 0.1. The class belongs to a layer above this one.
-        return import_module("oarlock.node.admission").Admission
+        return import_module("oarlock._compat").Founding
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -105,12 +105,7 @@ async def ask_to_join(
             answers.append(f"{address}: {explained(error, address)}")
         else:
             if isinstance(answer, JoinResponse):
-                if answer.member_id == successor or not lost:
-                    return answer
-                # compat: 0.1, which may let a learner rejoin with its old ID
-                answer = HelloRejected(
-                    f"it cannot replace member {answer.member_id:x}: upgrade it, or ask another"
-                )
+                return answer
             codes.append(answer.code)
             answers.append(f"{address}: {answer.reason[:REASON_CHARACTERS_MAX]}")
     line = f"cannot join the cluster: {'; '.join(answers)}"
@@ -118,7 +113,7 @@ async def ask_to_join(
         raise RetryLater(line)
     if RejectionCode.RUNNING in codes:
         raise AddressTaken(line)
-    # compat: 0.1 may reject every lost member, although another member could replace it
+    # An unreachable member may be the only one that can replace a lost one.
     final = len(codes) == len(addresses) if lost else bool(codes)
     raise UsageError(line) if final else ConnectionError(line)
 

@@ -19,7 +19,7 @@ An initial member that reconnects with a different data directory ID has lost it
 `oarlock.node.bootstrap` explains the rule.
 
 Both sides also describe the origin of their logs (`History`), because clusters with unrelated logs may have
-the same cluster ID. Members that run release 0.1 do not describe the origin of their logs in the handshake.
+the same cluster ID. A peer that sends none runs release 0.1, and is rejected.
 
 The handshake prevents a misconfigured address from linking two different clusters, whose members could
 otherwise vote in each other's elections. The handshake does not authenticate peers: use mutual TLS for that.
@@ -204,7 +204,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     name: str
     successor: int = 0
     """The new member ID that the server proposes, in case it is a member that has lost its data. See
-    `oarlock.runtime.replacement`. Early builds of release 0.1 always leave this field at 0."""
+    `oarlock.runtime.replacement`."""
     lost: bool = False
     """Whether the joining server has itself detected that it lost its data."""
     history: History | None = None

@@ -1,8 +1,8 @@
 """The previous release as a package with another name, so that one process can import both releases.
 
-The name is changed in the import statements of its source. Two modules are shared instead of copied, because
-their classes cross the border between a member and the simulator, and are never stored or sent: the errors,
-and the interface of a state machine.
+The name is changed in the import statements of its source. A few modules are shared instead of copied,
+because their classes cross the border between a member and the simulator: the errors, the interfaces of a
+state machine and a disk, the network, and the handshake, whose encoding the tests with real processes cover.
 """
 
 from __future__ import annotations
@@ -13,13 +13,11 @@ import sys
 from pathlib import Path
 from types import ModuleType
 
-import oarlock.errors
-import oarlock.machine.ports
 from oarlock.sim.engine import transport
 from oarlock.sim.workloads import vault
 
 NAME = "oarlock_before"
-_SHARED = {"errors": oarlock.errors, "machine.ports": oarlock.machine.ports}
+_SHARED = ("errors", "machine.ports", "storage.files", "sim.engine.network", "wire.handshake")
 
 
 def install(source: Path, directory: Path) -> None:
@@ -27,13 +25,12 @@ def install(source: Path, directory: Path) -> None:
     root = directory / NAME
     for path in (source / "oarlock").rglob("*.py"):
         _copy(path, root / path.relative_to(source / "oarlock"))
-    # Two parts of today's simulator, which use the previous release: its messages, and its `StateMachine`.
-    _copy(Path(transport.__file__), root / "simulated_transport.py", r"oarlock(?=\.raft\.messages |\.wire )")
+    # Today's workload, on the previous release's `StateMachine`.
     _copy(Path(vault.__file__), root / "vault.py")
     sys.path.insert(0, str(directory))
-    for name, module in _SHARED.items():
-        sys.modules[f"{NAME}.{name}"] = module
-    before("simulated_transport")._FetchRejected = transport._FetchRejected
+    for name in _SHARED:
+        sys.modules[f"{NAME}.{name}"] = importlib.import_module(f"oarlock.{name}")
+    before("sim.engine.transport")._FetchRejected = transport._FetchRejected
 
 
 def uninstall(directory: Path) -> None:
@@ -48,8 +45,8 @@ def before(module: str) -> ModuleType:
     return importlib.import_module(f"{NAME}.{module}")
 
 
-def _copy(path: Path, target: Path, package: str = r"oarlock\b") -> None:
-    """Copy a module, and let it import `NAME` where it imports `package`."""
+def _copy(path: Path, target: Path) -> None:
+    """Copy a module, and let it import `NAME` where it imports `oarlock`."""
     target.parent.mkdir(parents=True, exist_ok=True)
-    text = re.sub(rf"^(\s*(?:from|import) ){package}", rf"\g<1>{NAME}", path.read_text(), flags=re.MULTILINE)
+    text = re.sub(r"^(\s*(?:from|import) )oarlock\b", rf"\g<1>{NAME}", path.read_text(), flags=re.MULTILINE)
     target.write_text(text)

@@ -9,54 +9,16 @@ from __future__ import annotations
 
 import enum
 import inspect
+import sys
 from collections.abc import Awaitable, Callable
-from functools import cache
-from types import MethodType, SimpleNamespace
+from types import MethodType
 from typing import Any
 
 import msgspec
 
-import oarlock.machine
-import oarlock.raft.messages
-import oarlock.raft.progress
-import oarlock.raft.roles
-import oarlock.raft.trace
-import oarlock.raft.types
-import oarlock.server.kv
-import oarlock.server.kv.auth.errors
-import oarlock.server.kv.lease_table
-import oarlock.server.kv.results
-import oarlock.wire.handshake
 from oarlock.machine import TakesLong
 from oarlock.sim.checks.machines import _equal
-from tests.sim.releases.package import NAME, before
-
-_MODULES = (
-    oarlock.raft.types,
-    oarlock.raft.messages,
-    oarlock.raft.progress,
-    oarlock.raft.roles,
-    oarlock.raft.trace,
-    oarlock.server.kv,
-    oarlock.server.kv.results,
-    oarlock.server.kv.lease_table,
-    oarlock.server.kv.auth.errors,
-    oarlock.machine,
-    oarlock.wire.handshake,
-)
-_TODAY = {
-    name: value for module in _MODULES for name, value in vars(module).items() if isinstance(value, type)
-}
-_RENAMED = {
-    "LogBase": "CompactedPrefix",
-    "CatchUp": "CatchUpTracker",
-    "Welcome": "HelloAccepted",
-    "Refusal": "HelloRejected",
-    "RefusalCode": "RejectionCode",
-    "Invitation": "JoinResponse",
-}
-"""The previous release's name of a class → today's."""
-_TODAY |= {old: _TODAY[new] for old, new in _RENAMED.items()}
+from tests.sim.releases.package import NAME
 
 _STRUCTS_MAX = 10_000
 _structs: dict[int, tuple[msgspec.Struct, Any]] = {}
@@ -81,7 +43,7 @@ def _translator(kind: type) -> Callable[[Any], Any]:
         return lambda value: {key: today(each) for key, each in value.items()}
     if kind is MethodType:
         return lambda value: _Method(value) if _is_earlier(type(value.__self__)) else value
-    equivalent = _TODAY.get(kind.__name__)
+    equivalent = _equivalent(kind, "oarlock")
     if not _is_earlier(kind) or (issubclass(kind, msgspec.Struct) and equivalent is None):
         return lambda value: value
     if issubclass(kind, enum.Enum):
@@ -89,8 +51,16 @@ def _translator(kind: type) -> Callable[[Any], Any]:
     if issubclass(kind, msgspec.Struct):
         return lambda value: _translated_struct(value, equivalent)
     if issubclass(kind, Exception):
-        return lambda value: equivalent(*map(today, vars(value).values()))
+        return lambda value: _translated_error(value, equivalent)
+    if issubclass(kind, tuple):
+        return lambda value: value
     return View
+
+
+def _translated_error(error: Exception, kind: type) -> Exception:
+    translated = kind.__new__(kind, *error.args)
+    vars(translated).update(today(vars(error)))
+    return translated
 
 
 def _translated_struct(value: msgspec.Struct, kind: type) -> Any:
@@ -107,10 +77,10 @@ def earlier(value: Any) -> Any:
     """Return a value of this release as the previous release's value."""
     if isinstance(value, View):
         return value._inner
-    if isinstance(value, tuple | list):
+    if type(value) in (tuple, list):
         return type(value)(map(earlier, value))
-    kind = _earlier_types().get(type(value).__name__)
-    if kind is not None and type(value).__module__ == oarlock.raft.types.__name__:
+    kind = _equivalent(type(value), NAME)
+    if kind not in (None, type(value)) and isinstance(value, msgspec.Struct):
         return _copy(value, kind, earlier)
     return value
 
@@ -124,11 +94,9 @@ class View:
     @property
     def __class__(self) -> type:
         """The class of the same name, so that the checkers recognise it with `isinstance`."""
-        return _TODAY.get(type(self._inner).__name__, View)
+        return _equivalent(type(self._inner), "oarlock") or View
 
     def __getattr__(self, name: str) -> Any:
-        if name == "snapshot_transfer":  # the previous release keeps these fields in `Progress`
-            return SimpleNamespace(wants_entries=getattr(self._inner, "wants_early", False))
         return today(getattr(self._inner, name))
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -166,10 +134,9 @@ def _is_earlier(kind: type) -> bool:
     return kind.__module__.partition(".")[0] == NAME
 
 
-@cache
-def _earlier_types() -> dict[str, type]:
-    types = vars(before("raft.types")).items()
-    return {_RENAMED.get(name, name): each for name, each in types if isinstance(each, type)}
+def _equivalent(kind: type, package: str) -> type | None:
+    """Return the class with the same module and name in this release's package, or in the previous one's."""
+    return getattr(sys.modules.get(f"{package}.{kind.__module__.partition('.')[2]}"), kind.__name__, None)
 
 
 def equal(one: Any, other: Any) -> bool:

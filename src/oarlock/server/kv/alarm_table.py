@@ -18,8 +18,7 @@ Alarms = tuple[tuple[int, int], ...]
 DISK_FULL = 100
 """A pseudo-alarm that reports whether a member's disk is full.
 
-Applying a disk-full report changes no stored data. Members that run release 0.1 ignore this alarm type as
-unknown.
+Applying a disk-full report changes no stored data.
 """
 _ALARMS = b"alarms"
 

@@ -71,7 +71,6 @@ class HistoryHash(msgspec.Struct, frozen=True, gc=False):
 class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """A member's report about the hash of its data, sent through the log for the corruption check."""
 
-    # compat: 0.1 only knows the first three fields.
     hash: int
     revision: int
     compact_revision: int
@@ -89,11 +88,8 @@ class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     @classmethod
     def of_member(cls, held: HistoryHash, member: int, *, asks: bool = False) -> HashReport:
-        """Build a member's hash report.
-
-        Members that run release 0.1 ignore the report, because it names a revision that they never reach.
-        """
-        return cls(0, (1 << 63) - 1, -1, member, held, asks)  # compat: 0.1
+        """Build a member's hash report."""
+        return cls(0, 0, 0, member, held, asks)
 
 
 class LazyKeyValues(msgspec.Struct, frozen=True, gc=False):

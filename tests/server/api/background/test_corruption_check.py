@@ -17,7 +17,7 @@ from oarlock.raft.types import Configuration, Member
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, StatusCode
 from oarlock.server.api import CorruptionCheck
-from oarlock.server.kv import ALARM, FutureRevision, Store
+from oarlock.server.kv import ALARM, Store
 from oarlock.server.kv.commands import COMPARE, PUT
 from oarlock.server.kv.results import HashReport, HistoryHash
 from tests.polling import eventually
@@ -168,18 +168,6 @@ async def test_a_member_that_lacks_revisions_is_corrupt_too(tmp_path: Path) -> N
     async with group(tmp_path, 3) as members:
         members.stores[3].revision -= 5  # as if a page with an older state had come back
         await holds(lambda: members.alarms == (3,))
-
-
-async def test_members_of_version_0_1_ignore_reports_of_followers(tmp_path: Path) -> None:
-    """It decodes three fields, and takes any other hash for a revision that it knows as proof of its own
-    fault."""
-    held = HistoryHash(hash=7, revision=5, compact_revision=-1)
-    async with group(tmp_path, 1, leads=False) as members:
-        as_before = msgspec.msgpack.Decoder(HistoryHash)
-        answer = as_before.decode(msgspec.msgpack.encode(HashReport.of_member(held, 3)))
-        with pytest.raises(FutureRevision):
-            members.stores[1].hash_history(answer.revision)
-        assert as_before.decode(msgspec.msgpack.encode(HashReport.of_leader(held, 3))) == held
 
 
 async def test_reports_of_a_leader_of_version_0_1_are_understood(tmp_path: Path) -> None:

@@ -15,11 +15,7 @@ There are two cases:
 
 While the CORRUPT alarm is active, the cluster rejects writes, but healthy members still serve reads.
 
-Data can only diverge through a bug, or a bit flip on disk or in memory.
-
-**Compatibility.** Members that run Oarlock 0.1 assume that every hash in the log comes from the leader.
-Followers therefore report their hashes in separate fields, which version 0.1 ignores.
-"""
+Data can only diverge through a bug, or a bit flip on disk or in memory."""
 
 from __future__ import annotations
 
@@ -111,7 +107,7 @@ class CorruptionCheck:
         if report.held is None:  # a new round, possibly for a revision that was checked before
             found.hashes.clear()
             found.reported = found.waited = False
-        member = report.member or self._replica.leader_id  # compat: 0.1 does not name the member
+        member = report.member or self._replica.leader_id  # a report that 0.1 has logged names nobody
         if member != self._replica.node_id:  # recompute the local hash: the report may predate a restart
             found.hashes[member] = held.hash
             found.asked |= report.asks

@@ -1,0 +1,51 @@
+"""Classes that earlier releases have exported, and that Oarlock itself does not use."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from oarlock.node.admission import Admission, IncarnationStore
+from oarlock.node.history import HistoryTracker
+from oarlock.node.ports import NodeTransport
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History
+
+M = TypeVar("M", bound=Hello | HelloAccepted | HelloRejected)
+
+
+class Founding(Admission):
+    """`oarlock.transport.Founding`: admission for members that are assembled by hand, without a history."""
+
+    def __init__(
+        self,
+        record: IncarnationStore,
+        transport: NodeTransport,
+        *,
+        patience: float = 0.5,
+        skip: bool = False,
+        history: HistoryTracker | None = None,
+        peer_urls: tuple[str, ...] = (),
+        joined: bool = False,
+    ) -> None:
+        blank = History(transport.handshaker.cluster_id)
+        self._assumed: History | None = blank
+        history = history or HistoryTracker(transport.node_id, blank)
+        super().__init__(record, transport, history, patience=patience, skip=skip, peer_urls=peer_urls)
+
+    def reject_0_1(self) -> None:
+        """Reject peers that send no history from now on."""
+        self._assumed = None
+        for peer in self._transport.peer_status():
+            self._transport.disconnect(peer)
+
+    def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
+        if hello.cluster_id != self._transport.handshaker.cluster_id:
+            return usual
+        return super().answer(self._completed(hello), usual)
+
+    def review(self, peer: int, answer: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
+        return super().review(peer, self._completed(answer))
+
+    def _completed(self, message: M) -> M:
+        return replace(message, history=message.history or self._assumed)
