@@ -31,6 +31,7 @@ PURE_FILES = (
     "rpc/grpc/framing.py",
     "rpc/grpc/metadata.py",
     "rpc/grpc/status.py",
+    "library/named/structures.py",
     "lab/clients.py",
     "lab/commands.py",
     "lab/engine.py",

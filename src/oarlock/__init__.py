@@ -43,11 +43,12 @@ if TYPE_CHECKING:
     from oarlock.library.changes import StateChange
     from oarlock.library.consistency.replay import replay
     from oarlock.library.members import MemberInfo
+    from oarlock.library.named.handles import NamedCounter, NamedDict, NamedQueue, NamedSet
     from oarlock.library.recipes.job import Job
     from oarlock.library.recipes.leadership import ReplicaLeadership
     from oarlock.library.recipes.lock import Lock, ReplicaLock
     from oarlock.library.recipes.watch import QueryWatch, Watch
-    from oarlock.library.remote.client import RemoteClient, connect
+    from oarlock.library.remote.client import Cluster, RemoteClient, connect
     from oarlock.library.replica import Replica
     from oarlock.library.restore import restore
     from oarlock.library.session import Session
@@ -64,6 +65,7 @@ __all__ = [
     "Certificates",
     "ChangeReason",
     "ChangeRefused",
+    "Cluster",
     "CommandFailed",
     "CorruptLog",
     "CorruptSnapshot",
@@ -80,6 +82,10 @@ __all__ = [
     "LockLost",
     "Lost",
     "MemberInfo",
+    "NamedCounter",
+    "NamedDict",
+    "NamedQueue",
+    "NamedSet",
     "NoRoom",  # compat: 0.1
     "NotLeader",
     "OarlockError",
@@ -121,10 +127,15 @@ __all__ = [
 
 _HOMES = {
     "Certificates": "oarlock.tls",
+    "Cluster": "oarlock.library.remote.client",
     "Health": "oarlock.monitoring.health",
     "Job": "oarlock.library.recipes.job",
     "Lock": "oarlock.library.recipes.lock",
     "MemberInfo": "oarlock.library.members",
+    "NamedCounter": "oarlock.library.named.handles",
+    "NamedDict": "oarlock.library.named.handles",
+    "NamedQueue": "oarlock.library.named.handles",
+    "NamedSet": "oarlock.library.named.handles",
     "QueryWatch": "oarlock.library.recipes.watch",
     "RemoteClient": "oarlock.library.remote.client",
     "Replica": "oarlock.library.replica",

@@ -165,3 +165,10 @@ async def test_celery_beat_waits_for_the_lock_and_continues_the_schedule_of_its_
     finally:
         beat.kill()
         await beat.communicate()
+
+
+def test_the_structures(oarlock_member: Any, capsys: Any) -> None:
+    program, test = blocks(ROOT / "docs/guide/structures.md", "python")
+    exec(program, {"__name__": __name__})
+    assert capsys.readouterr().out == "1\nTrue\nann@example.org\n"
+    exec(test + "test_expiry_and_loss(member)", {"member": oarlock_member})

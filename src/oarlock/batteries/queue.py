@@ -260,6 +260,9 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         for token in list(self._tasks):
             Queue.give_back(self, token, None, True)
 
+    def __oarlock_dead__(self) -> int:
+        return len(self.__dead)
+
     def __len__(self) -> int:
         return len(self._entries)
 

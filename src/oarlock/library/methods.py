@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from types import MethodType
 from typing import Any, NamedTuple
 
 import msgspec
 
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
-from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_part
 from oarlock.machine.calls import MethodSignature, decode_call, spec_of
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.extensions import BUILT_IN, LOCKS
@@ -102,3 +103,16 @@ class Methods:
                 raise UsageError(f"{name}: argument {parameter} does not match: {error}") from None
         named = {parameter: values.pop(parameter) for parameter in kwargs}
         return kind_of(function) == "command", spec.encode(prefix, tuple(values.values()), named)
+
+
+def locate(machine: Any, prefix: str, method: Callable[..., Any]) -> tuple[Any, str, Callable[..., Any]]:
+    """Return the state machine, the prefix and the function that a caller means. Raises `UsageError`.
+
+    A bound method, such as `shop.stock.add`, addresses its object: `machine`, or one of its parts.
+    """
+    if isinstance(method, MethodType) and isinstance(part := method.__self__, StateMachine):
+        if part is not machine:
+            machine, prefix = part, f"{prefix}{name_of_part(machine, part)}."
+        method = getattr(type(part), method.__name__, method)
+    check_method(machine, method)
+    return machine, prefix, method

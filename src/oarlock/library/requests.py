@@ -11,11 +11,13 @@ from oarlock.batteries.locks import Locks
 from oarlock.batteries.queue import Queue
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.library.access import Access, QueryCall
+from oarlock.library.durations import Duration, in_seconds
+from oarlock.library.methods import locate
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.lock import Lock
 from oarlock.library.recipes.watch import Watch
 from oarlock.library.session import TakesBytes
-from oarlock.machine import Machine, StateMachine, check_method, encode_query, name_of_part
+from oarlock.machine import Machine, StateMachine, encode_query, name_of_part
 from oarlock.machine.bytes_adapter import encode_bytes
 from oarlock.machine.calls import MethodSignature, spec_of_command
 from oarlock.machine.extensions import LOCKS
@@ -56,7 +58,7 @@ class Requests(Generic[M]):
         self._timeout = timeout
         self._max_staleness = max_staleness
         self._fail_fast = fail_fast
-        self._checked: tuple[object, MethodSignature] | None = None
+        self._checked: tuple[object, str, MethodSignature] | None = None
         """The most recently submitted command, cached because programs often submit the same one."""
 
     @property
@@ -72,18 +74,18 @@ class Requests(Generic[M]):
         """The timeout of each request, in seconds."""
         return self._timeout
 
-    def within(self, seconds: float, *, fail_fast: bool = False) -> Requests[M]:
+    def within(self, seconds: Duration, *, fail_fast: bool = False) -> Requests[M]:
         """Override the timeout: ``await replica.within(0.5).submit(Counter.add, 5)``.
 
         Args:
             fail_fast: During a known outage, let `submit` and `query` raise `RequestTimeout` at once,
                 instead of waiting for the cluster to return.
         """
-        if not seconds > 0:
+        if not (seconds := in_seconds(seconds)) > 0:
             raise UsageError(f"the timeout must be a positive number of seconds, not {seconds}")
         return Requests(self._access, self.machine, seconds, self._max_staleness, self._prefix, fail_fast)
 
-    def stale(self, max_staleness: float) -> Requests[M]:
+    def stale(self, max_staleness: Duration) -> Requests[M]:
         """Allow reads with bounded staleness: ``await replica.stale(0.5).query(Counter.read)``.
 
         The result includes every command that was acknowledged more than `max_staleness` seconds ago, and
@@ -91,7 +93,7 @@ class Requests(Generic[M]):
         `max_staleness` seconds, the query needs no network round trip. Without such a recent read index, the
         query costs as much as a linearizable query, and later queries reuse its read index.
         """
-        if not max_staleness > 0:
+        if not (max_staleness := in_seconds(max_staleness)) > 0:
             raise UsageError(f"max_staleness must be a positive number of seconds, not {max_staleness}")
         return Requests(
             self._access, self.machine, self._timeout, max_staleness, self._prefix, self._fail_fast
@@ -115,6 +117,9 @@ class Requests(Generic[M]):
         self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R: ...
     @overload
+    async def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    @overload
     async def submit(self: TakesBytes, command: bytes, /) -> Any: ...
     async def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Replicate a command and return its result: ``await replica.submit(Counter.add, 5)``.
@@ -123,8 +128,8 @@ class Requests(Generic[M]):
         command and this member has applied it. If the caller is cancelled, the command may still be applied.
 
         Args:
-            command: The unbound method, such as `Counter.add`. For a low-level `Machine`, the command as
-                bytes.
+            command: A method of the class, such as `Counter.add`, or of `machine` or one of its parts, such
+                as `shop.stock.add`. For a low-level `Machine`, the command as bytes.
             args, kwargs: The arguments of the method.
 
         Raises:
@@ -141,21 +146,27 @@ class Requests(Generic[M]):
         if self._fail_fast:
             self._check_outage()
         checked = self._checked
-        if checked is None or checked[0] is not command:
+        if checked is None or checked[0] != command:
             if isinstance(command, bytes):
                 data = encode_bytes(self.machine, command, args, kwargs)
                 return await self._access.submit(data, msgspec.msgpack.decode, self._timeout)
-            check_method(self.machine, command)
-            spec_of_command(command, self.machine)
+            machine, prefix, method = locate(self.machine, self._prefix, command)
+            spec_of_command(method, machine)
             # Use the spec of the method that will run, which may be an override.
-            spec = self._access.commands.find(self._prefix + command.__name__).spec
-            checked = self._checked = command, spec
-        spec = checked[1]
-        return await self._access.submit(
-            spec.encode(self._prefix, args, kwargs), spec.decode_result, self._timeout
-        )
+            spec = self._access.commands.find(prefix + command.__name__).spec
+            checked = self._checked = command, prefix, spec
+        _, prefix, spec = checked
+        return await self._access.submit(spec.encode(prefix, args, kwargs), spec.decode_result, self._timeout)
 
-    async def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    @overload
+    async def query(
+        self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+
+    @overload
+    async def query(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    async def query(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read the state linearizably: the result includes every command acknowledged before this call.
 
         A query costs one round of messages, which all waiting queries share, and no log entry (dissertation
@@ -168,13 +179,18 @@ class Requests(Generic[M]):
             UsageError: This is not a query of the state machine, or an argument or the result does not match
                 its annotation.
         """
-        check_method(self.machine, query)
-        question = QueryCall(self.machine, self._prefix, query, args, kwargs)
+        question = QueryCall(*locate(self.machine, self._prefix, query), args, kwargs)
         if self._fail_fast:
             self._check_outage()
         return cast(R, await self._access.query(question, self._timeout, self._max_staleness))
 
-    def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    @overload
+    def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    @overload
+    def peek(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    def peek(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read this member's local state immediately. It may be stale.
 
         Later calls on the same member never return an older state, unless the member restarts. The state is
@@ -187,13 +203,20 @@ class Requests(Generic[M]):
             UsageError: This is not a query of the state machine, or an argument or the result does not match
                 its annotation.
         """
-        check_method(self.machine, query)
-        question = QueryCall(self.machine, self._prefix, query, args, kwargs)
+        question = QueryCall(*locate(self.machine, self._prefix, query), args, kwargs)
         return cast(R, self._access.peek(question, self._timeout))
 
     # ---- Recipes
 
-    def watch(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
+    @overload
+    def watch(
+        self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Watch[R]: ...
+
+    @overload
+    def watch(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
+
+    def watch(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> Watch[R]:
         """Iterate over the results of a query: first the current result, then each changed result.
 
         Waiting needs no polling and no log entries. A slow reader skips to the latest result.
@@ -205,10 +228,10 @@ class Requests(Generic[M]):
         """
         if not isinstance(self.machine, StateMachine):
             raise UsageError("watch needs a StateMachine: for a Machine, use `changes` and `query`")
-        check_method(self.machine, query)
-        return Watch(self._access, encode_query(self.machine, query, args, kwargs, prefix=self._prefix))
+        machine, prefix, method = locate(self.machine, self._prefix, query)
+        return Watch(self._access, encode_query(machine, method, args, kwargs, prefix=prefix))
 
-    def lock(self, name: str, *, ttl: float = 30.0, timeout: float | None = None) -> Lock:
+    def lock(self, name: str, *, ttl: Duration = 30.0, timeout: Duration | None = None) -> Lock:
         """Return a distributed lock. Use it with `async with`, or pass a job to its `run` method.
 
         Waiters get the lock in FIFO order, and a held lock is renewed automatically. If the lock is lost, the
@@ -229,7 +252,9 @@ class Requests(Generic[M]):
         table = self if isinstance(self.machine, Locks) else self._built_in_locks()
         return Lock(table, name, 1, ttl, timeout, self._access.new_owner)
 
-    def semaphore(self, name: str, permits: int, *, ttl: float = 30.0, timeout: float | None = None) -> Lock:
+    def semaphore(
+        self, name: str, permits: int, *, ttl: Duration = 30.0, timeout: Duration | None = None
+    ) -> Lock:
         """Return a built-in lock that up to `permits` owners can hold at once. See `lock`.
 
         All concurrent users of a name must pass the same `permits`; otherwise, they get `CommandFailed`.
@@ -239,10 +264,10 @@ class Requests(Generic[M]):
     def take(
         self: HasQueue[T],
         *,
-        ttl: float = 60.0,
-        timeout: float | None = None,
+        ttl: Duration = 60.0,
+        timeout: Duration | None = None,
         attempts: int | None = 5,
-        retry_delay: float = 1.0,
+        retry_delay: Duration = 1.0,
     ) -> Job[T]:
         """Take items from a `Queue`: one item with `async with`, or all items in a loop with `run`.
 

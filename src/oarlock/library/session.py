@@ -32,12 +32,12 @@ from oarlock.errors import (
 from oarlock.host import LoopAffinity
 from oarlock.host.relay import relay
 from oarlock.library.access import Decode
+from oarlock.library.methods import locate
 from oarlock.machine import (
     OUTSTANDING_MAX,
     Machine,
     Refused,
     StateMachine,
-    check_method,
     encode_close,
     encode_keep_alive,
     name_of_part,
@@ -128,6 +128,9 @@ class Session(Generic[M]):
         self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R: ...
     @overload
+    async def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    @overload
     async def submit(self: TakesBytes, command: bytes, /) -> Any: ...
     async def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command exactly once: ``await session.submit(Counter.add, 5)``.
@@ -165,7 +168,7 @@ class Session(Generic[M]):
             call = encode_bytes(machine, command, args, kwargs)
             decode: Decode = msgspec.msgpack.decode
         else:
-            check_method(machine, command)
+            machine, prefix, command = locate(machine, prefix, command)
             spec_of_command(command, machine)
             method = getattr(type(machine), command.__name__)  # the method that will run may be an override
             spec = spec_of_command(method, machine)
@@ -299,6 +302,9 @@ class SessionPart(Generic[M]):
     async def submit(
         self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R: ...
+    @overload
+    async def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
     @overload
     async def submit(self: TakesBytes, command: bytes, /) -> Any: ...
     async def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:

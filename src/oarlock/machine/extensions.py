@@ -277,6 +277,9 @@ def prepare_expiry(battery: StateMachine, ttl: float) -> Callable[[Any], None]:
 
 
 def _find_deadlines(battery: StateMachine) -> Deadlines | None:
+    own: Deadlines | None = getattr(battery, "__oarlock_deadlines__", None)  # of a named structure
+    if own is not None:
+        return own
     extensions = clock.running_extensions()
     each: Deadlines
     for each in _unreplicated if extensions is None else extensions.deadlines.values():

@@ -100,5 +100,5 @@ def name_of_part(machine: object, part: StateMachine) -> str:
     known = f"which has {', '.join(parts)}" if parts else "which has none"
     raise UsageError(
         f"this {type(part).__name__} is not a part of the {type(machine).__name__} that the replica runs, "
-        f"{known}: pass an attribute of that object"
+        f"{known}: pass an attribute of that object, which is `machine` of the replica or client"
     )

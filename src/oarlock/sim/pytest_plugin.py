@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from oarlock.sync.pytest_plugin import oarlock_machine as oarlock_machine
+from oarlock.sync.pytest_plugin import oarlock_member as oarlock_member
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 

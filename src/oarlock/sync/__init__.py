@@ -22,18 +22,24 @@ if TYPE_CHECKING:
     from oarlock.sync.handle import Session
     from oarlock.sync.leadership import ReplicaLeadership
     from oarlock.sync.lease import Leadership, Lease, Lock
+    from oarlock.sync.named import NamedCounter, NamedDict, NamedQueue, NamedSet
     from oarlock.sync.recipes import Job, QueryWatch, ReplicaLock
-    from oarlock.sync.remote import RemoteClient, connect
+    from oarlock.sync.remote import Cluster, RemoteClient, connect
     from oarlock.sync.replica import Replica
     from oarlock.sync.watch import Watch
 
 __all__ = [
     "Client",
+    "Cluster",
     "Election",
     "Job",
     "Leadership",
     "Lease",
     "Lock",
+    "NamedCounter",
+    "NamedDict",
+    "NamedQueue",
+    "NamedSet",
     "QueryWatch",
     "RemoteClient",
     "Replica",
@@ -45,10 +51,15 @@ __all__ = [
 ]
 
 _HOMES = {
+    "Cluster": "remote",
     "Election": "client",
     "Job": "recipes",
     "Leadership": "lease",
     "Lock": "lease",
+    "NamedCounter": "named",
+    "NamedDict": "named",
+    "NamedQueue": "named",
+    "NamedSet": "named",
     "QueryWatch": "recipes",
     "RemoteClient": "remote",
     "ReplicaLeadership": "leadership",

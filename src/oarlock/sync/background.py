@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
+import threading
 from collections.abc import Awaitable, Callable
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
@@ -28,9 +30,17 @@ GRACE_SECONDS = 1.0
 
 def prepare(ask: Callable[[], Awaitable[R]], instead: str) -> CrossThreadCall[R]:
     """Create a background call that the current thread may block on. The arguments are those of `wait`."""
-    if asyncio._get_running_loop() is not None:
+    if asyncio._get_running_loop() is not None and not _in_notebook():
         raise UsageError(f"this call would block the event loop that is running here: use {instead}")
     return CrossThreadCall(background_loop(), ask)
+
+
+def _in_notebook() -> bool:
+    """Whether this is the thread in which Jupyter runs cells, which may block although it has a loop."""
+    kernel = getattr(sys.modules.get("ipykernel.kernelbase"), "Kernel", None)
+    return (
+        kernel is not None and kernel.initialized() and threading.current_thread() is threading.main_thread()
+    )
 
 
 def finish(call: CrossThreadCall[Any], timeout: float | None) -> bool:

@@ -7,6 +7,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from oarlock.batteries.queue import Queue
 from oarlock.library.changes import StateChanges as AsyncStateChanges
+from oarlock.library.durations import Duration
 from oarlock.library.handle import ClusterHandle as AsyncHandle
 from oarlock.library.requests import HasQueue
 from oarlock.library.requests import Requests as AsyncRequests
@@ -48,11 +49,11 @@ class Requests(Generic[M]):
         """The timeout of each request, in seconds."""
         return self._timeout
 
-    def within(self, seconds: float, *, fail_fast: bool = False) -> Requests[M]:
+    def within(self, seconds: Duration, *, fail_fast: bool = False) -> Requests[M]:
         """Override the timeout: ``replica.within(0.5).submit(Counter.add, 5)``."""
         return Requests(self._requests.within(seconds, fail_fast=fail_fast))
 
-    def stale(self, max_staleness: float) -> Requests[M]:
+    def stale(self, max_staleness: Duration) -> Requests[M]:
         """Allow reads with bounded staleness: ``replica.stale(0.5).query(Counter.read)``."""
         return Requests(self._requests.stale(max_staleness))
 
@@ -63,27 +64,53 @@ class Requests(Generic[M]):
     @overload
     def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     @overload
+    def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    @overload
     def submit(self: TakesBytes, command: bytes, /) -> Any: ...
     def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Replicate a command and return its result: ``replica.submit(Counter.add, 5)``."""
         return wait(lambda: self._requests.submit(command, *args, **kwargs), INSTEAD, self._timeout)
 
-    def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    @overload
+    def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    @overload
+    def query(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    def query(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read the state linearizably: the result includes every command acknowledged before this call."""
         return wait(lambda: self._requests.query(query, *args, **kwargs), INSTEAD, self._timeout)
 
-    def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    @overload
+    def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    @overload
+    def peek(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    def peek(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read this member's local state immediately. It may be stale."""
         return self._requests.peek(query, *args, **kwargs)
 
+    @overload
     def watch(
         self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> QueryWatch[R]:
+    ) -> QueryWatch[R]: ...
+
+    @overload
+    def watch(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> QueryWatch[R]: ...
+
+    def watch(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> QueryWatch[R]:
         """Iterate over the results of a query: first the current result, then each changed result."""
         return QueryWatch(self._requests.watch(query, *args, **kwargs))
 
     def lock(
-        self, name: str, *, ttl: float = 30.0, timeout: float | None = None, on_lost: OnLost | None = None
+        self,
+        name: str,
+        *,
+        ttl: Duration = 30.0,
+        timeout: Duration | None = None,
+        on_lost: OnLost | None = None,
     ) -> ReplicaLock:
         """Return a lock for use in a `with` block or through its `run` method: see `oarlock.Replica.lock`.
 
@@ -102,8 +129,8 @@ class Requests(Generic[M]):
         name: str,
         permits: int,
         *,
-        ttl: float = 30.0,
-        timeout: float | None = None,
+        ttl: Duration = 30.0,
+        timeout: Duration | None = None,
         on_lost: OnLost | None = None,
     ) -> ReplicaLock:
         """Return a lock that up to `permits` owners can hold at once: see `lock`."""
@@ -112,10 +139,10 @@ class Requests(Generic[M]):
     def take(
         self: HasQueue[T],
         *,
-        ttl: float = 60.0,
-        timeout: float | None = None,
+        ttl: Duration = 60.0,
+        timeout: Duration | None = None,
         attempts: int | None = 5,
-        retry_delay: float = 1.0,
+        retry_delay: Duration = 1.0,
         on_lost: OnLost | None = None,
     ) -> Job[T]:
         """Take one item from a `Queue` in a `with` block, or many with `run`: see `oarlock.Replica.take`."""
@@ -185,6 +212,9 @@ class SessionPart(Generic[M]):
 
     @overload
     def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
     @overload
     def submit(self: TakesBytes, command: bytes, /) -> Any: ...
     def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:

@@ -16,6 +16,7 @@ from typing import Generic, TypeVar
 from oarlock.errors import LockLost, RequestTimeout
 from oarlock.host.callbacks import call_blocking, require_blocking
 from oarlock.host.termination import postponing_sigterm
+from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job as AsyncJob
 from oarlock.library.recipes.leadership import is_interruption
 from oarlock.library.recipes.lease import Lease as AsyncLease
@@ -159,16 +160,18 @@ class QueryWatch(Generic[R]):
     def __next__(self) -> R:
         return self._items.next()[0]
 
-    def next(self, timeout: float) -> R:
+    def next(self, timeout: Duration) -> R:
         """Wait up to `timeout` seconds for the next result. Raises `RequestTimeout` if there is none."""
-        boxed = self._items.poll(timeout)
+        boxed = self._items.poll(timeout := in_seconds(timeout))
         if boxed is None:
             raise RequestTimeout(timeout, False, "the result has not changed")
         return boxed[0]
 
-    def wait_while(self, value: R, timeout: float, *, claim: bool = False) -> R:
+    def wait_while(self, value: R, timeout: Duration, *, claim: bool = False) -> R:
         """Wait until the result differs from `value`, and return it: see `oarlock.QueryWatch.wait_while`."""
-        return wait(partial(self._watch.wait_while, value, timeout, claim=claim), INSTEAD, timeout)
+        return wait(
+            partial(self._watch.wait_while, value, timeout, claim=claim), INSTEAD, in_seconds(timeout)
+        )
 
 
 class _Boxed(Generic[R]):

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar, overload
 
 from oarlock.errors import RequestError
+from oarlock.library.named.structures import Structures
 from oarlock.library.remote import client as remote
+from oarlock.library.remote.client import Target
 from oarlock.machine import StateMachine
 from oarlock.sync.background import wait
 from oarlock.sync.handle import ClusterHandle
+from oarlock.sync.named import ByName
 from oarlock.sync.recipes import INSTEAD
 from oarlock.tls import Certificates
 
@@ -66,14 +69,39 @@ class RemoteClient(ClusterHandle[M]):
         return self._client
 
 
+class Cluster(RemoteClient[Structures], ByName):
+    """A client of ready members, with locks and with structures by name. See `connect`."""
+
+
+@overload
 def connect(
-    machine: Callable[[], M] | M,
-    endpoints: str | Sequence[str],
+    machine: Target = None,
     *,
     tls: Certificates | None = None,
     token_file: Path | str | None = None,
     request_timeout: float = 5.0,
-) -> RemoteClient[M]:
+) -> Cluster: ...
+
+
+@overload
+def connect(
+    machine: Callable[[], M] | M,
+    endpoints: Target = None,
+    *,
+    tls: Certificates | None = None,
+    token_file: Path | str | None = None,
+    request_timeout: float = 5.0,
+) -> RemoteClient[M]: ...
+
+
+def connect(
+    machine: Any = None,
+    endpoints: Target = None,
+    *,
+    tls: Certificates | None = None,
+    token_file: Path | str | None = None,
+    request_timeout: float = 5.0,
+) -> RemoteClient[Any]:
     """Return a client that calls a cluster's state machine over the network: see `oarlock.connect`.
 
     Example::
@@ -81,6 +109,7 @@ def connect(
         with connect(Inventory, "https://10.0.0.1:7101", tls=tls, token_file="token") as client:
             client.submit(Inventory.add, "oar", 5)
     """
-    return RemoteClient(
-        remote.connect(machine, endpoints, tls=tls, token_file=token_file, request_timeout=request_timeout)
+    client = remote.connect(
+        machine, endpoints, tls=tls, token_file=token_file, request_timeout=request_timeout
     )
+    return Cluster(client) if isinstance(client, remote.Cluster) else RemoteClient(client)

@@ -68,12 +68,15 @@ class ItemProposed(msgspec.Struct, frozen=True, tag="item"):
 class _Group:
     """The callers that wait on the same query, oldest first, each with the digest of its last result."""
 
-    __slots__ = ("prefix", "query", "rationed", "retry", "topic", "valid_until", "waiters", "woken")
+    __slots__ = ("prefix", "query", "queue", "rationed", "retry", "topics", "valid_until", "waiters", "woken")
 
-    def __init__(self, query: PreparedQuery, prefix: str, topic: Hashable | None, rationed: bool) -> None:
+    def __init__(
+        self, query: PreparedQuery, prefix: str, topics: Sequence[Hashable | None], queue: str, rationed: bool
+    ) -> None:
         self.query = query
         self.prefix = prefix
-        self.topic = topic
+        self.topics = topics
+        self.queue = queue
         self.rationed = rationed
         self.waiters: dict[asyncio.Future[bytes | None], bytes] = {}
         self.valid_until = math.inf
@@ -86,7 +89,7 @@ class Waits:
     """The callers that wait on one member. Also proposes the log entries that expire keys and leases.
 
     Attributes:
-        workers: The callers that wait for an item, by the prefix of their queue.
+        workers: The callers that wait for an item, by their queue: see `_queue`.
     """
 
     def __init__(self, reads: Reads) -> None:
@@ -94,6 +97,11 @@ class Waits:
         self._machine = reads.machine
         self._loop = asyncio.get_running_loop()
         self._machines = reads.methods.machines
+        self._named = {
+            prefix: find
+            for prefix, each in self._machines.items()
+            if (find := getattr(each, "__oarlock_named__", None))
+        }
         self._scopes: dict[str, TopicsOf | None] = {}
         self._supplies: dict[str, tuple[str, int]] = {}
         """The prefix of each command that supplies an item, and its argument count without a delay."""
@@ -191,10 +199,13 @@ class Waits:
         prefix, count = self._supplies.get(call.name, ("", -1))
         if len(call.arguments) > count:
             return False
-        if self._wake_worker(prefix):
+        if self._wake_worker(queue := self._queue(prefix, call.arguments)):
             return True
-        if not self._machines[prefix]:  # otherwise, the workers are probably busy
-            send(self._reads.runtime, ItemProposed(prefix), self._reads.runtime.others)
+        battery = (
+            self._named[prefix](queue[len(prefix) :]) if prefix in self._named else self._machines[prefix]
+        )
+        if not battery:  # otherwise, the workers are probably busy
+            send(self._reads.runtime, ItemProposed(queue), self._reads.runtime.others)
         return False
 
     async def run(self) -> None:
@@ -229,24 +240,32 @@ class Waits:
     def _add(self, call: bytes, query: PreparedQuery, rationed: bool) -> _Group:
         scope = self._scope(query.prefix, query.name)
         topics = None if scope is None else scope(self._machines[query.prefix], query.arguments)
-        group = _Group(query, "" if scope is None else query.prefix, topics[0] if topics else None, rationed)
+        group = _Group(
+            query,
+            "" if scope is None else query.prefix,
+            topics or [None],
+            self._queue(query.prefix, query.arguments),
+            rationed,
+        )
         self._groups[call, rationed] = group
-        self._index.setdefault(group.prefix, {}).setdefault(group.topic, {})[group] = None
+        for topic in group.topics:
+            self._index.setdefault(group.prefix, {}).setdefault(topic, {})[group] = None
         if rationed:
-            self.workers[query.prefix] = group
+            self.workers[group.queue] = group
         self._machine.on_change = self._on_change
         return group
 
     def _remove(self, call: bytes, group: _Group) -> None:
         del self._groups[call, group.rationed]
-        if self.workers.get(group.query.prefix) is group:
-            del self.workers[group.query.prefix]
+        if self.workers.get(group.queue) is group:
+            del self.workers[group.queue]
         if group.retry is not None:
             group.retry.cancel()
         topics = self._index[group.prefix]
-        del topics[group.topic][group]
-        if not topics[group.topic]:
-            del topics[group.topic]
+        for topic in group.topics:
+            del topics[topic][group]
+            if not topics[topic]:
+                del topics[topic]
         if not topics:
             del self._index[group.prefix]
         if not self._groups:
@@ -264,7 +283,7 @@ class Waits:
         """Mark the queries that a command may have affected. Called while a batch is being applied."""
         part, dot, command = name.rpartition(".")
         prefix = part + dot
-        if name in self._claims and (workers := self.workers.get(prefix)) is not None:
+        if name in self._claims and (workers := self.workers.get(self._queue(prefix, arguments))) is not None:
             workers.woken = max(workers.woken - 1, 0)
         if (scope := self._scope(prefix, command)) is None:
             self._dirty_prefixes.update(
@@ -333,7 +352,7 @@ class Waits:
         if limit:
             self._retry_later(group)
             if not overdue:
-                limit = max(limit - max(group.woken, self._unapplied_claims(group.query.prefix)), 0)
+                limit = max(limit - max(group.woken, self._unapplied_claims(group.queue)), 0)
         self._wake(group, result, limit)
 
     def _wake(self, group: _Group, result: bytes, limit: int | None) -> int:
@@ -350,6 +369,13 @@ class Waits:
 
     # ---- Queue workers
 
+    def _queue(self, prefix: str, arguments: Sequence[Any]) -> str:
+        """Identify the queue of a call: by its prefix, followed by its name if it is a named structure."""
+        if prefix not in self._named or not arguments:
+            return prefix
+        name = arguments[0]
+        return f"{prefix}{msgspec.msgpack.decode(name) if isinstance(name, msgspec.Raw) else name}"
+
     def _wake_worker(self, prefix: str) -> bool:
         """Wake a worker for an item that is being committed. Return whether a worker was waiting."""
         if (group := self.workers.get(prefix)) is None:
@@ -357,16 +383,17 @@ class Waits:
         self._retry_later(group)
         return bool(self._wake(group, _ONE_ITEM, 1))
 
-    def _unapplied_claims(self, prefix: str) -> int:
+    def _unapplied_claims(self, queue: str) -> int:
         """Count the claims of a queue's items that are in the log, but not applied yet."""
         log, count = self._reads.runtime.raft.log, 0
         first = max(self._machine.applied_index + 1, log.first_index, log.last_index + 1 - _UNAPPLIED_MAX)
         for entry in map(log.entry, range(first, log.last_index + 1)):
             with suppress(*DECODE_ERRORS):
-                count += (
+                if (
                     entry.kind is COMMAND
-                    and self._claims.get(decode_call(entry.data[TAG_BYTES:]).name) == prefix
-                )
+                    and (call := decode_call(entry.data[TAG_BYTES:])).name in self._claims
+                ):
+                    count += self._queue(self._claims[call.name], call.arguments) == queue
         return count
 
     def _retry_later(self, group: _Group) -> None:

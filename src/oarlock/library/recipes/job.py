@@ -34,6 +34,7 @@ from oarlock.errors import (
 )
 from oarlock.host.callbacks import NeverRuns, call_async
 from oarlock.host.termination import begin_work, end_work, is_shutdown, postponing_sigterm
+from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
 from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.machine.calls import UnreadableResult
@@ -79,10 +80,10 @@ class Job(Lease, Generic[T]):
     def __init__(
         self,
         queue: Handle,
-        ttl: float,
-        timeout: float | None,
+        ttl: Duration,
+        timeout: Duration | None,
         attempts: int | None,
-        retry_delay: float,
+        retry_delay: Duration,
     ) -> None:
         """Called by `Replica`."""
         if not isinstance(queue.machine, Queue):
@@ -90,7 +91,7 @@ class Job(Lease, Generic[T]):
             raise UsageError(f"take needs a Queue, not {name}: use replica.part(machine.queue).take()")
         if attempts is not None and not (type(attempts) is int and attempts > 0):
             raise UsageError(f"attempts must be None or an integer from 1, not {attempts!r}")
-        if not 0 <= retry_delay < math.inf:
+        if not 0 <= (retry_delay := in_seconds(retry_delay)) < math.inf:
             raise UsageError(f"retry_delay must be a number of seconds from 0, not {retry_delay}")
         super().__init__(queue, "the job", ttl, timeout)
         self._stop = _Stop()

@@ -16,6 +16,7 @@ from typing import Any, Protocol, Self
 
 from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
 from oarlock.host.clock import suspended
+from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.watch import OUTAGE, Watch, pause_after
 from oarlock.machine.clock import SECONDS_MAX
 
@@ -33,6 +34,9 @@ _TIMER_SECONDS = 0.001
 """How early a timer may fire."""
 _CHECK_SECONDS = 0.5
 """How often a holder looks for a suspend or a restore, which no timer announces."""
+
+observers: list[Callable[[Lease], None]] = []
+"""Called with each lease that is acquired. The pytest fixture uses this to take leases away."""
 
 
 class Handle(Protocol):
@@ -63,7 +67,8 @@ class Lease(ABC):
             so that the resource can reject late requests from earlier holders.
     """
 
-    def __init__(self, handle: Handle, what: str, ttl: float, timeout: float | None) -> None:
+    def __init__(self, handle: Handle, what: str, ttl: Duration, timeout: Duration | None) -> None:
+        ttl, timeout = in_seconds(ttl), in_seconds(timeout)
         if not 0 < ttl <= SECONDS_MAX:
             raise UsageError(f"ttl must be more than 0 s and at most a day, not {ttl} s")
         if timeout is not None and not timeout >= 0:
@@ -128,6 +133,8 @@ class Lease(ABC):
         self._suspended = suspended()
         await self._acquire(math.inf if self._timeout is None else self._loop.time() + self._timeout)
         self._epoch, self._ended = self._handle.epoch, ""
+        for observe in observers:
+            observe(self)
         self._block = asyncio.timeout(None)
         await self._block.__aenter__()
         # Most blocks end before their first renewal, and a timer is cheaper than a task.

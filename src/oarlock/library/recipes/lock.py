@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 from oarlock.batteries.locks import Locks
 from oarlock.errors import LockHeld, OarlockError, RequestTimeout, UsageError
 from oarlock.host.callbacks import call_async
+from oarlock.library.durations import Duration
 from oarlock.library.long_polls import EARLY
 from oarlock.library.recipes.leadership import is_interruption
 from oarlock.library.recipes.lease import ABANDON_SECONDS, RENEW_AFTER, Handle, Lease
@@ -40,8 +41,8 @@ class Lock(Lease):
         table: Handle,
         name: str,
         permits: int,
-        ttl: float,
-        timeout: float | None,
+        ttl: Duration,
+        timeout: Duration | None,
         new_owner: Callable[[], str],
     ) -> None:
         """Called by `Replica`, for a lock in the built-in lock table or in a `Locks` collection."""

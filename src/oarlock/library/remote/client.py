@@ -2,25 +2,35 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, cast, overload
+from weakref import WeakSet
 
 import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
+from oarlock.library.named.handles import ByName
+from oarlock.library.named.structures import Structures
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.failover import Endpoints, FailoverLink
 from oarlock.library.remote.failures import known_to
+from oarlock.library.remote.link import Seen
 from oarlock.library.remote.messages import EncodeCall, GetConfiguration, decode_configuration
-from oarlock.library.security import absolute
+from oarlock.library.remote.settings import find_endpoints
 from oarlock.machine import MachineAdapter, StateMachine
 from oarlock.raft import Configuration
 from oarlock.tls import Certificates
 
 M = TypeVar("M", bound=StateMachine)
+Target = str | Path | Sequence[str] | None
+"""A client's file, or the URLs of members, or None for those in the environment."""
+
+from_environment: WeakSet[RemoteAccess] = WeakSet()
+"""The clients that were given no endpoints, and that the pytest fixture therefore redirects."""
 
 
 class RemoteAccess(LinkAccess[FailoverLink]):
@@ -36,6 +46,12 @@ class RemoteAccess(LinkAccess[FailoverLink]):
 
     async def start(self) -> None:
         await self._connect(self._timeout)
+
+    async def redirect(self, endpoints: Endpoints) -> None:
+        """Forget the cluster, and use another one from the next request on. Call this on `loop`."""
+        link, self._link, self._seen, self.endpoints = self.link, None, Seen(), endpoints
+        if link is not None:
+            await link.close()
 
     def outage(self) -> str:
         link = self.link
@@ -106,14 +122,39 @@ class RemoteClient(ClusterHandle[M]):
         return self.__aenter__().__await__()
 
 
+class Cluster(RemoteClient[Structures], ByName):
+    """A client of ready members, with locks and with structures by name. See `connect`."""
+
+
+@overload
 def connect(
-    machine: Callable[[], M] | M,
-    endpoints: str | Sequence[str],
+    machine: Target = None,
     *,
     tls: Certificates | None = None,
     token_file: Path | str | None = None,
     request_timeout: float = 5.0,
-) -> RemoteClient[M]:
+) -> Cluster: ...
+
+
+@overload
+def connect(
+    machine: Callable[[], M] | M,
+    endpoints: Target = None,
+    *,
+    tls: Certificates | None = None,
+    token_file: Path | str | None = None,
+    request_timeout: float = 5.0,
+) -> RemoteClient[M]: ...
+
+
+def connect(
+    machine: Any = None,
+    endpoints: Target = None,
+    *,
+    tls: Certificates | None = None,
+    token_file: Path | str | None = None,
+    request_timeout: float = 5.0,
+) -> RemoteClient[Any]:
     """Return a client that calls a cluster's state machine over the network.
 
     ::
@@ -126,9 +167,11 @@ def connect(
 
     Args:
         machine: The class of the state machine, or a new instance. The class only provides the method
-            signatures, and may be an older version than the members' class.
+            signatures, and may be an older version than the members' class. Omit it for ready members, as
+            in ``connect("client.toml")``, to get a `Cluster`.
         endpoints: The `serve` URLs of one or more members, as a list or separated by commas. The client
-            discovers the remaining members automatically.
+            discovers the remaining members automatically. Or a client's file from `oarlock replica init`.
+            The default is `OARLOCK_CLUSTER`, or else the member at 127.0.0.1:7101.
         tls: For https URLs: the `trusted_ca_file` that verifies members and, for mutual TLS, the client's
             certificate. By default, the system's certificate authorities are trusted.
         token_file: A file whose first token the members accept. `#` starts a comment.
@@ -139,13 +182,16 @@ def connect(
     """
     if not request_timeout > 0:
         raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
-    urls = [url.strip() for url in endpoints.split(",")] if isinstance(endpoints, str) else endpoints
-    known = Endpoints([url for url in urls if url], tls or Certificates(), absolute(token_file))
+    if machine is None or (endpoints is None and isinstance(machine, str | os.PathLike | list | tuple)):
+        machine, endpoints = Structures, endpoints if machine is None else cast(Target, machine)
+    known = find_endpoints(endpoints, tls, token_file)
     instance: Any = machine if isinstance(machine, StateMachine) else _instantiate(machine)
     check_unused(instance)
     access = RemoteAccess(MachineAdapter(instance), known, request_timeout)
     mark_used(instance)
-    return RemoteClient(access, instance, request_timeout)
+    if endpoints is None:
+        from_environment.add(access)
+    return (Cluster if isinstance(instance, Structures) else RemoteClient)(access, instance, request_timeout)
 
 
 def _instantiate(kind: Any) -> Any:

@@ -1,0 +1,14 @@
+"""Durations, which callers give in seconds or as a `timedelta`."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TypeVar
+
+Duration = float | timedelta
+T = TypeVar("T", bound=float | None)
+
+
+def in_seconds(duration: T | timedelta) -> T | float:
+    """Convert a `timedelta`, and return anything else unchanged."""
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration

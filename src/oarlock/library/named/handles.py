@@ -1,0 +1,414 @@
+"""The calls of named structures, written once for clients with and without asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
+from functools import partial, update_wrapper
+from types import MethodType
+from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+
+import msgspec
+
+from oarlock.batteries.queue import Queue, Task
+from oarlock.errors import UsageError
+from oarlock.library.durations import Duration, in_seconds
+from oarlock.library.named.structures import STAMP, StructureInfo, Structures, check_name
+from oarlock.library.named.values import values_of
+from oarlock.library.recipes.job import Job
+from oarlock.library.recipes.watch import Watch
+from oarlock.library.requests import Requests
+from oarlock.machine.calls import UnreadableResult
+
+P = ParamSpec("P")
+R = TypeVar("R")
+V = TypeVar("V")
+
+
+class Blocking:
+    """Base class of the handles whose calls block."""
+
+    def _block(self, call: Callable[[], Awaitable[R]]) -> R:
+        raise NotImplementedError
+
+
+class _Either(Generic[P, R]):
+    """A coroutine method that blocks if its object is `Blocking`."""
+
+    def __init__(self, method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> None:
+        def block(handle: Blocking, /, *args: P.args, **kwargs: P.kwargs) -> R:
+            return handle._block(partial(method, handle, *args, **kwargs))
+
+        self._method, self._blocking = method, update_wrapper(block, method)
+
+    @overload
+    def __get__(self, handle: Blocking, owner: object = None) -> Callable[P, R]: ...
+
+    @overload
+    def __get__(self, handle: object, owner: object = None) -> Callable[P, Coroutine[Any, Any, R]]: ...
+
+    def __get__(self, handle: object, owner: object = None) -> Any:
+        if handle is None:
+            return self._method
+        return MethodType(self._blocking if isinstance(handle, Blocking) else self._method, handle)
+
+
+class Named:
+    """A structure of a ready member. Creating this object sends no request.
+
+    Attributes:
+        name: The name of the structure.
+    """
+
+    _kind: ClassVar[str]
+
+    def __init__(
+        self, requests: Requests[Any], name: str, type_: Any = Any, retired: Collection[str] = ()
+    ) -> None:
+        """Called by `Cluster`."""
+        check_name(name)
+        self.name = name
+        self._requests = requests
+        self._values = values_of(type_)
+        self._retired = [retired] if isinstance(retired, str) else retired
+
+    def __repr__(self) -> str:
+        return f"<{self._kind} {self.name!r}>"
+
+    def within(self, seconds: Duration, *, fail_fast: bool = False) -> Self:
+        """Override the timeout: see `Replica.within`."""
+        return self._with(self._requests.within(seconds, fail_fast=fail_fast))
+
+    def stale(self, max_staleness: Duration) -> Self:
+        """Allow reads with bounded staleness: see `Replica.stale`."""
+        return self._with(self._requests.stale(max_staleness))
+
+    @_Either
+    async def size(self) -> int:
+        """Return the number of items. A queue also counts delayed items, those in progress and dead ones."""
+        return int(await self._query("size"))
+
+    @_Either
+    async def clear(self) -> None:
+        """Remove all items."""
+        await self._submit("clear")
+
+    @_Either
+    async def limit(self, maxsize: int) -> None:
+        """Limit the number of items, which is initially unlimited."""
+        await self._submit("limit", maxsize)
+
+    def _with(self, requests: Requests[Any]) -> Self:
+        other = object.__new__(type(self))
+        vars(other).update(vars(self), _requests=requests)
+        return other
+
+    def _submit(self, method: str, *args: Any) -> Awaitable[Any]:
+        return self._requests.submit(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
+
+    def _query(self, method: str, *args: Any) -> Awaitable[Any]:
+        return self._requests.query(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
+
+    def _watch(self, method: str, *args: Any, convert: Callable[[Any], Any] | None = None) -> Watch[Any]:
+        watch = self._requests.watch(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
+        if convert is not None:
+            decode = watch._decode
+            watch._decode = lambda encoded: convert(decode(encoded))
+        return watch
+
+
+class DictCalls(Named, Generic[V]):
+    """The calls of `oarlock.batteries.Dict`, with strings as keys."""
+
+    _kind = "dict"
+
+    @_Either
+    async def get(self, key: str, default: V | None = None) -> V | None:
+        """Return the value of a key, or `default`."""
+        return self._read(key, await self._query("get", key, None), default)
+
+    @_Either
+    async def set(self, key: str, value: V, ttl: Duration | None = None) -> None:
+        """Set the value of a key, which expires after `ttl`, or never."""
+        await self._submit("set", key, self._written(key, value), in_seconds(ttl))
+
+    @_Either
+    async def setdefault(self, key: str, value: V, ttl: Duration | None = None) -> V:
+        """Return the value of a key. If the key is missing, first set it with this TTL."""
+        encoded = self._values.encode(value, self.name)
+        return self._read(key, await self._submit("setdefault", key, encoded, in_seconds(ttl)), value)
+
+    @_Either
+    async def replace(self, key: str, expected: V | None, value: V | None) -> bool:
+        """Store `value` if the key's value equals `expected`, and return whether it did. None: no key."""
+        stored = None if expected is None else self._values.encode(expected, self.name)
+        while not await self._submit(
+            "replace", key, stored, None if value is None else self._written(key, value)
+        ):
+            # Members compare bytes, but an equal value may have another encoding. The read cannot be stale.
+            stored = await self._query("get", key, None)
+            if self._read(key, stored, None) != expected:
+                return False
+        return True
+
+    @_Either
+    async def update(self, items: Mapping[str, V]) -> None:
+        """Set several values atomically."""
+        await self._submit("update", {key: self._written(key, value) for key, value in items.items()})
+
+    @_Either
+    async def pop(self, key: str, default: V | None = None) -> V | None:
+        """Delete a key, and return its value, or `default`."""
+        encoded = await self._submit("pop", key, None)
+        try:
+            return self._read(key, encoded, default)
+        except UsageError as error:
+            raise UnreadableResult(f"{key!r:.100} was deleted, but {error}", encoded) from None
+
+    @_Either
+    async def keys(self) -> list[str]:
+        """Return all keys, in the order of their insertion."""
+        return list(await self._query("keys"))
+
+    @_Either
+    async def copy(self) -> dict[str, V]:
+        """Return all items."""
+        return self._read_all(await self._query("copy"))
+
+    @_Either
+    async def items(self) -> list[tuple[str, V]]:
+        """Return all items as pairs."""
+        return list(self._read_all(await self._query("copy")).items())
+
+    def _read(self, key: str, encoded: bytes | None, default: R) -> V | R:
+        value: V | R = default if encoded is None else self._values.decode(encoded, self.name)
+        self._values.note_read(encoded, self.name, key)
+        return value
+
+    def _read_all(self, items: dict[str, bytes]) -> dict[str, Any]:
+        return {key: self._read(key, encoded, None) for key, encoded in items.items()}
+
+    def _written(self, key: str, value: V) -> bytes:
+        self._values.check_write(self.name, key, self._retired)
+        return self._values.encode(value, self.name)
+
+
+class CounterCalls(Named):
+    """The calls of `oarlock.batteries.Counter`, with strings as keys."""
+
+    _kind = "counter"
+
+    @_Either
+    async def add(self, key: str, amount: int = 1, ttl: Duration | None = None) -> int:
+        """Change the count of a key, and return the new one. `ttl` only applies if the key has none."""
+        return int(await self._submit("add", key, amount, in_seconds(ttl)))
+
+    @_Either
+    async def get(self, key: str) -> int:
+        """Return the count of a key, which is initially 0."""
+        return int(await self._query("get", key))
+
+    @_Either
+    async def pop(self, key: str) -> int:
+        """Reset the count of a key to 0, and return the previous one."""
+        return int(await self._submit("pop", key))
+
+    @_Either
+    async def copy(self) -> dict[str, int]:
+        """Return all nonzero counts."""
+        return dict(await self._query("copy"))
+
+    @_Either
+    async def most_common(self, count: int) -> list[tuple[str, int]]:
+        """Return the keys with the highest counts, in descending order."""
+        return list(await self._query("most_common", count))
+
+
+class SetCalls(Named):
+    """The calls of `oarlock.batteries.Set`, with strings as items."""
+
+    _kind = "set"
+
+    @_Either
+    async def add(self, item: str) -> bool:
+        """Add an item, and return whether it is new."""
+        return bool(await self._submit("add", item))
+
+    @_Either
+    async def update(self, items: Iterable[str]) -> None:
+        """Add several items atomically."""
+        await self._submit("update", items if isinstance(items, str) else list(items))
+
+    @_Either
+    async def discard(self, item: str) -> bool:
+        """Remove an item, and return whether it was in the set."""
+        return bool(await self._submit("discard", item))
+
+    @_Either
+    async def contains(self, item: str) -> bool:
+        """Return whether an item is in the set."""
+        return bool(await self._query("contains", item))
+
+    @_Either
+    async def copy(self) -> set[str]:
+        """Return all items."""
+        return set(await self._query("copy"))
+
+
+class QueueCalls(Named, Generic[V]):
+    """The calls of `oarlock.batteries.PriorityQueue`. Workers use `take`."""
+
+    _kind = "queue"
+
+    @_Either
+    async def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0) -> None:
+        """Add an item, which becomes available after `delay`. The lowest `priority` is handed out first."""
+        later = (in_seconds(delay),) if delay else ()
+        await self._submit("put", self._values.encode(item, self.name), priority, *later)
+
+    @_Either
+    async def waiting(self) -> int:
+        """Return the number of available items."""
+        return int(await self._query("waiting"))
+
+    @_Either
+    async def dead_letters(self, count: int = 100) -> list[V]:
+        """Return the oldest dead letters."""
+        return list(map(self._item, await self._query("dead_letters", count)))
+
+    @_Either
+    async def retry_dead(self) -> int:
+        """Append all dead letters to the queue, and return their number."""
+        return int(await self._submit("retry_dead"))
+
+    @_Either
+    async def clear_dead(self) -> int:
+        """Delete all dead letters, and return their number."""
+        return int(await self._submit("clear_dead"))
+
+    def _item(self, stored: bytes) -> Any:
+        return self._values.decode(stored[STAMP.size :], self.name)
+
+    def _take(
+        self, ttl: Duration, timeout: Duration | None, attempts: int | None, retry_delay: Duration
+    ) -> Job[V]:
+        linearizable = self._with(self._requests._with(self._requests.machine, ""))
+        return Job(_AsBattery(linearizable), ttl, timeout, attempts, retry_delay)
+
+
+class _AsBattery:
+    """Lets a `Job` call a named queue with the methods of `Queue`."""
+
+    machine: Any = Queue[Any]()
+
+    def __init__(self, queue: QueueCalls[Any]) -> None:
+        self._queue = queue
+        self.timeout = queue._requests.timeout
+
+    @property
+    def epoch(self) -> int:
+        return self._queue._requests.epoch
+
+    def within(self, seconds: float) -> _AsBattery:
+        return _AsBattery(self._queue.within(seconds))
+
+    async def submit(self, command: Any, /, *args: Any) -> Any:
+        result = await self._queue._submit(command.__name__, *args)
+        if not isinstance(result, Task):
+            return result
+        try:
+            return Task(result.token, self._queue._item(result.item), result.attempt)
+        except UsageError as error:
+            raise UnreadableResult(str(error), msgspec.msgpack.encode(result)) from None
+
+    async def query(self, query: Any, /, *args: Any) -> Any:
+        return await self._queue._query(query.__name__, *args)
+
+    def watch(self, query: Any, /, *args: Any) -> Watch[Any]:
+        return self._queue._watch(query.__name__, *args)
+
+
+class NamedDict(DictCalls[V]):
+    """A replicated dictionary, returned by `Cluster.dict`."""
+
+    def watch(self, key: str) -> Watch[V | None]:
+        """Iterate over the value of a key: first the current one, then each changed one."""
+        return self._watch("get", key, convert=lambda encoded: self._read(key, encoded, None))
+
+    def watch_all(self) -> Watch[dict[str, V]]:
+        """Like `watch`, for all items."""
+        return self._watch("copy", convert=self._read_all)
+
+
+class NamedCounter(CounterCalls):
+    """Replicated counts by key, returned by `Cluster.counter`."""
+
+    def watch(self, key: str) -> Watch[int]:
+        """Iterate over the count of a key: first the current one, then each changed one."""
+        return self._watch("get", key)
+
+
+class NamedSet(SetCalls):
+    """A replicated set of strings, returned by `Cluster.set`."""
+
+    def watch(self, item: str) -> Watch[bool]:
+        """Iterate over whether an item is in the set: first now, then after each change."""
+        return self._watch("contains", item)
+
+
+class NamedQueue(QueueCalls[V]):
+    """A replicated work queue, returned by `Cluster.queue`."""
+
+    def take(
+        self,
+        *,
+        ttl: Duration = 60.0,
+        timeout: Duration | None = None,
+        attempts: int | None = 5,
+        retry_delay: Duration = 1.0,
+    ) -> Job[V]:
+        """Take one item in a block, or all items with `run`: see `oarlock.Replica.take`."""
+        return self._take(ttl, timeout, attempts, retry_delay)
+
+    def watch(self) -> Watch[int]:
+        """Iterate over the number of available items."""
+        return self._watch("waiting")
+
+
+class ByName(Requests[Structures]):
+    """The calls of a `Cluster` for named structures."""
+
+    @overload
+    def dict(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedDict[V]: ...
+
+    @overload
+    def dict(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedDict[Any]: ...
+
+    def dict(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedDict[Any]:
+        """Return the dictionary with this name. `retired` lists the fields that `type` has given up."""
+        return NamedDict(self, name, type, retired)
+
+    @overload
+    def queue(self, name: str, type: type[V]) -> NamedQueue[V]: ...
+
+    @overload
+    def queue(self, name: str, type: object = ...) -> NamedQueue[Any]: ...
+
+    def queue(self, name: str, type: object = Any) -> NamedQueue[Any]:
+        """Return the queue with this name, for items of a `type`."""
+        return NamedQueue(self, name, type)
+
+    def counter(self, name: str) -> NamedCounter:
+        """Return the counter with this name."""
+        return NamedCounter(self, name)
+
+    def set(self, name: str) -> NamedSet:
+        """Return the set with this name."""
+        return NamedSet(self, name)
+
+    async def structures(self) -> list[StructureInfo]:
+        """Describe all structures, with the backlog of each queue."""
+        return await self.query(Structures.structures)
+
+    async def delete(self, name: str) -> bool:
+        """Delete a structure with its contents, and return whether it existed."""
+        return await self.submit(Structures.delete, name)

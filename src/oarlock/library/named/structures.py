@@ -1,0 +1,324 @@
+"""`Structures`: the state machine of a ready member, which keeps batteries by name.
+
+Each method of a battery becomes a method that takes the name first: `Dict.set(key, value)` is
+`dict_set(name, key, value)`. Values are opaque bytes, so members never need the code of their clients.
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+import struct
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import Any, NamedTuple
+
+import msgspec
+
+from oarlock.batteries import Counter, Dict, Full, PriorityQueue, Set
+from oarlock.batteries.battery import Stored as StoredItems
+from oarlock.batteries.queue import Entry
+from oarlock.batteries.queue import Stored as StoredQueue
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import UsageError
+from oarlock.machine import StateMachine, command, now, query
+from oarlock.machine.clock import query_clock
+from oarlock.machine.declare import kind_of
+from oarlock.machine.extensions import Deadlines, deadlines_of, prepare_expiry
+from oarlock.machine.generics import hints_of
+from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState, freeze
+from oarlock.machine.topics import claims, scope_of, supplies, topics
+
+NAMES_MAX = 20_000
+"""Limit on the structures, each of which a snapshot has to visit on the event loop."""
+NAME_MAX = 200
+BYTES_MAX = 512 << 20
+"""The initial limit on the total size, which approximates the memory that the structures take."""
+ITEM_BYTES = 200
+"""What an item or a key counts in addition to its content."""
+STAMP = struct.Struct(">d")
+"""Precedes each item of a queue: the cluster time from which it was first available."""
+_SEARCHED_MAX = 100
+"""How many of a queue's first entries are searched for the oldest item."""
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class _Kind(NamedTuple):
+    battery: Any
+    decode_item: Callable[[bytes], Any]
+    growing: str
+    """The commands that create a structure, and that a full cluster refuses."""
+    others: str
+
+
+# These tables define logged commands, so they may only grow.
+_KINDS = {
+    "dict": _Kind(
+        Dict[str, bytes],
+        msgpack_decoder(tuple[str, bytes]).decode,
+        "set setdefault replace update",
+        "pop get keys copy",
+    ),
+    "counter": _Kind(
+        Counter[str], msgpack_decoder(tuple[str, int]).decode, "add", "pop get copy most_common"
+    ),
+    "set": _Kind(Set[str], msgpack_decoder(str).decode, "add update", "discard contains copy"),
+    "queue": _Kind(
+        PriorityQueue[bytes],
+        msgpack_decoder(Entry[bytes]).decode,
+        "put",
+        "get done extend give_back bury retry_dead clear_dead waiting dead_letters",
+    ),
+}
+_COMMON = "clear limit size"
+
+
+class StructureInfo(msgspec.Struct, frozen=True):
+    """One named structure. The last four fields are 0 except for a queue."""
+
+    name: str
+    kind: str
+    size: int
+    bytes: int
+    waiting: int = 0
+    in_progress: int = 0
+    dead_letters: int = 0
+    oldest: float = 0.0
+    """Seconds since the oldest waiting item was first available."""
+
+
+class Stored(msgspec.Struct, array_like=True, frozen=True):
+    """All structures, as a snapshot stores them. A field that is added later needs a default."""
+
+    bytes_max: int
+    last_token: int
+    rows: list[bytes]
+    """For each structure: its header, its items and the deadlines of its keys, each encoded separately."""
+
+
+class _Structure:
+    """One battery, with its size in bytes and the TTLs of its keys."""
+
+    def __init__(self, kind: str) -> None:
+        self.kind, self.battery, self.bytes = kind, _KINDS[kind].battery(), 0
+        self.battery._maxsize = 2**63 - 1  # the limit on bytes replaces it
+        self.battery.__oarlock_deadlines__ = self.deadlines = Deadlines(self._itself)
+
+    def _itself(self) -> _Structure:
+        return self
+
+    def run(self, method: str, arguments: Sequence[Any]) -> Any:
+        """Run a command of the battery, and keep `bytes` up to date."""
+        before = self.weight(method, arguments)
+        result = getattr(self.battery, method)(*arguments)
+        added = ITEM_BYTES + len(arguments[0]) if method == "put" else 0
+        self.bytes += self.weight(method, arguments) + added - before
+        return result
+
+    def weight(self, method: str, arguments: Sequence[Any]) -> int:
+        """Return the current size of the items that a command may remove or replace."""
+        battery = self.battery
+        if method == "clear":
+            return self.bytes if len(battery) else 0
+        if self.kind == "queue":
+            if method == "done" and (entry := battery._tasks.get(arguments[0])) is not None:
+                return ITEM_BYTES + len(entry.item)
+            dead = battery.dead_letters(len(battery)) if method == "clear_dead" else ()
+            return sum(ITEM_BYTES + len(item) for item in dead)
+        total = 0
+        for key in dict.fromkeys(arguments[0]) if method == "update" else arguments[:1]:
+            if key in battery:
+                total += ITEM_BYTES + len(key) + (len(battery[key]) if self.kind == "dict" else 0)
+        return total
+
+    def __oarlock_expire__(self, key: str) -> None:
+        self.run("pop", (key,))
+
+    def info(self, name: str) -> StructureInfo:
+        battery, clock = self.battery, query_clock.get()
+        if self.kind != "queue":
+            return StructureInfo(name, self.kind, len(battery), self.bytes)
+        time, entries = 0.0 if clock is None else clock.now, battery._entries
+        first = chain(
+            islice(entries.values(), _SEARCHED_MAX), (entries[id_] for _, id_ in battery._waiting[:1])
+        )
+        since = [STAMP.unpack_from(each.item)[0] for each in first if each.token >= 0 and each.until <= time]
+        if since and clock is not None:  # makes an idle cluster log the time
+            clock.valid_until = min(clock.valid_until, time + 1)
+        busy = sum(each.until > time for each in battery._tasks.values())
+        counts = battery.waiting(), busy, battery.__oarlock_dead__()
+        return StructureInfo(
+            name, self.kind, len(battery), self.bytes, *counts, round(time - min([time, *since]), 3)
+        )
+
+
+def _delegate(kind: str, method: str) -> Callable[..., Any]:
+    """Create the method of `Structures` that calls a battery's method."""
+    sample = _KINDS[kind].battery()
+    original, keys_of = getattr(type(sample), method), scope_of(sample, method)
+    is_command, grows = kind_of(original) == "command", method in _KINDS[kind].growing.split()
+
+    def call(self: Structures, name: str, *arguments: Any) -> Any:
+        if is_command:
+            return self._run(kind, name, method, arguments, grows)
+        return original((self._find(kind, name) or _Structure(kind)).battery, *arguments)
+
+    def topics_of(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+        name, keys = arguments[0], keys_of and keys_of(sample, arguments[1:])
+        if not keys:
+            return _everything(machine, arguments) if is_command else [(name, "any key")]
+        return [(name, keys[0]), (name, "any key" if is_command else "all keys")]
+
+    this, *others = inspect.signature(original).parameters.values()
+    call.__name__, call.__qualname__ = f"{kind}_{method}", f"{kind}.{method}"
+    call.__annotations__ = {"name": str, **hints_of(original, sample)}
+    vars(call)["__signature__"] = inspect.Signature([this, this.replace(name="name"), *others])
+    if kind == "queue" and method in ("put", "get"):
+        (supplies if method == "put" else claims)(call)
+    return command(topics(topics_of)(call)) if is_command else query(topics(topics_of)(call))
+
+
+def _everything(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    return [(arguments[0], "any key"), (arguments[0], "all keys")]
+
+
+class Structures(StateMachine, CopyOnWriteMachine):
+    """Dictionaries, counters, sets and queues by name. A structure exists from its first write."""
+
+    vars().update(
+        (f"{kind}_{method}", _delegate(kind, method))
+        for kind, each in _KINDS.items()
+        for method in f"{each.growing} {each.others} {_COMMON}".split()
+    )
+
+    def __init__(self) -> None:
+        self._structures: dict[str, _Structure] = {}
+        self._bytes, self._bytes_max = 0, BYTES_MAX
+        self._last_token = 0
+        """The highest token of a deleted queue, which a worker may still hold."""
+
+    @query
+    def structures(self) -> list[StructureInfo]:
+        """Describe all structures, sorted by name."""
+        return [self._structures[name].info(name) for name in sorted(self._structures)]
+
+    @command
+    @topics(_everything)
+    def delete(self, name: str) -> bool:
+        """Delete a structure with its contents, and return whether it existed."""
+        if (found := self._structures.pop(name, None)) is not None:
+            self._bytes -= found.bytes
+            self._last_token = max(self._last_token, getattr(found.battery, "_last_token", 0))
+            deadlines_of(self).pop(name, None)
+            del found.battery, found.deadlines  # frees the memory without the garbage collector
+        return found is not None
+
+    @command
+    def limit(self, total_bytes: int) -> None:
+        """Set the limit on the size of all structures together. Existing items are kept."""
+        if total_bytes < 0:
+            raise ValueError(f"the limit must not be negative: {total_bytes}")
+        self._bytes_max = total_bytes
+
+    def _find(self, kind: str, name: str) -> _Structure | None:
+        found = self._structures.get(name)
+        if found is not None and found.kind != kind:
+            raise UsageError(f"{name!r} is a {found.kind}, not a {kind}: choose another name, or delete it")
+        return found
+
+    def _run(self, kind: str, name: str, method: str, arguments: Sequence[Any], grows: bool) -> Any:
+        found = self._find(kind, name)
+        if grows and self._bytes >= self._bytes_max and not (method == "replace" and arguments[2] is None):
+            raise Full(
+                f"the structures have {self._bytes:,} bytes, and their limit is {self._bytes_max:,}: remove "
+                "items, or raise the limit with `oarlock replica call limit BYTES`"
+            )
+        creates = found is None and (grows or method == "limit")
+        if creates and len(self._structures) >= NAMES_MAX:
+            raise Full(f"there are {NAMES_MAX:,} structures, which is the limit: delete some, or use keys")
+        if found is None:
+            check_name(name)
+            found = _Structure(kind)
+            if kind == "queue":
+                found.battery._last_token = self._last_token
+        if method == "put":
+            arguments = STAMP.pack(now() + sum(arguments[2:])) + arguments[0], *arguments[1:]
+        before = found.bytes
+        result = found.run(method, arguments)
+        if creates:
+            self._structures[name] = found
+        self._settle(name, found, before)
+        return result
+
+    def _settle(self, name: str, found: _Structure, before: int) -> None:
+        """Account for a change, and have the structure visited when its next key expires."""
+        self._bytes += found.bytes - before
+        if found.deadlines.by_key and (due := found.deadlines.earliest) < deadlines_of(self).get(
+            name, math.inf
+        ):
+            schedule: Callable[..., None] = prepare_expiry(self, due - now() + 1)
+            schedule(name, until=due)
+
+    @topics(_everything)
+    def __oarlock_expire__(self, key: str) -> None:
+        found = self._structures[key]
+        before = found.bytes
+        found.deadlines.expire(now())
+        self._settle(key, found, before)
+
+    def __oarlock_release__(self) -> None:
+        for each in self._structures.values():
+            if each.kind == "queue":
+                each.battery.__oarlock_release__()
+
+    def __oarlock_named__(self, name: str) -> Any:
+        """Return the battery that a call's first argument selects, or None."""
+        return self._structures[name].battery if name in self._structures else None
+
+    # ---- Snapshots
+
+    def snapshot(self) -> Stored:
+        frozen, reading = freeze(self)
+        rows = list(frozen.items)
+        reading.clear()
+        return Stored(self._bytes_max, self._last_token, rows)
+
+    def _freeze(self) -> FrozenState:
+        size, rows = 0, list[Iterable[Any]]()
+        for name, each in self._structures.items():
+            each.battery._readers = self._readers
+            frozen, deadlines = each.battery._freeze(), each.deadlines.by_key.copy()
+            header = name, each.kind, each.bytes, frozen.head, frozen.size, len(deadlines)
+            rows += (header,), frozen.items, deadlines.items()
+            size += 1 + frozen.size + len(deadlines)
+        return FrozenState((self._bytes_max, self._last_token), size, _Rows(rows))
+
+    def restore(self, state: Stored) -> None:
+        self._structures, rows = {}, iter(state.rows)
+        for name, kind, size, head, items, deadlines in map(msgspec.msgpack.decode, rows):
+            self._structures[name] = found = _Structure(kind)
+            stored: Any = StoredQueue if kind == "queue" else StoredItems
+            found.battery.restore(stored(*head, list(map(_KINDS[kind].decode_item, islice(rows, items)))))
+            found.bytes = size
+            for key, until in map(msgspec.msgpack.decode, islice(rows, deadlines)):
+                found.deadlines.add(key, until)
+        self._bytes = sum(each.bytes for each in self._structures.values())
+        self._bytes_max, self._last_token = state.bytes_max, state.last_token
+
+
+class _Rows:
+    """The rows of a snapshot, which are encoded when a worker thread reads them."""
+
+    def __init__(self, groups: list[Iterable[Any]]) -> None:
+        self._groups = groups
+
+    def __iter__(self) -> Iterator[bytes]:
+        return map(_encode, chain.from_iterable(self._groups))
+
+
+def check_name(name: object) -> None:
+    """Raise `UsageError` unless this is a valid name for a structure."""
+    if not (isinstance(name, str) and 0 < len(name) <= NAME_MAX):
+        raise UsageError(
+            f"the name of a structure is a string of 1 to {NAME_MAX} characters, not {name!r:.50}"
+        )

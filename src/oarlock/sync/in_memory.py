@@ -1,0 +1,95 @@
+"""`InMemoryMember`: a real member for the tests of an application, behind the fixture `oarlock_member`."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from typing import Any, cast
+
+from oarlock.errors import UsageError
+from oarlock.host.background import post
+from oarlock.library.durations import Duration, in_seconds
+from oarlock.library.member.local import LocalAccess
+from oarlock.library.recipes import lease
+from oarlock.library.recipes.lock import Lock
+from oarlock.library.remote.client import RemoteAccess, from_environment
+from oarlock.library.remote.failover import Endpoints
+from oarlock.library.remote.settings import find_endpoints
+from oarlock.library.replica import Replica
+from oarlock.machine import StateMachine
+from oarlock.machine.lock_table import LockTable
+from oarlock.sync.remote import connect
+
+_TIMEOUT = 60.0
+
+
+class InMemoryMember:
+    """A cluster of one member, which stores nothing. Its methods block, even in an asynchronous test.
+
+    Attributes:
+        url: The URL at which it accepts clients.
+        client: A blocking client.
+    """
+
+    def __init__(self, machine: Callable[[], StateMachine]) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+            peer, self.url = (f"http://127.0.0.1:{each.getsockname()[1]}" for each in (one, other))
+        self._replica = Replica(
+            machine(), name="test", data_dir=None, initial_cluster={"test": peer}, serve=self.url
+        )
+        self._leases: list[lease.Lease] = []
+        self._before: dict[RemoteAccess, Endpoints] = {}
+        self.client = connect(machine, self.url, request_timeout=_TIMEOUT)
+        _run(self._start)
+
+    def advance(self, seconds: Duration) -> None:
+        """Move the cluster's clock forward, as if the program had paused: TTLs, delays and leases end."""
+        _run(lambda: self._advance(in_seconds(seconds)))
+
+    def revoke(self, name: str) -> None:
+        """Take a lock or semaphore away from its holders, whose `check` then raises `LockLost`."""
+        _run(lambda: self._revoke(name))
+
+    def close(self) -> None:
+        _run(self._close)
+
+    async def _start(self) -> None:
+        await self._replica.start()
+        await self._replica.wait_for_leader(_TIMEOUT)
+        lease.observers.append(self._leases.append)
+        for access in list(from_environment):
+            self._before[access] = access.endpoints
+            await access.redirect(find_endpoints(self.url, None, None))
+
+    async def _advance(self, seconds: float) -> None:
+        if not 0 <= seconds < 1e12:
+            raise UsageError(f"the clock can only advance, by a finite time, not by {seconds} s")
+        frontend = cast(LocalAccess, self._replica._access).frontend
+        frontend.runtime.raft.clock._known_at -= seconds + 0.001  # the clock rounds to milliseconds
+        for each in self._leases:
+            each._renewed_at -= seconds
+        for _ in range(2):  # the first may join an earlier tick
+            await frontend.reads.tick(_TIMEOUT)
+
+    async def _revoke(self, name: str) -> None:
+        table = self._replica._built_in_locks()
+        if not (owners := await table.query(LockTable.holders, name)):
+            raise UsageError(f"nobody holds the lock {name!r}")
+        for each in self._leases:
+            if isinstance(each, Lock) and each.owner in owners:
+                each._ended = "the test has revoked it"
+        for owner in owners:
+            await table.submit(LockTable.release, name, owner)
+
+    async def _close(self) -> None:
+        lease.observers.remove(self._leases.append)
+        for access in list(from_environment):
+            await access.redirect(self._before.get(access) or find_endpoints(None, None, None))
+        await self.client._client.close()
+        await self._replica.close()
+
+
+def _run(function: Callable[[], Any]) -> None:
+    call = post(function)
+    call.wait(None)
+    call.result()

@@ -1,0 +1,231 @@
+"""Structures by name: their calls, limits and snapshots, and the fixture for applications."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from datetime import timedelta
+from random import Random
+
+import pydantic
+import pytest
+
+import oarlock
+from oarlock import sync
+from oarlock.batteries import Full
+from oarlock.library.member import waits
+from oarlock.library.named import structures
+from oarlock.library.named.structures import ITEM_BYTES, Structures
+from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine.extensions import LEVEL
+from tests.polling import PATIENCE
+from tests.remote.test_parts import Shop
+
+HOUR = timedelta(hours=1)
+cluster = sync.connect(request_timeout=PATIENCE)  # as an application does, at import time
+
+
+@dataclass
+class Mail:
+    to: str
+
+
+@dataclass
+class NewMail:
+    to: str
+    copies: dict[str, int] = field(default_factory=dict)
+
+
+class Order(pydantic.BaseModel):
+    count: pydantic.PositiveInt
+
+
+def test_a_structure_exists_from_its_first_write_until_it_is_deleted(oarlock_member):
+    flags, hits, seen = cluster.dict("flags", bool), cluster.counter("hits"), cluster.set("seen")
+    assert (flags.get("a", False), flags.pop("a"), hits.get("a"), cluster.structures()) == (
+        False,
+        None,
+        0,
+        [],
+    )
+    flags.update({"a": True, "b": False})
+    assert (flags.setdefault("a", False), flags.stale(HOUR).items()) == (True, [("a", True), ("b", False)])
+    assert (hits.add("a", 2), hits.add("b"), hits.most_common(1)) == (2, 1, [("a", 2)])
+    assert (seen.add("a"), seen.add("a"), seen.contains("a"), seen.copy()) == (True, False, True, {"a"})
+    assert [(each.kind, each.size) for each in cluster.structures()] == [
+        ("dict", 2),
+        ("counter", 2),
+        ("set", 1),
+    ]
+    with pytest.raises(oarlock.CommandFailed, match="'flags' is a dict, not a counter"):
+        cluster.counter("flags").add("a")
+    with pytest.raises(oarlock.UsageError, match="'flags' holds bool"):
+        flags.set("a", "yes")
+    with pytest.raises(oarlock.UsageError, match="is no Mail"):
+        cluster.dict("flags", Mail).get("a")
+    watch = flags.watch("a")
+    assert next(watch) is True
+    assert (cluster.delete("flags"), cluster.delete("flags"), watch.next(PATIENCE)) == (True, False, None)
+
+
+def test_the_fixture_advances_the_clock_and_revokes_locks(oarlock_member):
+    hits, mail = cluster.counter("hits"), cluster.queue("mail", Mail)
+    assert hits.add("a", ttl=HOUR) == hits.add("b", ttl=3 * HOUR) == 1
+    mail.put(Mail("ann"), delay=HOUR)
+    assert mail.waiting() == 0
+    oarlock_member.advance(2 * HOUR)
+    assert (hits.copy(), mail.waiting()) == ({"b": 1}, 1)
+    assert 3600 <= cluster.structures()[1].oldest < 7200
+    with pytest.raises(oarlock.LockLost, match="revoked"), cluster.lock("door", ttl=HOUR):
+        oarlock_member.revoke("door")
+    with pytest.raises(oarlock.LockLost), cluster.lock("door", ttl=HOUR, timeout=0):
+        oarlock_member.advance(HOUR)
+    assert hits.size() == 0
+
+
+def test_a_worker_gets_models_and_survives_an_item_of_another_type(oarlock_member):
+    orders, seen = cluster.queue("orders", Order), []
+    cluster.queue("orders").put({"count": -1})
+    orders.put(Order(count=2))
+    orders.put(Order(count=1), priority=-1)
+    orders.take(timeout=0, attempts=1).run(lambda job: seen.append((job.item.count, job.token)))
+    assert (seen, cluster.queue("orders").dead_letters()) == ([(1, 1), (2, 3)], [{"count": -1}])
+    assert cluster.structures()[0].dead_letters == 1
+    cluster.delete("orders")
+    orders.put(Order(count=3))
+    with orders.take() as job:
+        assert job.token == 4
+
+
+def test_replace_compares_values_and_an_older_type_erases_no_field(oarlock_member):
+    new, old = cluster.dict("mail", NewMail), cluster.dict("mail", Mail)
+    old.set("a", Mail("ann"))
+    assert new.replace("a", NewMail("ann"), NewMail("bob", {"x": 1}))
+    assert not new.replace("a", None, NewMail("cid"))
+    for write in (lambda: old.replace("a", Mail("bob"), Mail("cid")), lambda: old.set("a", old.get("a"))):
+        with pytest.raises(oarlock.WrongVersion, match=r"retired=\['copies'\]"):
+            write()
+    cluster.dict("mail", Mail, retired=["copies"]).set("a", Mail("dan"))
+    assert new.get("a") == NewMail("dan")
+
+
+def test_at_a_limit_only_writes_fail(oarlock_member, monkeypatch):
+    monkeypatch.setattr(structures, "NAMES_MAX", 2)
+    mail, flags = cluster.queue("mail", str), cluster.dict("flags", bool)
+    mail.put("x" * 1000)
+    flags.set("a", True)
+    with pytest.raises(oarlock.CommandFailed, match="2 structures, which is the limit"):
+        cluster.counter("hits").add("a")
+    cluster.submit(Structures.limit, 1000)
+    with pytest.raises(oarlock.CommandFailed, match="their limit is 1,000") as failed:
+        mail.put("y")
+    assert isinstance(failed.value.__cause__, Full)
+    assert flags.get("a") is flags.replace("a", True, None) is True
+    with cluster.lock("door"), mail.take():
+        pass
+    mail.put("y")
+
+
+async def test_a_command_wakes_only_the_callers_of_its_name_and_key(members, monkeypatch):
+    await members.start(kind=Structures)
+    client = members.connect(kind=Structures)
+    flags, mail = client.dict("flags", int), client.queue("mail", Mail)
+    await flags.set("b", 0)
+
+    async def take(queue):
+        async with queue.take() as job:
+            return job.item
+
+    watches = flags.watch("a"), flags.watch("b"), flags.watch_all(), client.dict("other", int).watch("a")
+    await asyncio.gather(*map(anext, watches))
+    calls = *map(anext, watches), take(mail), take(client.queue("sms", Mail))
+    a, b, everything, other, worker, idle = map(asyncio.ensure_future, calls)
+    await members.until_waiting(6)
+    evaluated, evaluate = [], waits.Waits._evaluate
+    with monkeypatch.context() as patch:
+        patch.setattr(waits.Waits, "_evaluate", lambda *both: (evaluated.append(both), evaluate(*both)))
+        await flags.set("a", 1)
+        assert (await a, await everything, len(evaluated)) == (1, {"b": 0, "a": 1}, 2)
+    await flags.set("b", 0, ttl=0.01)
+    await mail.put(Mail("ann"))
+    assert (await b, await worker, other.cancel(), idle.cancel()) == (None, Mail("ann"), True, True)
+    await asyncio.wait([other, idle])
+
+
+def random_call(random):
+    key, value, ttl = random.choice("abcd") * 2, bytes(random.randrange(9)), random.choice((None, 0.5, 3.0))
+    token = random.randrange(1, 12)
+    method, *arguments = random.choice(
+        [
+            *(("dict_set", key, value, ttl), ("dict_setdefault", key, value, ttl), ("dict_pop", key)),
+            *(("dict_update", {key: value, "x": b""}), ("dict_replace", key, None, value), ("dict_limit", 3)),
+            *(
+                ("counter_add", key, random.choice((1, -1)), ttl),
+                ("set_update", [key, key]),
+                ("set_discard", key),
+            ),
+            *(("queue_put", value, 0, ttl or 0.0), ("queue_get", 2.0, 2), ("queue_done", token)) * 3,
+            *(
+                ("queue_give_back", token, ttl),
+                ("queue_bury", token),
+                ("queue_retry_dead",),
+                ("queue_clear_dead",),
+            ),
+            (random.choice(("dict_clear", "queue_clear", "delete", "dict_clear")),),
+        ]
+    )
+    name = random.choice("cdqs") if method == "delete" else method[0]
+    return encode_call(getattr(Structures, method), (name, *arguments), {})
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_sizes_are_exact_and_a_snapshot_is_unaffected_by_later_commands(seed):
+    random, adapter = Random(seed), MachineAdapter(Structures())
+    adapter.extensions.enable(LEVEL)
+    for first in range(1, 300, 30):
+        capture, twin = adapter.capture(), MachineAdapter(Structures())
+        commands = [
+            Command(index, 1, random_call(random), True, 100 * index) for index in range(first, first + 30)
+        ]
+        results = adapter.apply(commands, first + 29)
+        assert all(isinstance(each.__cause__, Full) for each in results if isinstance(each, Exception))
+        twin.install(twin.prepare(capture.chunks()), first - 1)
+        capture.close()
+        assert repr(twin.apply(commands, first + 29)) == repr(results)
+        assert twin.machine.snapshot() == adapter.machine.snapshot()
+        total = 0
+        for each in adapter.machine._structures.values():
+            if each.kind == "queue":
+                sizes = [len(entry.item) for entry in each.battery._entries.values()]
+            else:
+                sizes = [len(key) + (each.kind == "dict" and len(each.battery[key])) for key in each.battery]
+            assert each.bytes == sum(sizes) + ITEM_BYTES * len(sizes)
+            assert each.deadlines.earliest > adapter.time
+            total += each.bytes
+        assert adapter.machine._bytes == total
+
+
+@pytest.mark.parametrize("oarlock_machine", [Shop])
+def test_a_bound_method_addresses_its_part(oarlock_member):
+    client = oarlock_member.client
+    shop = client.machine
+    client.submit(shop.stock.set, "oar", 1)
+    client.submit(shop.branch.stock.set, "oar", 2)
+    with client.session() as session:
+        session.submit(shop.branch.stock.set, "sail", 3)
+    assert client.query(shop.stock.copy) == {"oar": 1}
+    assert next(client.watch(shop.branch.stock.copy)) == {"oar": 2, "sail": 3}
+    with pytest.raises(oarlock.UsageError, match="not a part"):
+        client.submit(Shop().stock.set, "oar", 4)
+
+
+@pytest.mark.processes
+@pytest.mark.filterwarnings("ignore")
+def test_the_blocking_client_works_in_jupyter(oarlock_member, tmp_path, monkeypatch):
+    from jupyter_client.manager import run_kernel
+
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
+    cell = "import oarlock.sync; oarlock.sync.connect(request_timeout=60).counter('n').add('a')"
+    with run_kernel() as kernel:
+        reply = kernel.execute_interactive(cell, timeout=PATIENCE)["content"]
+    assert (reply["status"], cluster.counter("n").get("a")) == ("ok", 1)
