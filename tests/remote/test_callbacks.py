@@ -41,7 +41,7 @@ async def test_blocking_recipes_refuse_functions_that_do_not_run_when_called(mem
             jobs = client.part(client.machine.jobs)
             jobs.submit(Queue.put, "x")
             hidden = (lambda job: coroutine(job, 1), lambda job: generator(job, 1))
-            for function in (coroutine, generator, async_generator, Handler(), partial(coroutine), *hidden):
+            for function in (coroutine, generator, async_generator, Handler(), partial(coroutine)):
                 for recipe in (jobs.take(attempts=1, timeout=0), client.lock("door")):
                     with pytest.raises(oarlock.UsageError, match="would never run"):
                         recipe.run(function)
@@ -51,7 +51,12 @@ async def test_blocking_recipes_refuse_functions_that_do_not_run_when_called(mem
                 client.change_members(progress=coroutine)
             with pytest.raises(oarlock.UsageError, match="not a function"):
                 jobs.take(attempts=1, timeout=0).run(None)
-            assert list(client.lock("door").run(lambda _: (each for each in "ab"))) == ["a", "b"]
+            assert list(client.lock("door").run(hidden[1])) == [None]
+            with pytest.raises(oarlock.UsageError, match="would never run"):
+                client.lock("door").run(hidden[0])
+            for function in hidden:  # it may only happen for some items, so the worker continues
+                jobs.take(attempts=1, timeout=0).run(function)
+                assert jobs.submit(Queue.retry_dead) == 1
             with jobs.take(timeout=0) as job:
                 assert (job.item, job.attempt) == ("x", 1)
 
@@ -62,7 +67,9 @@ async def test_an_async_worker_runs_a_plain_function_once_and_refuses_generators
     replica, seen = await members.start(), []
     jobs = replica.part(replica.machine.jobs)
     await jobs.submit(Queue.put, "x")
-    for function in (generator, async_generator, forgets_await):
+    await jobs.take(attempts=1, timeout=0).run(forgets_await)
+    assert await jobs.submit(Queue.retry_dead) == 1
+    for function in (generator, async_generator):
         for recipe in (jobs.take(attempts=1, timeout=0), replica.lock("door"), replica.leadership()):
             with pytest.raises(oarlock.UsageError, match="would never run"):
                 await recipe.run(function)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+from copy import deepcopy
 
 import pytest
 
@@ -11,6 +12,7 @@ import oarlock
 from oarlock.batteries import Counter, Locks, Queue
 from oarlock.library.member import features
 from oarlock.library.remote import failover
+from oarlock.machine.extensions import Extensions
 from oarlock.server.processes import HOST
 from tests.polling import PATIENCE, eventually
 from tests.remote.office import Office
@@ -67,7 +69,10 @@ async def test_tokens_rise_with_each_restore_of_one_backup(members):
         after = await tokens(client, replica)
         assert min(after) > client.epoch > max(before)
         before = after
-    assert await client.part(client.machine.locks).query(Locks.holder, "held") is None
+    locks = client.part(client.machine.locks)
+    assert await locks.submit(Locks.acquire, "held", "bob") is None  # ann may be cut off, and still working
+    assert not await locks.submit(Locks.renew, "held", "ann")
+    assert await locks.submit(Locks.acquire, "held", "ann") > client.epoch
 
     async with client.lock("kept", ttl=LONG) as held:  # an ordinary restart begins no epoch
         await members.stop("a")
@@ -156,3 +161,15 @@ async def test_waiters_report_the_restore_of_an_unrelated_backup_although_one_ur
     for error in await asyncio.wait_for(waiting, PATIENCE):
         assert isinstance(error, oarlock.UsageError)
         assert "another cluster" in str(error)
+
+
+def test_tokens_that_are_ahead_of_the_clock_still_rise_in_any_order_of_restores():
+    def restored(backup, microseconds):
+        copy = deepcopy(backup)
+        copy.begin_epoch(microseconds, 1, microseconds)
+        return copy
+
+    (backup := Extensions(Office())).locks.skip_tokens(5000)
+    first = restored(backup, 1000)
+    numbers = [5000, *(each.epoch.number for each in (first, restored(first, 1010), restored(backup, 1020)))]
+    assert numbers == sorted(set(numbers))

@@ -95,3 +95,28 @@ async def test_forked_workers_spread_over_the_members(members):
     for name in "abc":
         await members.connect(name)
     assert len(set((await asyncio.to_thread(python, "-c", FORKS, *members.urls.values())).split())) > 1
+
+
+async def test_a_session_that_a_finished_loop_has_left_open_expires(members):
+    replica, client = await members.start(), members.connect()
+    await asyncio.to_thread(asyncio.run, client.session(0.3))
+
+    async def expired():
+        await replica.submit(Office.spend, "a", 0)
+        return not (len(replica._adapter._sessions) or client._sessions)
+
+    await eventually(expired)
+
+
+AT_EXIT = """
+import atexit, sys
+atexit.register(lambda: print(hits.add("a")))
+import oarlock.sync
+hits = oarlock.sync.connect(sys.argv[1], request_timeout=60).counter("hits")
+hits.add("a")
+"""
+
+
+@pytest.mark.processes
+def test_a_client_works_in_an_exit_handler(oarlock_member):
+    assert python("-c", AT_EXIT, oarlock_member.url) == "2\n"

@@ -80,12 +80,17 @@ async def test_a_lost_acknowledgement_is_unknown_only_after_the_ttl(members, lat
 
 
 WORKER = """
-import asyncio, signal, sys
+import asyncio, os, signal, sys
 import oarlock, oarlock.sync
 from oarlock.batteries import Queue
 
 def handle(job):
     signal.raise_signal(signal.SIGTERM)
+    if way == "nested":
+        assert os.waitpid(os.fork() or os._exit(signal.getsignal(15) != signal.SIG_DFL), 0)[1] == 0
+        client.submit(Queue.put, "y")
+        with client.take(timeout=0):
+            pass
     print("finished", job.item)
 
 async def handle_async(job):
@@ -115,6 +120,7 @@ async def start_worker(members, way):
     [
         ("default", -15, True),
         ("asyncio", -15, True),
+        ("nested", -15, True),
         ("stop", 0, True),
         ("exit", 0, False),
         ("raise", 1, False),

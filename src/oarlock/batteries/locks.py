@@ -8,9 +8,8 @@ import msgspec
 
 from oarlock.batteries.battery import Battery, Full
 from oarlock.machine import command, now, query
-from oarlock.machine.clock import deadline, has_passed
+from oarlock.machine.clock import deadline, has_passed, running_epoch
 from oarlock.machine.declare import extension
-from oarlock.machine.extensions import token_after
 from oarlock.machine.lock_table import WAITING, lock_topics
 from oarlock.machine.topics import topic, topics
 
@@ -98,6 +97,8 @@ class Locks(Battery):
             self._need_room()
             return self._grant(name, owner, until, {})
         if lock.holder.owner == owner:
+            if lock.holder.token < running_epoch():
+                return self._grant(name, owner, until, lock.waiters)
             lock.holder = Holder(owner, lock.holder.token, until)
             return lock.holder.token
         if not wait:
@@ -114,7 +115,7 @@ class Locks(Battery):
         """Extend the lock to `seconds` from now. Return False if the owner has lost the lock."""
         until = deadline(seconds)
         lock = self._current(name)
-        if lock is None or lock.holder.owner != owner:
+        if lock is None or lock.holder.owner != owner or lock.holder.token < running_epoch():
             return False
         lock.holder = Holder(owner, lock.holder.token, until)
         return True
@@ -145,7 +146,7 @@ class Locks(Battery):
 
     @query
     @extension
-    @topic("name", "owner")
+    @topics(lambda _, arguments: [tuple(arguments)])
     def turn(self, name: str, owner: str) -> int | None:
         """Return the owner's fencing token, 0 if the owner is waiting, or None if it must call `acquire`."""
         lock = self._locks.get(name)
@@ -167,9 +168,6 @@ class Locks(Battery):
     def restore(self, state: Stored) -> None:
         self._maxsize, self._last_token, self._locks = state.maxsize, state.last_token, state.locks
 
-    def __oarlock_release__(self) -> None:
-        self._locks = {}
-
     def __len__(self) -> int:
         return len(self._locks)
 
@@ -190,7 +188,7 @@ class Locks(Battery):
                 return
 
     def _grant(self, name: str, owner: str, until: float, waiters: dict[str, Waiter]) -> int:
-        self._last_token = token_after(self._last_token)
+        self._last_token = max(self._last_token, running_epoch()) + 1
         self._locks[name] = Lock(Holder(owner, self._last_token, until), waiters)
         return self._last_token
 

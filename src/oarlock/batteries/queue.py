@@ -12,9 +12,9 @@ import msgspec
 from oarlock.batteries.battery import Battery
 from oarlock.errors import UsageError
 from oarlock.machine import command, now, query
-from oarlock.machine.clock import deadline, has_passed, query_clock
+from oarlock.machine.clock import deadline, has_passed, query_clock, running_epoch
 from oarlock.machine.declare import extension
-from oarlock.machine.extensions import require_extensions, token_after
+from oarlock.machine.extensions import require_extensions
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 from oarlock.machine.topics import claims, supplies
 
@@ -129,7 +129,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
             if attempts is None or entry.attempts < attempts:
                 break
             self.__bury(entry)
-        self._last_token = token_after(self._last_token)
+        self._last_token = max(self._last_token, running_epoch()) + 1
         entry.attempts += 1
         entry.token, entry.until = self._last_token, until
         self._tasks[entry.token] = entry

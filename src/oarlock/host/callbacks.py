@@ -14,11 +14,13 @@ from oarlock.errors import UsageError
 
 R = TypeVar("R")
 
-_LAZY = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
 
-
-class NeverRuns(UsageError):
-    """A callback is of a kind that its caller cannot run."""
+def require_runnable(function: object) -> None:
+    """Raise `UsageError` unless this is a function, with or without `async`, that does not yield."""
+    if not callable(function):
+        raise UsageError(f"{function!r:.100} is not a function: pass the function without calling it")
+    if _is(inspect.isgeneratorfunction, function) or _is(inspect.isasyncgenfunction, function):
+        raise UsageError(f"{_name(function)} yields, so it would never run: pass a function that returns")
 
 
 def require_blocking(function: object, instead: str = "") -> None:
@@ -27,40 +29,41 @@ def require_blocking(function: object, instead: str = "") -> None:
     Args:
         instead: The asynchronous API that the error message recommends, if there is one.
     """
-    _require_callable(function)
-    if any(is_lazy(each) for each in (function, type(function).__call__) for is_lazy in _LAZY):
-        raise NeverRuns(
-            f"{_name(function)} is async or a generator, so it would never run: pass a plain `def`"
-            + (f", or use {instead}" if instead else "")
-        )
+    require_runnable(function)
+    if _is(inspect.iscoroutinefunction, function):
+        other = f", or use {instead}" if instead else ""
+        raise UsageError(f"{_name(function)} is async, so it would never run: pass a plain `def`{other}")
+
+
+def require_finished(result: object) -> None:
+    """Raise `UsageError` if a result that nobody will use is a generator."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise UsageError(f"the handler has returned {result!r}, which would never run: iterate over it")
 
 
 def call_blocking(function: Callable[..., R], *args: Any) -> R:
-    """Call a function. Raise `UsageError` if it only wraps one that `require_blocking` refuses."""
-    return _finished(function, function(*args))
+    """Call a function. Raise `UsageError` if it returns a coroutine."""
+    return _no_coroutine(function, function(*args))
 
 
 async def call_async(function: Callable[..., Awaitable[R]], *args: Any) -> R:
     """Like `call_blocking`, but await the result. A plain function has done its work when it returns."""
-    _require_callable(function)
+    require_runnable(function)
     result = function(*args)
-    return _finished(function, await result if inspect.isawaitable(result) else result)
+    return _no_coroutine(function, await result if inspect.isawaitable(result) else result)
 
 
-def _finished(function: object, result: R) -> R:
+def _no_coroutine(function: object, result: R) -> R:
     if inspect.iscoroutine(result):
         result.close()
-        advice = "await it, or call it with asyncio.run"
-    elif (inspect.isgenerator(result) or inspect.isasyncgen(result)) and result.__name__ != "<genexpr>":
-        advice = "iterate over it before returning"
-    else:
-        return result
-    raise NeverRuns(f"{_name(function)} has returned {result!r}, which would never run: {advice}")
+        raise UsageError(
+            f"{_name(function)} has returned {result!r}, which would never run: await it, or use asyncio.run"
+        )
+    return result
 
 
-def _require_callable(function: object) -> None:
-    if not callable(function):
-        raise NeverRuns(f"{function!r:.100} is not a function: pass the function without calling it")
+def _is(predicate: Callable[[object], bool], function: object) -> bool:
+    return predicate(function) or predicate(type(function).__call__)
 
 
 def _name(function: object) -> str:

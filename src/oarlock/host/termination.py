@@ -72,8 +72,11 @@ def _on_sigterm(number: int, frame: object) -> None:
 def is_shutdown(error: BaseException) -> bool:
     """Return whether an exception comes from Ctrl-C, or from a handler of a signal that ends programs."""
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    handlers = [getattr(signal.getsignal(number), "__code__", None) for number in _ENDING]
+    if any(frame.f_code in handlers for frame in frames):
+        return True
     for interrupted, frame in pairwise(frames):
-        # Only a signal handler is called with a signal's number and the frame of its caller.
+        # A handler may have replaced itself. Only handlers are called with a signal and their caller's frame.
         values = [
             item
             for each in frame.f_locals.values()
@@ -85,3 +88,14 @@ def is_shutdown(error: BaseException) -> bool:
         ):
             return True
     return isinstance(error, KeyboardInterrupt)
+
+
+def _after_fork() -> None:
+    global _depth
+    if signal.getsignal(signal.SIGTERM) is _on_sigterm:
+        _depth = 0
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(after_in_child=_after_fork)

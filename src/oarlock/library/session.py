@@ -68,9 +68,9 @@ class Session(Generic[M]):
     """A client session: each command is executed exactly once, even if it has to be sent repeatedly.
 
     `Replica.session` opens one, and `Replica.resume_session` resumes it. Use the session with ``async with``,
-    or call `close`. A background task keeps the session alive while its replica runs. Commands may be
-    submitted concurrently. The session of a remote client or a shared member serves all threads and event
-    loops of the process that opened it.
+    or call `close`. A background task keeps the session alive while its replica and its loop run. Commands
+    may be submitted concurrently. The session of a remote client or a shared member serves all threads and
+    event loops of the process that opened it.
 
     Attributes:
         id: The session's ID, for `Replica.resume_session`.
@@ -101,6 +101,8 @@ class Session(Generic[M]):
         self._own_loop = LoopAffinity("this session", "session.submit(…)", _RESUME)
         self._loop = loop or asyncio.get_running_loop()
         self._check_caller = self._own_loop.check if loop is None else self._own_loop.check_process
+        self._caller = asyncio.get_running_loop()
+        """The loop that has last used the session, with which the keepalives end."""
         self.id = id_
         self.next_serial = next_serial
         self.machine = machine
@@ -163,6 +165,7 @@ class Session(Generic[M]):
         kwargs: dict[str, Any],
     ) -> Any:
         self._check_caller()
+        self._caller = asyncio.get_running_loop()
         # Encode first, so that invalid arguments do not consume a serial number.
         if isinstance(command, bytes):
             call = encode_bytes(machine, command, args, kwargs)
@@ -275,9 +278,14 @@ class Session(Generic[M]):
 
     async def _keep_alive(self, interval: float) -> None:
         """Send a keepalive whenever the session has been idle for `interval` seconds."""
+        abandoned = 0
         while self._ended is None:
             await asyncio.sleep(interval)
-            if self._used:
+            abandoned = abandoned + 1 if self._caller.is_closed() and not self._used else 0
+            if abandoned > 3:  # the timeout has passed
+                self._alive.pop(self, None)
+                return
+            if self._used or abandoned:
                 self._used = False
                 continue
             try:

@@ -104,6 +104,12 @@ def running_extensions() -> Any:
     return None if clock is None else clock.extensions
 
 
+def running_epoch() -> int:
+    """Return the epoch of the running command. Lower fencing tokens were issued before a restore."""
+    extensions = running_extensions()
+    return 0 if extensions is None else int(extensions.epoch.number)
+
+
 @contextmanager
 def at(seconds: float) -> Iterator[None]:
     """Set the time for commands that a unit test calls without a replica: ``with at(5.0): locks.acquire(…)``.

@@ -58,6 +58,8 @@ class Epoch(msgspec.Struct, array_like=True, frozen=True):
     cluster_id: int = 0
     origin: int = 0
     """The history ID of the bootstrapped cluster, by which clients recognize its successors."""
+    offset: int = 0
+    """How far the tokens are ahead of the wall clock."""
 
 
 class StoredExtensions(msgspec.Struct, array_like=True, frozen=True):
@@ -137,7 +139,9 @@ class Extensions(StateMachine):
 
     @command
     def begin_epoch(self, cluster_id: int, source: int, microseconds: int) -> None:
-        """End everything that the clients of the source held. Idempotent for each cluster.
+        """End the sessions and tasks of the source's clients. Idempotent for each cluster.
+
+        Their locks cannot be renewed, but last until they are released or expire: a holder may be cut off.
 
         The state cannot know how many tokens the source has issued since the backup, or another cluster from
         the same backup. But none issues a token per microsecond, so the wall clock is ahead of them all.
@@ -147,13 +151,12 @@ class Extensions(StateMachine):
         """
         if self.epoch.cluster_id == cluster_id:
             return
-        highest = (
-            self.locks.last_token
-        )  # ahead of the clock only after `skip_tokens`, or if the clock is wrong
-        number = microseconds if microseconds > highest else highest + microseconds
+        offset = self.epoch.offset
+        if microseconds + offset <= self.locks.last_token:  # after `skip_tokens`, or if the clock is wrong
+            offset = self.locks.last_token
         self.level = max(self.level, 2)
-        self.epoch = Epoch(number, cluster_id, self.epoch.origin or source)
-        self.locks.last_token, self.locks.semaphores = number, {}
+        self.epoch = Epoch(microseconds + offset, cluster_id, self.epoch.origin or source, offset)
+        self.locks.last_token = self.epoch.number
         for part in by_prefix(self._machine).values():
             if hasattr(part, "__oarlock_release__"):
                 part.__oarlock_release__()
@@ -239,12 +242,6 @@ def require_extensions() -> None:
     """Raise `UsageError` in an entry that a member of 0.2 has logged before it enabled its features."""
     if (extensions := clock.running_extensions()) is not None and not extensions.level:
         raise UsageError("this cluster had not enabled TTLs, delays and dead letters yet: try again")
-
-
-def token_after(last: int) -> int:
-    """Return the next fencing token, which is also above those of earlier epochs."""
-    extensions = clock.running_extensions()
-    return max(last, 0 if extensions is None else int(extensions.epoch.number)) + 1
 
 
 def deadlines_of(battery: StateMachine) -> dict[Any, float]:

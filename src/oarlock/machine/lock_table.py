@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.machine.clock import deadline, has_passed, now
+from oarlock.machine.clock import deadline, has_passed, now, running_epoch
 from oarlock.machine.declare import StateMachine, command, query
 from oarlock.machine.topics import topic, topics
 
@@ -72,6 +72,8 @@ class LockTable(StateMachine):
         if permits != semaphore.permits:
             raise UsageError(f"{name!r:.50} is in use with {semaphore.permits} permits, not {permits}")
         if (grant := semaphore.holders.get(owner)) is not None:
+            if grant.token < running_epoch():
+                return self._grant(semaphore, owner, until)
             semaphore.holders[owner] = Grant(grant.token, until)
             return grant.token
         if len(semaphore.holders) < permits:
@@ -92,7 +94,11 @@ class LockTable(StateMachine):
         """Renew a holder's lease. Return False if the owner has lost the semaphore."""
         until = deadline(seconds)
         semaphore = self._current(name)
-        if semaphore is None or owner not in semaphore.holders:
+        if (
+            semaphore is None
+            or owner not in semaphore.holders
+            or semaphore.holders[owner].token < running_epoch()
+        ):
             return False
         semaphore.holders[owner] = Grant(semaphore.holders[owner].token, until)
         return True
@@ -117,7 +123,7 @@ class LockTable(StateMachine):
         self.last_token = max(self.last_token, highest)
 
     @query
-    @topic("name", "owner")
+    @topics(lambda _, arguments: [tuple(arguments)])
     def turn(self, name: str, owner: str) -> int | None:
         """Return the owner's fencing token, `WAITING`, or None if the owner should call `acquire` again."""
         semaphore = self.semaphores.get(name)

@@ -21,33 +21,33 @@ _TOPICS, _SUPPLIES, _CLAIMS = "__oarlock_topics__", "__oarlock_supplies__", "__o
 _NOT_CALLED_BY_METHODS = ("__init__", "__getattribute__", "__repr__", "snapshot", "restore")
 
 
-def topic(*parameters: str) -> Callable[[Function], Function]:
-    """Declare that a command changes, or a query reads, only the state that these parameters select.
+def topic(parameter: str) -> Callable[[Function], Function]:
+    """Declare that a command changes, or a query reads, only the state that one parameter selects.
 
     A watched query with a topic is not re-evaluated after commands with other values: ``@topic("key")``.
     """
 
     def declare(function: Function) -> Function:
         names = list(inspect.signature(function).parameters)[1:]
-        if not set(parameters) <= set(names):
-            raise UsageError(f"{function.__qualname__}: a topic names parameters, and it has {names}")
-        places = [names.index(each) for each in parameters]
+        if parameter not in names:
+            raise UsageError(f"{function.__qualname__}: a topic names a parameter, and it has {names}")
+        place = names.index(parameter)
 
         def topics_of(machine: object, arguments: Sequence[Any]) -> Sequence[Hashable] | None:
             try:
-                return list({tuple(arguments[place] for place in places): None})
-            except (IndexError, TypeError):  # an argument is omitted, or is not hashable
+                return list({(arguments[place],): None})
+            except (IndexError, TypeError):  # the argument is omitted, or is not hashable
                 return None
 
         return topics(topics_of)(function)
 
-    if not all(isinstance(each, str) for each in parameters):
-        raise UsageError('a topic names parameters: write @topic("key")')
+    if not isinstance(parameter, str):
+        raise UsageError('a topic names a parameter: write @topic("key")')
     return declare
 
 
 def topics(topics_of: TopicsOf) -> Callable[[Function], Function]:
-    """Like `topic`, for a command whose topics depend on the state after it."""
+    """Like `topic`, with a function that computes the topics. For a command, it sees the state afterwards."""
     return lambda function: _marked(function, _TOPICS, topics_of)
 
 

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from oarlock.errors import LockLost, RequestTimeout
-from oarlock.host.callbacks import call_blocking, require_blocking
+from oarlock.host.callbacks import call_blocking, require_blocking, require_finished
 from oarlock.host.termination import postponing_sigterm
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job as AsyncJob
@@ -137,7 +137,7 @@ class Job(_HeldLease[AsyncJob[T]], Generic[T]):
                 job = Job(self._lease._another(), self._on_lost)
                 try:
                     with job:
-                        call_blocking(handle, job)
+                        require_finished(call_blocking(handle, job))
                 except (Exception, asyncio.CancelledError) as error:
                     if not job._lease._survives(error):
                         return

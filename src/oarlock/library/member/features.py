@@ -53,6 +53,8 @@ class Features:
         self._machine = machine
         self._rollout = rollout
         self._restored = restored
+        self.had_data = False
+        """Whether this member has started with a log, which 0.2 may have written."""
         self._supported = not isinstance(machine, BytesAdapter)  # whose snapshots store neither
         self._clock = asyncio.get_running_loop().time
 
@@ -68,7 +70,10 @@ class Features:
             return
         await runtime.barrier()
         if (restored := self._restored) is None:
-            is_new = not machine.replaced_at and machine.last_run.keys() <= {ENABLE, SWITCH}
+            is_new = not (self.had_data or machine.replaced_at) and machine.last_run.keys() <= {
+                ENABLE,
+                SWITCH,
+            }
             level = LEVEL if is_new and extensions.level < LEVEL and await self._none_is_older() else 1
             if extensions.level < level:
                 await runtime.submit(encode_enable(level))

@@ -39,7 +39,7 @@ from oarlock.node.source import SOURCE, read_source
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime import Runtime, Status
-from oarlock.storage import RealFiles
+from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
 
 T = TypeVar("T")
@@ -94,6 +94,7 @@ class LocalAccess(MemberAccess):
             self._machine.guard()
             parts.callback(self._machine.unguard)
             data_dir = self._assembly.data_dir
+            had_data = data_dir is not None and DataDir.in_use_before(data_dir)
             try:
                 runtime, checked = await self._open(parts)
             except DataLost:
@@ -111,6 +112,7 @@ class LocalAccess(MemberAccess):
                 self._safeguards.check.trusted,
                 _restored(data_dir, runtime),
             )
+            self.frontend.features.had_data = had_data
             await self._safeguards.start(parts, self._admin_handlers())
             self._safeguards.spawn(parts, self.frontend.prepare)
             self._safeguards.spawn(parts, self.frontend.waits.run)

@@ -32,7 +32,7 @@ from oarlock.errors import (
     RequestTimeout,
     UsageError,
 )
-from oarlock.host.callbacks import NeverRuns, call_async
+from oarlock.host.callbacks import call_async, require_finished, require_runnable
 from oarlock.host.termination import begin_work, end_work, is_shutdown, postponing_sigterm
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
@@ -95,6 +95,7 @@ class Job(Lease, Generic[T]):
             raise UsageError(f"retry_delay must be a number of seconds from 0, not {retry_delay}")
         super().__init__(queue, "the job", ttl, timeout)
         self._stop = _Stop()
+        self._in_run = False
         self._attempts = attempts
         self._retry_delay = float(retry_delay)
 
@@ -104,12 +105,13 @@ class Job(Lease, Generic[T]):
         This method returns after `stop`, or when no item has arrived within the `timeout`. In the main thread
         of a program that has no handler for SIGTERM, that signal ends the process after the current item.
         """
+        require_runnable(handle)
         with postponing_sigterm():
             while True:
                 job = self._another()
                 try:
                     async with job:
-                        await call_async(handle, job)
+                        require_finished(await call_async(handle, job))
                 except (Exception, asyncio.CancelledError) as error:
                     if not job._survives(error):
                         return
@@ -129,7 +131,7 @@ class Job(Lease, Generic[T]):
 
     def _another(self) -> Job[T]:
         job: Job[T] = Job(self._handle, self._ttl, self._timeout, self._attempts, self._retry_delay)
-        job._stop = self._stop
+        job._stop, job._in_run = self._stop, True
         return job
 
     def _survives(self, error: BaseException) -> bool:
@@ -148,7 +150,9 @@ class Job(Lease, Generic[T]):
             available = await (self._await_item(seconds) if seconds > 0 else self._require_item(deadline))
             if not available or self._stop.requested:
                 continue
-            if not begin_work(self):
+            if not begin_work(self) and self._in_run:  # a handler that takes more items has to finish, too
+                if seconds <= 0:
+                    break
                 await asyncio.sleep(ABANDON_SECONDS)  # the process ends when its other jobs are finished
                 continue
             try:
@@ -307,4 +311,4 @@ def _is_worker_stopping(error: BaseException) -> bool:
     if isinstance(error, asyncio.CancelledError):  # a handler also gets one by awaiting a cancelled future
         task = asyncio.current_task() if asyncio._get_running_loop() else None
         return task is not None and task.cancelling() > 0
-    return isinstance(error, NeverRuns) or is_shutdown(error)
+    return is_shutdown(error)

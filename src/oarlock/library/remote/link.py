@@ -218,6 +218,10 @@ class Link(ABC):
     def is_connected(self) -> bool:
         return self._ready.done() and not self._ready.exception() and not self._ready.result().closed.done()
 
+    @property
+    def is_closing(self) -> bool:
+        return self._closing is not None
+
     async def close(self) -> None:
         """Close the connection. Pending requests fail with `Stopped`. Idempotent."""
         self._closing = self._closing or self.loop.create_task(self._close())
@@ -305,7 +309,7 @@ class Link(ABC):
         """Run a command exactly once, and return the encoded result."""
         deadline = self.loop.time() + timeout
         while True:
-            if self._closing is not None:
+            if self.is_closing:
                 raise Stopped(CLOSED)
             session = self.session or await self.open_session(timeout, deadline)
             try:
