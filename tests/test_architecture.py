@@ -7,6 +7,7 @@ no clock, randomness, files or sockets of their own.
 from __future__ import annotations
 
 import ast
+import gc
 import re
 import subprocess
 import sys
@@ -86,6 +87,7 @@ def nodes(path: Path) -> list[ast.AST]:
 @pytest.fixture(scope="module", autouse=True)
 def _free_the_trees() -> Iterator[None]:
     """Spare later garbage collections in this worker the traversal of all syntax trees."""
+    gc.collect()  # Python 3.11 fails if a finalizer formats a traceback during `ast.parse`
     yield
     parsed.cache_clear()
     nodes.cache_clear()

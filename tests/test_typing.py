@@ -108,7 +108,7 @@ async def mix_up(replica: oarlock.Replica[Counter], blocking: sync.Replica[Count
     await blocking.submit(Counter.add, 5)  # E: misc
     total: int = replica.submit(Counter.add, 5)  # E: assignment
     total = await replica.submit(Counter.add(5))  # E: arg-type|call-arg
-    await replica.submit(Counter().add, 5)  # E: arg-type|call-arg
+    await replica.submit(Counter().add, "5")  # E: arg-type|call-arg
 
 def call(client: sync.Client) -> None:
     keys: list[bytes] = [pair.key for pair in client.get("k", prefix=True).kvs]

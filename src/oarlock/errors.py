@@ -227,19 +227,25 @@ NoRoom = OutOfSpace  # compat: 0.1
 class RequestTimeout(RequestError):
     """The request timed out. `outcome_unknown` says whether the command may still be applied."""
 
+    _what = "no answer"
+
     def __init__(self, seconds: float, outcome_unknown: bool, why: str = "") -> None:
         self.seconds = seconds
         self.outcome_unknown = outcome_unknown
         outcome = "it may still be applied" if outcome_unknown else "nothing was done"
-        super().__init__(f"no answer within {seconds:g} s; {outcome}" + (f": {why}" if why else ""))
+        super().__init__(f"{self._what} within {seconds:g} s; {outcome}" + (f": {why}" if why else ""))
 
 
 class LockHeld(RequestTimeout):
     """The cluster has responded, but others held the lock or all permits until the timeout."""
 
+    _what = "not acquired"
+
 
 class QueueEmpty(RequestTimeout):
     """The cluster has responded, but the queue had no available item until the timeout."""
+
+    _what = "no item"
 
 
 class OutcomeUnknown(RequestError):

@@ -281,7 +281,7 @@ async def test_only_methods_of_the_replicated_class_are_accepted(team: Team) -> 
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a")
     mistakes: list[Any] = [Other.add, Counter().add, Counter.read, "add", print, None]
-    complaint = "is not a method of Counter|pass it as Counter.add, taken from the class"
+    complaint = "is not a method of Counter|not a part of the Counter that the replica runs"
     for mistake in mistakes:
         with pytest.raises(oarlock.UsageError, match=complaint + "|is not a command"):
             await member.submit(mistake, 1)

@@ -331,3 +331,12 @@ async def test_a_comment_in_a_token_file_is_not_a_token(
         assert await members.connect(token_file=path).query(Office.total) == 0
     with pytest.raises(oarlock.UsageError, match="there is no token"):
         members.connect(token_file=write(tmp_path / "none", f"#{TOKEN}"))
+
+
+async def test_a_client_keeps_its_token_while_the_file_is_being_replaced(
+    members: Members, tmp_path: Path
+) -> None:
+    await members.start(token_file=write(tmp_path / "tokens", TOKEN))
+    client = members.connect(token_file=write(tmp_path / "own", TOKEN))
+    write(tmp_path / "own", "")
+    assert await client.query(Office.total) == 0

@@ -402,7 +402,6 @@ def miss_renewals(held: Any) -> None:
     """Make a synchronous holder consider its lease lost, while the cluster still considers it valid."""
     lease = held._lease
     lease._renewed_at -= LONG
-    lease._loop.call_soon_threadsafe(lease._start_renewing)
     insist(lambda: assert_lost(held))
 
 
@@ -552,3 +551,21 @@ async def test_a_subclass_keeps_its_topics_unless_it_overrides_a_method(
     assert list(replica._access.frontend.waits._index[""]) == [("a",) if keyed else None]
     await replica.submit(*((Dict.pop, "a") if keyed else (Dict.setdefault, "b", 2)))
     assert await waiting is None
+
+
+async def test_repeated_cancellation_strands_no_lock_and_no_item(handle: Any) -> None:
+    jobs = handle.part(handle.machine.jobs)
+    await jobs.submit(Queue.put, "x")
+
+    async def hold(lease: Any) -> None:
+        async with lease:
+            await asyncio.Event().wait()
+
+    for step in range(40):
+        for lease in (handle.lock("door", ttl=LONG), jobs.take(ttl=LONG, attempts=1)):
+            await asyncio.wait([task := asyncio.create_task(hold(lease))], timeout=step / 5000)
+            while task.cancel():  # noqa: ASYNC110 - as anyio does
+                await asyncio.sleep(0)
+    async with handle.lock("door", timeout=PATIENCE), jobs.take(attempts=1, timeout=PATIENCE):
+        with pytest.raises(oarlock.LockHeld):  # which is no reason to restart a job
+            await handle.lock("outer").run(lambda _: hold(handle.lock("door", timeout=0)))

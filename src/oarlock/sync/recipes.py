@@ -167,7 +167,7 @@ class QueryWatch(Generic[R]):
             raise RequestTimeout(timeout, False, "the result has not changed")
         return boxed[0]
 
-    def wait_while(self, value: R, timeout: Duration, *, claim: bool = False) -> R:
+    def wait_while(self, value: R, timeout: Duration | None, *, claim: bool = False) -> R:
         """Wait until the result differs from `value`, and return it: see `oarlock.QueryWatch.wait_while`."""
         return wait(
             partial(self._watch.wait_while, value, timeout, claim=claim), INSTEAD, in_seconds(timeout)

@@ -222,7 +222,7 @@ class RemoteService(Service):
             try:
                 await frontend.reads.barrier(timeout)
                 frontend.reads.check_readable()
-                problem = "" if frontend.features.logged else "its cluster is still starting"
+                problem = ""
             except RequestError as error:
                 problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)
             if (found := (problem, logged_id(frontend.runtime.raft))) != (self._problem, history_id):
@@ -254,6 +254,7 @@ class RemoteService(Service):
         }
         urls = (*self._settings.advertised, *sorted(self._urls.values()))
         index = self.frontend.machine.applied_index
+        problem = self._problem or ("" if self.frontend.features.logged else "its cluster is still starting")
         history_id, epoch = logged_id(runtime.raft), self.frontend.machine.extensions.epoch
         return frame(
             0,
@@ -261,7 +262,7 @@ class RemoteService(Service):
                 VERSION,
                 runtime.cluster_id,
                 index,
-                self._problem,
+                problem,
                 urls,
                 history_id,
                 epoch.number,

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -233,11 +233,13 @@ class Job(Lease, Generic[T]):
         try:
             return await asyncio.shield(getting)
         except asyncio.CancelledError:
-            with suppress(TimeoutError, OarlockError):  # the task then expires
-                async with asyncio.timeout(ABANDON_SECONDS):
-                    if (task := await getting) is not None:
-                        await self._handle.submit(Queue.give_back, task.token, None, True)
+            await self._abandon(self._give_back(getting))
             raise
+
+    async def _give_back(self, getting: Awaitable[Task[T] | None]) -> None:
+        with suppress(OarlockError):  # the task then expires
+            if (task := await getting) is not None:
+                await self._try(Queue.give_back, task.token, None, True)
 
     async def _refresh(self) -> bool:
         """Renew the item's lease after a slow `Queue.get`, so that this delivery attempt is not wasted."""
@@ -249,20 +251,17 @@ class Job(Lease, Generic[T]):
     async def _refund(self) -> None:
         """Give back an item that no handler has seen, without counting the attempt."""
         token, self.token = self.token, 0
-        with suppress(TimeoutError, OarlockError):  # the task then expires
-            async with asyncio.timeout(ABANDON_SECONDS):
-                await self._handle.submit(Queue.give_back, token, None, True)
+        await self._abandon(self._try(Queue.give_back, token, None, True))
 
     def _renew(self) -> Awaitable[bool]:
         return self._handle.submit(Queue.extend, self.token, self._ttl)
 
-    async def _release(self, error: BaseException | None) -> None:
+    def _release(self, error: BaseException | None) -> Coroutine[Any, Any, None]:
         if error is None:
-            await self._acknowledge()
-        elif _is_worker_stopping(error):  # which is not the item's fault
-            await self._try(Queue.give_back, self.token, None, True)
-        else:
-            await self._fail(self.token, self.attempt)
+            return self._acknowledge()
+        if _is_worker_stopping(error):  # which is not the item's fault
+            return self._try(Queue.give_back, self.token, None, True)
+        return self._fail(self.token, self.attempt)
 
     async def _fail(self, token: int, attempt: int) -> None:
         if self._attempts is not None and attempt >= self._attempts:

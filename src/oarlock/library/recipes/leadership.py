@@ -20,7 +20,17 @@ from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 
-from oarlock.errors import Busy, LeadershipLost, LockLost, OutcomeUnknown, RequestTimeout, Stopped, UsageError
+from oarlock.errors import (
+    Busy,
+    LeadershipLost,
+    LockHeld,
+    LockLost,
+    OutcomeUnknown,
+    QueueEmpty,
+    RequestTimeout,
+    Stopped,
+    UsageError,
+)
 from oarlock.host.callbacks import call_async
 from oarlock.host.clock import suspended
 from oarlock.library.access import MemberAccess
@@ -154,6 +164,8 @@ def is_interruption(error: Exception) -> bool:
     """Return whether a job should be restarted after this exception, and log the exception if so."""
     if isinstance(error, ExceptionGroup):  # from an `asyncio.TaskGroup` in the job
         return all(map(is_interruption, error.exceptions))
+    if isinstance(error, LockHeld | QueueEmpty) and not error.seconds:  # a restart would spin
+        return False
     interrupted = isinstance(error, LeadershipLost | LockLost | RequestTimeout | OutcomeUnknown | Busy)
     if interrupted:
         _log.warning("a job was interrupted: %s", error)

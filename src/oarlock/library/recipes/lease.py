@@ -10,15 +10,18 @@ from __future__ import annotations
 import asyncio
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from types import TracebackType
-from typing import Any, Protocol, Self
+from typing import Any, Protocol, Self, TypeVar
 
 from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
 from oarlock.host.clock import suspended
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.watch import OUTAGE, Watch, pause_after
 from oarlock.machine.clock import SECONDS_MAX
+
+R = TypeVar("R")
 
 RENEW_AFTER = 1 / 3
 """The fraction of the TTL after which a lease is renewed."""
@@ -35,8 +38,16 @@ _TIMER_SECONDS = 0.001
 _CHECK_SECONDS = 0.5
 """How often a holder looks for a suspend or a restore, which no timer announces."""
 
+_cleanups: set[asyncio.Task[Any]] = set()
 observers: list[Callable[[Lease], None]] = []
 """Called with each lease that is acquired. The pytest fixture uses this to take leases away."""
+
+
+def uninterrupted(cleanup: Coroutine[Any, Any, R]) -> Awaitable[R]:
+    """Run a cleanup that continues if its caller is cancelled again, as anyio does at every `await`."""
+    _cleanups.add(task := asyncio.create_task(cleanup))
+    task.add_done_callback(_cleanups.discard)
+    return asyncio.shield(task)
 
 
 class Handle(Protocol):
@@ -93,7 +104,7 @@ class Lease(ABC):
         """Renew the lease, and return whether it was still held."""
 
     @abstractmethod
-    async def _release(self, error: BaseException | None) -> None:
+    def _release(self, error: BaseException | None) -> Coroutine[Any, Any, None]:
         """Release the lease. The argument is the exception that ended the block, if any."""
 
     @abstractmethod
@@ -156,11 +167,11 @@ class Lease(ABC):
             self.check()
         except LockLost as lost:
             self._ended = self._why_lost()
-            if not await self._release_lost(completed) and kind is None:
+            if not await uninterrupted(self._release_lost(completed)) and kind is None:
                 raise lost from None
             return
         self._ended = "it was released at the end of its block"
-        await self._release(error if error is not None or kind is None else BaseException())
+        await uninterrupted(self._release(error if error is not None or kind is None else BaseException()))
 
     @property
     def _expires(self) -> float:
@@ -193,6 +204,12 @@ class Lease(ABC):
                     return await request()
                 except OUTAGE as error:
                     await pause_after(error)
+
+    async def _abandon(self, cleanup: Coroutine[Any, Any, None]) -> None:
+        """Give up a lease that no block has used. A slow cleanup continues in the background."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ABANDON_SECONDS):
+                await uninterrupted(cleanup)
 
     def _next_check(self) -> float:
         return min(self._renewed_at + RENEW_AFTER * self._ttl - self._now(), _CHECK_SECONDS)

@@ -86,7 +86,7 @@ class Lock(Lease):
             self.token = await self._wait_in_queue(deadline)
         except (RequestTimeout, asyncio.CancelledError):
             if self._maybe_queued:
-                await self._leave(ABANDON_SECONDS)
+                await self._abandon(self._release(None))
             raise
 
     async def _wait_in_queue(self, deadline: float) -> int:

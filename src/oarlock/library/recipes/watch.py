@@ -80,7 +80,7 @@ class Watch(Generic[R]):
             if before is None or result != self._decode(before):
                 return result
 
-    async def wait_while(self, value: R, timeout: Duration, *, claim: bool = False) -> R:
+    async def wait_while(self, value: R, timeout: Duration | None, *, claim: bool = False) -> R:
         """Wait until the query's result differs from `value`, and return it. On timeout, return `value`.
 
         Locks and queue workers are built on this call and `submit`. The result includes this client's own
@@ -95,7 +95,7 @@ class Watch(Generic[R]):
             RequestTimeout, Busy, Stopped: See `Replica.query`.
         """
         clock, known = asyncio.get_running_loop().time, digest(encode_value(value))
-        deadline = clock() + in_seconds(timeout)
+        deadline = math.inf if timeout is None else clock() + in_seconds(timeout)
         while True:
             left = max(deadline - clock(), 0.001)
             encoded = await self._access.wait(self._call, known, claim, min(left, WAIT_SECONDS))

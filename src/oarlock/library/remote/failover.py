@@ -81,15 +81,19 @@ class Endpoints:
         self._certificates = certificates
         self._context = client_context(certificates)
         self._token_file = token_file
-        self.greeting()
+        self._token = self._read_token()
 
     @property
     def all(self) -> list[Address]:
         return list(dict.fromkeys((*self.given, *self.learned)))
 
     def greeting(self) -> bytes:
-        token = read_tokens(self._token_file)[0] if self._token_file else ""
-        return frame(0, Connect(OLDEST_VERSION, VERSION, token))
+        with suppress(UsageError):  # the file is being replaced
+            self._token = self._read_token()
+        return frame(0, Connect(OLDEST_VERSION, VERSION, self._token))
+
+    def _read_token(self) -> str:
+        return read_tokens(self._token_file)[0] if self._token_file else ""
 
     def learn(self, source: Address, urls: Sequence[str]) -> None:
         """Replace the learned endpoints. Ignore TLS downgrades, and loopback URLs from a remote host."""
@@ -257,7 +261,7 @@ class FailoverLink(Link):
         # Session IDs, indexes and fencing tokens mean something else there.
         return UsageError(
             "it belongs to another cluster, which is not a later restore of the one that this client has "
-            "used: to use it, create a new client"
+            "used: to use it although its fencing tokens may be lower, create a new client"
         )
 
 
