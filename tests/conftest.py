@@ -5,11 +5,14 @@ from __future__ import annotations
 import fcntl
 import gc
 import importlib.util
+import math
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import zlib
 from collections.abc import Generator, Iterator
 from functools import cache
@@ -19,9 +22,10 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from oarlock.monitoring import doctor
 from oarlock.server import processes
 from oarlock.server.processes import ProcessCluster
-from oarlock.storage import space
+from oarlock.storage import dirty_marker, space
 from tests import fork_server
 from tests.settings import NIGHTLY, SEED, TIMED
 
@@ -60,6 +64,36 @@ if not (NIGHTLY or TIMED):
     # Go programs, such as etcdctl, need less CPU time without spinning threads and with fewer collections.
     os.environ.setdefault("GOMAXPROCS", "1")
     os.environ.setdefault("GOGC", "400")
+
+_MEMORY = "/dev/shm"
+_MEMORY_BYTES_MIN = 4 << 30
+"""Free space that a parallel run needs: a member reserves up to 192 MiB."""
+
+if (
+    not (NIGHTLY or TIMED)
+    and os.access(_MEMORY, os.W_OK)
+    and shutil.disk_usage(_MEMORY).free > _MEMORY_BYTES_MIN
+    and not os.statvfs(_MEMORY).f_flag & os.ST_NOEXEC
+    and dirty_marker._mounted(Path(_MEMORY))  # since Linux 6.8; otherwise, no store is reused after a crash
+):
+    # `tmp_path` is in memory. On a busy disk, one fsync can outlast an election timeout or a lease.
+    os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", _MEMORY)
+
+
+@pytest.fixture(autouse=True)
+def _no_disk_is_slow(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Let the doctor judge disks only on virtual time: a busy machine delays even writes to memory."""
+    with pytest.MonkeyPatch.context() as patch:
+        if not any(request.path.is_relative_to(_TESTS / each) for each in ("runtime", "sim")):
+            patch.setattr(doctor, "_SLOW_WRITE_SHARE", math.inf)
+        yield
+
+
+@pytest.fixture
+def disk_path() -> Iterator[Path]:
+    """A temporary directory for tests of the kernel's page cache, which `tmp_path` may bypass."""
+    with tempfile.TemporaryDirectory() as name:
+        yield Path(name)
 
 
 def _etcd_program(name: str) -> str:

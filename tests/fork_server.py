@@ -304,6 +304,7 @@ if __name__ == "__main__":
             importlib.import_module(name)
     if "PYTHONPATH" not in os.environ:  # earlier releases keep their defaults
         importlib.import_module("oarlock.storage.space").SEGMENT_BYTES = SEGMENT_BYTES
+        importlib.import_module("oarlock.monitoring.doctor")._SLOW_WRITE_SHARE = float("inf")  # see conftest
     gc.freeze()
     gc.enable()
     with Connection(os.dup(0)) as control:

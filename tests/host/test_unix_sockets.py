@@ -34,9 +34,8 @@ def test_only_a_socket_on_which_nobody_listens_is_replaced(tmp_path: Path) -> No
         first.listen()
         with pytest.raises(OSError, match="Address already in use"):
             bind_socket(path)
-    before = os.stat(path).st_ino
     with bind_socket(path):
-        remove_socket(path, before + 1)
+        remove_socket(path, os.stat(path).st_ino + 1)
         assert os.path.exists(path)
         remove_socket(path, os.stat(path).st_ino)
         assert not os.path.exists(path)

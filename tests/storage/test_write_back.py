@@ -32,6 +32,11 @@ def changed_by(action):
 
 
 @pytest.fixture
+def tmp_path(disk_path):
+    return disk_path
+
+
+@pytest.fixture
 def change_all(tmp_path, monkeypatch):
     """Return a function that changes each page of the file `data`."""
     if not os.path.exists("/proc/self/io"):
