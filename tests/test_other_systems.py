@@ -62,7 +62,7 @@ for command in (
 ):
     code = run([*command.split(), "--endpoints", endpoint, "--command-timeout", "60s"])
     assert code == 0, (command, code)
-assert run(["serve"]) == 1
+assert run(["serve"]) == 2
 """
 
 
@@ -71,13 +71,13 @@ async def run(program: str, *arguments: str) -> subprocess.CompletedProcess[byte
     return await asyncio.to_thread(subprocess.run, command, cwd=ROOT, capture_output=True, timeout=200)
 
 
-async def test_the_library_works_like_on_macos_and_the_client_like_on_windows(tmp_path: Path) -> None:
+async def test_the_library_works_like_on_macos_and_the_client_like_on_windows(disk_path: Path) -> None:
     with contextlib.closing(PortReservation()) as ports:
         peer = f"http://{HOST}:{ports.take()}"
-        async with SingleMember(tmp_path / "member") as member:
-            macos = await run(MACOS, member.endpoint, peer, str(tmp_path / "data"))
+        async with SingleMember(disk_path / "member") as member:
+            macos = await run(MACOS, member.endpoint, peer, str(disk_path / "data"))
             assert (macos.returncode, macos.stdout) == (0, b"1\n2\n"), macos.stderr
             windows = await run(WINDOWS, member.endpoint)
     assert windows.returncode == 0, windows.stderr
     assert windows.stdout.startswith(b"macOS\nWindows\nOK\nkey\nvalue\n1\n")
-    assert windows.stderr.endswith(b"oarlock: a member needs Linux or macOS: on Windows, run it in WSL\n")
+    assert windows.stderr.endswith(b"oarlock: a member needs Linux or macOS: on Windows, use WSL\n")

@@ -159,10 +159,6 @@ def run(arguments: list[str]) -> int:
         return _fail(explained(error), 2 if isinstance(error, UsageError | DataDirError) else 1)
     except UnicodeEncodeError:  # protobuf strings must be valid UTF-8
         return _fail("a name, password or address is not valid UTF-8")
-    except ImportError as error:
-        if error.name != "fcntl":
-            raise
-        return _fail(str(error))  # a member cannot run on Windows
     except OutputError as error:
         return BROKEN_PIPE if error.broken_pipe else _fail(str(error))
     except OSError as error:

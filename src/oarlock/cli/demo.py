@@ -17,6 +17,7 @@ import click
 from oarlock.cli.flags import command
 from oarlock.cli.runners import run_async
 from oarlock.host.temporary import temporary_directory
+from oarlock.host.unix import require_unix
 
 
 @command("demo")
@@ -30,6 +31,7 @@ def demo_command(check: bool, lab: bool, no_browser: bool) -> int:
 
     The members' data is kept in a temporary directory, which is removed on exit.
     """
+    require_unix("the demo")
     with temporary_directory("demo") as name:
         if check:
             from oarlock.cli.demo_check import check_cluster

@@ -12,6 +12,7 @@ import click
 
 from oarlock.cli.failure import Failure, explained
 from oarlock.errors import OarlockError
+from oarlock.host.unix import require_unix
 
 _HELP = frozenset({"-h", "-help", "--help"})
 _VERSION = frozenset({"-version", "--version"})
@@ -59,6 +60,7 @@ class _ServeCommand(click.Command):
 @click.command("serve", cls=_ServeCommand)
 def serve_command(flags: tuple[str, ...]) -> int:
     """Run one member of a cluster until SIGTERM or Ctrl-C."""
+    require_unix("a member")
     from oarlock.server.serve import run
     from oarlock.server.settings import load_settings
     from oarlock.server.transient_errors import is_transient

@@ -10,7 +10,6 @@ different log entries.
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 from collections.abc import Iterator
@@ -22,6 +21,7 @@ from msgspec.structs import replace
 
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, StorageError
+from oarlock.host.unix import fcntl
 from oarlock.node.quarantine import QUARANTINE
 from oarlock.node.restore import create_directory
 from oarlock.node.suspect_data import LOST

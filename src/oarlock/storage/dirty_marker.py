@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import ctypes
 import faulthandler
-import fcntl
 import mmap
 import os
 import stat
@@ -28,6 +27,7 @@ from contextlib import suppress
 from pathlib import Path
 from time import time_ns
 
+from oarlock.host.unix import fcntl
 from oarlock.storage.write_back import WritebackError, wait_for_pages
 
 STORE_FILE = "data.mdb"

@@ -15,13 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-try:
-    import fcntl
-except ImportError:
-    raise ImportError("a member needs Linux or macOS: on Windows, run it in WSL", name="fcntl") from None
-
 from oarlock.host import keep_from_children
 from oarlock.host.descriptors import with_descriptor
+from oarlock.host.unix import fcntl, require_unix
 
 _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 """The fcntl that flushes a file on macOS, where fsync leaves the data in the disk's volatile cache."""
@@ -239,6 +235,7 @@ class RealFiles:
     _file: type[RealFile] = RealFile
 
     def __init__(self) -> None:
+        require_unix()
         self._locked: dict[Path, os.stat_result] = {}
         """The identity of each locked directory at the time when its lock was taken."""
 

@@ -13,7 +13,6 @@ worker can take the lock in between. If the process is killed, SOCKET remains, a
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import socket
 import sys
@@ -25,6 +24,7 @@ from oarlock.errors import DataDirError, UsageError
 from oarlock.host import keep_from_children
 from oarlock.host.interpreter import find_interpreter
 from oarlock.host.threads import unpatched
+from oarlock.host.unix import fcntl
 from oarlock.storage import RealFiles
 
 _PATH_BYTES_MAX = 100

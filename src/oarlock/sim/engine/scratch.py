@@ -9,12 +9,13 @@ therefore locked while in use, and unlocked directories are removed whenever a n
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 import tempfile
 import time
 from pathlib import Path
+
+from oarlock.host.unix import fcntl, require_unix
 
 _IN_MEMORY = Path("/dev/shm")  # an in-memory file system on Linux
 _PREFIX = "oarlock-sim-"
@@ -31,6 +32,7 @@ class ScratchDirectory(tempfile.TemporaryDirectory[str]):
     """
 
     def __init__(self) -> None:
+        require_unix("the simulator")
         place = _place()
         if place is not None:
             remove_abandoned(place)

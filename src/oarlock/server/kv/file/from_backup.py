@@ -6,7 +6,6 @@ A snapshot ends with the SHA-256 of everything before it. The database of a stop
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import logging
 import mmap
@@ -19,6 +18,7 @@ from typing import BinaryIO, cast
 from google.protobuf.message import DecodeError
 
 from oarlock.errors import StorageError
+from oarlock.host.unix import fcntl, require_unix
 from oarlock.server.kv.bbolt import Database
 from oarlock.server.kv.bbolt.layout import InvalidFile
 from oarlock.server.kv.file.etcd_log import missing_writes
@@ -51,6 +51,7 @@ def create_store(backup: Path, directory: Path, *, verify: bool = True) -> Store
         StorageError: The file is not a backup, is corrupt, or lacks acknowledged writes; or the disk is full.
         OSError: The file cannot be read.
     """
+    require_unix("reading a snapshot")
     with backup.open("rb") as file:
         is_etcd = Database.recognizes(file.read(PIECE_BYTES))
     if is_etcd:
