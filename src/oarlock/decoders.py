@@ -8,7 +8,8 @@ module.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 import msgspec
@@ -17,11 +18,28 @@ T = TypeVar("T")
 _lock = threading.RLock()
 
 
+@contextmanager
+def _preparing() -> Iterator[None]:
+    """Hold the lock, and turn each way in which msgspec rejects a type into a `TypeError`."""
+    try:
+        with _lock:
+            yield
+    except NameError as error:
+        raise TypeError(
+            f"{error}: annotations are evaluated at run time, so define or import their types at the top "
+            "level of the module, outside `if TYPE_CHECKING`"
+        ) from None
+    except RecursionError:
+        raise TypeError(
+            "a type alias refers to itself: write Any at that place, or use a recursive dataclass"
+        ) from None
+
+
 def json_decoder(
     type_: type[T], dec_hook: Callable[[type, Any], Any] | None = None
 ) -> msgspec.json.Decoder[T]:
     """Return a decoder for JSON. Raises `TypeError` if the type cannot be decoded."""
-    with _lock:
+    with _preparing():
         return msgspec.json.Decoder(type_, dec_hook=dec_hook)
 
 
@@ -34,5 +52,5 @@ def msgpack_decoder(
         dec_hook: Called with a type that msgspec does not know, and the decoded plain data. The hook returns
             an instance of that type.
     """
-    with _lock:
+    with _preparing():
         return msgspec.msgpack.Decoder(type_, dec_hook=dec_hook)

@@ -8,6 +8,7 @@
     ├── UsageError                 an argument, flag, file or address is wrong
     │   ├── NotAvailable           a resource named in the settings does not exist yet
     │   └── HistoryError           a history that cannot be checked (in oarlock.linearizability)
+    ├── ResultTooLarge             the command was applied, but its result cannot be sent
     ├── StorageError
     │   ├── CorruptLog             the log is damaged, and not just by an interrupted write
     │   ├── CorruptSnapshot
@@ -84,6 +85,13 @@ class UsageError(OarlockError):
 
 class NotAvailable(UsageError):
     """A resource named in the settings, such as a DNS record, does not exist yet. A retry may succeed."""
+
+
+class ResultTooLarge(OarlockError):
+    """The command was applied, but its result is too large to send to this process. Do not repeat it.
+
+    This is neither a `UsageError` nor a `RequestError`, whose handlers may assume that nothing has happened.
+    """
 
 
 class StorageError(OarlockError):

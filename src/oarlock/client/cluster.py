@@ -14,6 +14,7 @@ from oarlock.client.calls import Calls, decoded
 from oarlock.client.endpoints import Endpoint
 from oarlock.client.results import MemberAddResponse, MemberListResponse, MoveLeaderResponse
 from oarlock.client.retry import RetryDecision, classify
+from oarlock.host.loop_affinity import running_loop
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, StatusCode
 
@@ -100,7 +101,7 @@ class Cluster(Calls):
             RpcError: "etcdserver: not leader" if the leader is not among the endpoints, or the leader's error
                 if it rejects the transfer.
         """
-        loop = asyncio.get_running_loop()
+        loop = running_loop()
         deadline = loop.time() + (self._timeout if timeout is None else timeout)
         problem = RpcError(StatusCode.FAILED_PRECONDITION, NOT_LEADER)
         for endpoint in self._pool.here().endpoints:

@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 
 from oarlock.client.endpoints import Address, Endpoint
 from oarlock.errors import UsageError
+from oarlock.host.loop_affinity import running_loop
 
 _ANCHOR_SECONDS = 3600.0
 """The period of the timer through which a loop refers to its connections. Any value would do."""
@@ -132,4 +133,4 @@ class Pool:
 
 def _running_loop() -> tuple[int, int]:
     """Identify the running loop without keeping it alive."""
-    return os.getpid(), id(asyncio.get_running_loop())
+    return os.getpid(), id(running_loop())

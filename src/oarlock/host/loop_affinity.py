@@ -18,6 +18,16 @@ from oarlock.host.threads import CrossThreadCall
 T = TypeVar("T")
 
 
+def running_loop() -> asyncio.AbstractEventLoop:
+    """Return the caller's event loop. Raises `UsageError` if it is not asyncio's."""
+    if (loop := asyncio._get_running_loop()) is None:
+        raise UsageError(
+            "this call needs a running asyncio event loop: with trio or another framework, use oarlock.sync "
+            "in a worker thread, such as that of trio.to_thread.run_sync"
+        )
+    return loop
+
+
 class LoopAffinity:
     """Binds an object to the event loop that was running when the object was created.
 
@@ -30,7 +40,7 @@ class LoopAffinity:
     __slots__ = ("_again", "_example", "_loop", "_process", "_what", "create_future")
 
     def __init__(self, what: str, example: str, again: str) -> None:
-        self._loop = asyncio.get_running_loop()
+        self._loop = running_loop()
         self.create_future = self._loop.create_future
         self._process = os.getpid()
         self._what = what

@@ -11,6 +11,8 @@ from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
 
+from oarlock.host.loop_affinity import running_loop
+
 R = TypeVar("R")
 
 
@@ -52,7 +54,7 @@ _route = _Route()
 
 async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitable[R]]) -> R:
     """Run an asynchronous function on `loop`, from any loop. Calls and cancellations keep their order."""
-    here = asyncio.get_running_loop()
+    here = running_loop()
     if here is loop:
         return await function()
     mailboxes = _route.mailboxes

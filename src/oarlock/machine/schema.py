@@ -176,7 +176,7 @@ def _model_fields(model: Any) -> list[tuple[str, types.Type, Any, Any]]:
         if not field.metadata and not model.__pydantic_decorators__.field_serializers:
             try:
                 kind = types.type_info(field.annotation)
-            except TypeError:
+            except (TypeError, NameError, RecursionError):
                 pass  # only Pydantic knows this type
         fields.append((name, kind, field.default, field.default_factory))
     return fields

@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 
 from oarlock.errors import DataLost, RequestTimeout, Stopped, UsageError
 from oarlock.host import LoopAffinity
+from oarlock.host.loop_affinity import running_loop
 from oarlock.library.access import (
     CLOSED,
     NOT_STARTED,
@@ -80,7 +81,7 @@ class LocalAccess(MemberAccess):
     async def start(self) -> None:
         if self._starting is not None:
             raise UsageError("a Replica can be started only once: create a new one, with a new state machine")
-        self._starting = starting = asyncio.create_task(self._start())
+        self._starting = starting = running_loop().create_task(self._start())
         try:
             await starting
         except asyncio.CancelledError:

@@ -14,7 +14,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from oarlock.errors import DECODE_ERRORS, OarlockError, UsageError, WireError
+from oarlock.errors import DECODE_ERRORS, OarlockError, ResultTooLarge, UsageError, WireError
 from oarlock.host import keep_connection_from_children
 from oarlock.library.access import Access
 from oarlock.library.long_polls import too_many_waits
@@ -230,7 +230,7 @@ class Connection(asyncio.Protocol):
                 raise request
             value = await self._perform(request)
             await self._drain()
-            response = frame(number, Result(value, self._service.frontend.machine.applied_index))
+            response = self._result(number, request, value)
         except Exception as failure:  # including those of a query
             await self._drain()
             error, response = (
@@ -241,6 +241,17 @@ class Connection(asyncio.Protocol):
             )
         if self._service.should_respond(error) and not self.transport.is_closing():
             self.transport.write(response)
+
+    def _result(self, number: int, request: Request, value: bytes) -> bytes:
+        try:
+            return frame(number, Result(value, self._service.frontend.machine.applied_index))
+        except UsageError:
+            if not isinstance(request, Submit):
+                raise
+            raise ResultTooLarge(
+                f"the command was applied, but its result of {len(value):,} bytes is too large to send: let "
+                "it return less, and read large data in parts with queries"
+            ) from None
 
     async def _drain(self) -> None:
         while not self._writable.is_set():

@@ -17,6 +17,7 @@ from typing import Any, Protocol, Self, TypeVar
 
 from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
 from oarlock.host.clock import suspended
+from oarlock.host.loop_affinity import running_loop
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.watch import OUTAGE, Watch, pause_after
 from oarlock.machine.clock import SECONDS_MAX
@@ -140,7 +141,7 @@ class Lease(ABC):
     async def __aenter__(self) -> Self:
         if self._used:
             raise UsageError(f"this object for {self._what} was used before: each block needs a new one")
-        self._used, self._loop = True, asyncio.get_running_loop()
+        self._used, self._loop = True, running_loop()
         self._suspended = suspended()
         await self._acquire(math.inf if self._timeout is None else self._loop.time() + self._timeout)
         self._epoch, self._ended = self._handle.epoch, ""
