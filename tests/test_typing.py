@@ -260,7 +260,7 @@ def test_mypy_accepts_the_guides_and_finds_wrong_calls(programs: Path) -> None:
     # Check with the source, not the installed package, and report only errors in these files.
     configuration.write_text(
         f"[mypy]\nstrict = true\nmypy_path = {ROOT / 'src'}\n[mypy-oarlock.*]\nfollow_imports = silent\n"
-        "[mypy-django.*,celery.*]\nignore_missing_imports = true\n"  # they have no annotations
+        "[mypy-django.*]\nignore_missing_imports = true\n"  # it has no annotations
         "[mypy-beat,store.*]\ndisallow_subclassing_any = false\n"
     )
     # The cache outlives the run, so mypy analyzes only the modules that have changed since.

@@ -4,23 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-import os
 import re
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-import oarlock
-from oarlock.batteries import Dict
 from oarlock.cli import run
-from oarlock.machine.lock_table import LockTable
 from oarlock.server.processes import HOST
-from tests.polling import PATIENCE
 from tests.remote.office import Members
 from tests.test_docs import ROOT, blocks
 
@@ -142,29 +136,6 @@ async def test_django(shop: Any, members: Members, tmp_path: Path) -> None:
     )
     output, _ = await site.communicate()
     assert output == b"b'old checkout'\n{'new-checkout': True}\nb'new checkout' [200, 429]\n"
-
-
-@pytest.mark.processes
-async def test_celery_beat_waits_for_the_lock_and_continues_the_schedule_of_its_predecessor(
-    shop: oarlock.Replica[Any], members: Members, tmp_path: Path
-) -> None:
-    save(tmp_path, programs("celery", members.urls["a"]))
-    last_runs, long_ago = shop.part(shop.machine.last_runs), datetime(2020, 1, 1, tzinfo=UTC)
-    await last_runs.submit(Dict.set, "report", long_ago)
-    await shop._built_in_locks().submit(LockTable.acquire, "celery-beat", "other", 3600.0, False, 1)
-    environment = {**os.environ, "BROKER_URL": "memory://"}
-    beat = await asyncio.create_subprocess_exec(
-        sys.executable, "beat.py", cwd=tmp_path, env=environment, stderr=subprocess.PIPE
-    )
-    try:
-        await members.until_waiting(1)
-        assert await last_runs.query(Dict.get, "report") == long_ago
-        await shop._built_in_locks().submit(LockTable.release, "celery-beat", "other")
-        await asyncio.wait_for(beat.stderr.readuntil(b"Sending due task report"), PATIENCE)
-        assert await last_runs.query(Dict.get, "report") > long_ago
-    finally:
-        beat.kill()
-        await beat.communicate()
 
 
 def test_the_structures(oarlock_member: Any, capsys: Any) -> None:

@@ -1,0 +1,138 @@
+"""A scheduler for Celery beat that can run on several machines: ``--scheduler oarlock.celery:Scheduler``.
+
+Celery decides what is due, and sends it. This module adds a lock, so that one scheduler is active, and keeps
+the last runs in a cluster of ready members. Each run is claimed with a compare-and-swap before its task is
+sent, so a scheduler that has not yet noticed the loss of the lock cannot repeat a run.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import ExitStack, suppress
+from datetime import datetime
+from typing import Any
+
+import msgspec
+from celery import beat  # type: ignore[import-untyped]
+
+from oarlock.errors import LockHeld, LockLost, RequestError
+from oarlock.sync import Cluster, ReplicaLock, connect
+
+__all__ = ["Scheduler"]
+
+_log = logging.getLogger(__name__)
+_TTL_SECONDS = 10.0
+_WAIT_SECONDS = 5.0
+"""How long one tick waits for the lock. Celery checks between ticks whether it should stop."""
+_RETRY_SECONDS = 1.0
+
+
+class _Run(msgspec.Struct, frozen=True):
+    """The last run of a periodic task."""
+
+    at: str
+    count: int
+    owner: str
+    """Lets a scheduler recognize its own claim after a lost response."""
+
+
+class Scheduler(beat.Scheduler):  # type: ignore[misc]
+    """Sends an app's periodic tasks while this process holds a lock, and otherwise stands by.
+
+    It reads the app's settings `oarlock_cluster`, `oarlock_beat_name` and `oarlock_beat_ttl`.
+    """
+
+    def __init__(self, app: Any, *args: Any, **kwargs: Any) -> None:
+        self._name = app.conf.get("oarlock_beat_name") or f"celery-beat/{app.main or '__main__'}"
+        self._ttl = app.conf.get("oarlock_beat_ttl") or _TTL_SECONDS
+        self._cluster: Cluster = connect(app.conf.get("oarlock_cluster"))  # connects on first use
+        self._stored = self._cluster.dict(self._name, _Run)
+        self._runs: dict[str, _Run] = {}
+        self._holding = ExitStack()
+        self._lock: ReplicaLock | None = None
+        self._unsent: tuple[Any, _Run] | None = None
+        """The due entry and its claim, until the outcome of the claim is known."""
+        self._state = ""
+        super().__init__(app, *args, **kwargs)
+
+    @property
+    def info(self) -> str:
+        """The line in the banner of `celery beat`."""
+        return f"    . oarlock -> {self._name} at {', '.join(self._cluster.endpoints)}"
+
+    def setup_schedule(self) -> None:
+        """Read the app's schedule as Celery's default scheduler does, including its cleanup task."""
+        self.merge_inplace(self.app.conf.beat_schedule)
+        self.install_default_entries(self.schedule)
+
+    def tick(self, *args: Any, **kwargs: Any) -> float:
+        """Send a due task, or wait for the lock. Return the seconds until the next call."""
+        try:
+            self._send()
+            (self._lock or self._take_over()).check()
+            self._report(logging.INFO, "is active")
+            return float(super().tick(*args, **kwargs) or 0)
+        except LockHeld:
+            self._report(logging.INFO, "stands by, because another scheduler is active")
+            return 0
+        except (LockLost, RequestError) as error:
+            self._report(logging.WARNING, f"sends no tasks for now: {error}")
+            self._release()
+            return _RETRY_SECONDS
+
+    def apply_entry(self, entry: Any, producer: Any = None) -> None:
+        """Claim a due run, and send its task."""
+        self._unsent = entry, self._last_run(self.schedule[entry.name])
+        self._send()
+
+    def close(self) -> None:
+        """Release the lock, so that another scheduler takes over immediately."""
+        with suppress(LockLost, RequestError):
+            self._send()  # a signal may have interrupted a claim
+        self._release()
+        self._cluster.close()
+        super().close()
+
+    def _take_over(self) -> ReplicaLock:
+        """Acquire the lock, and continue the stored schedule."""
+        lock = self._cluster.lock(self._name, ttl=self._ttl, timeout=min(self.max_interval, _WAIT_SECONDS))
+        self._lock = self._holding.enter_context(lock)
+        self._owner = lock.owner
+        runs = self._runs = self._stored.copy()
+        for name in runs.keys() - self.schedule.keys():
+            self._stored.replace(name, runs.pop(name), None)
+        for name, entry in self.schedule.items():
+            if name not in runs:
+                runs[name] = self._stored.setdefault(name, self._last_run(entry))
+            at = datetime.fromisoformat(runs[name].at)
+            # Celery calculates in the zone of this time. A fixed offset is wrong after a clock change.
+            entry.last_run_at = at.astimezone(entry.default_now().tzinfo) if at.tzinfo else at
+            entry.total_run_count = runs[name].count
+        self._heap = None
+        return lock
+
+    def _last_run(self, entry: Any) -> _Run:
+        return _Run(entry.last_run_at.isoformat(), entry.total_run_count, self._owner)
+
+    def _send(self) -> None:
+        """Send the due task, unless another scheduler has claimed its run."""
+        if self._unsent is None:
+            return
+        entry, run = self._unsent
+        name = entry.name
+        claimed = self._stored.replace(name, self._runs.get(name), run) or self._stored.get(name) == run
+        self._unsent = None
+        if not claimed:
+            raise LockLost(f"another scheduler has sent {name}")
+        self._runs[name] = run
+        super().apply_entry(entry, self.producer)
+
+    def _release(self) -> None:
+        self._lock = None
+        with suppress(LockLost, RequestError):
+            self._holding.close()
+
+    def _report(self, level: int, state: str) -> None:
+        if state != self._state:
+            self._state = state
+            _log.log(level, "%s: this scheduler %s", self._name, state)
