@@ -10,6 +10,7 @@ import sys
 
 import pytest
 
+from oarlock.cli import _COMMANDS
 from tests.cli.conftest import Oarlock
 from tests.polling import comes_below
 from tests.unused import unused_address
@@ -39,7 +40,7 @@ HELP_SECONDS = 0.2
 async def test_help_is_printed_by_a_new_process() -> None:
     async def seconds() -> float:
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
-        command = [sys.executable, "-m", "oarlock.cli", "--help"]
+        command = [sys.executable, "-m", "oarlock", "--help"]
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, timeout=120)
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
         assert done.returncode == 0
@@ -61,8 +62,9 @@ def test_help_does_not_import_what_the_commands_need() -> None:
 @pytest.mark.parametrize("arguments", [["--help"], ["-h"], []])
 def test_help_lists_every_command(oarlock: Oarlock, arguments: list[str]) -> None:
     _, out, err = oarlock(*arguments)
-    for command in COMMANDS:
-        assert f"\n  {command} " in out + err
+    for command in {*COMMANDS, *_COMMANDS}:
+        assert (out + err).count(f"\n  {command} ") == 1
+    assert "The library" in out + err
 
 
 @pytest.mark.parametrize("command", COMMANDS)

@@ -8,7 +8,7 @@ import sys
 import threading
 
 from oarlock.host.log_stream import BUFFER_MAX, LogStream
-from oarlock.server.logs import LogFormat
+from oarlock.host.logs import LogFormat
 from tests.polling import PATIENCE
 
 

@@ -278,7 +278,13 @@ async def test_the_command_line_calls_methods_with_json(members: Members, capsys
     assert await call("settings.update", '{"a": 1}') == (0, "null\n")
     assert await call("hits.most_common", "count=1") == (0, '[["oar",4]]\n')
     assert await call("oarlock/locks.holders", "door") == (0, "{}\n")
+    for text in ("-x7h", "-help", "4711", "1.50", "true", "NaN"):
+        assert await call("hits.add", text, "5") == (0, "5\n")
+        assert await call("hits.add", f'"{text}"', "1") == (0, "6\n")
     for arguments, message in (
+        (["hits.add", "-h", "5"], "put -- before"),
+        (["hits.add", "null", "5"], "write a JSON string"),
+        (["hits.add", "--oar", "5"], "No such option"),
         (["spend", "oar", "9"], "Overdrawn: oar"),
         (["spend", "oar", "many"], "argument amount does not match"),
         (["spend", "oar"], "missing a required argument"),

@@ -16,6 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 from oarlock.client import Client
+from oarlock.node import process
 from oarlock.server import serve
 from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.processes import HOST, OARLOCK, ProcessCluster
@@ -103,10 +104,10 @@ async def test_each_wildcard_stands_for_both(
 ) -> None:
     """Nothing listens here: tests stay on loopback."""
 
-    async def addresses(settings: SimpleNamespace, *_: object) -> str:
-        return ",".join(address.url for address in getattr(settings, f"listen_{kind}"))
+    async def addresses(server: Server, *_: object) -> str:
+        return ",".join(address.url for address in getattr(server.settings, f"listen_{kind}"))
 
-    monkeypatch.setattr(serve, "_serve", addresses)
+    monkeypatch.setattr(serve, "supervise", addresses)
     flags = [f"--listen-{kind}-urls={given}", f"--initial-advertise-peer-urls=http://{HOST}:1"]
     assert await serve.serve(load_settings(flags, {})) == expected
 
@@ -144,9 +145,9 @@ async def test_the_watchdog_hears_of_a_member_that_recovers_and_has_no_leader(
             return serves
 
     monkeypatch.setattr(serve, "Server", Recovering)
-    monkeypatch.setattr(serve.signal, "signal", lambda *_: None)
+    monkeypatch.setattr(process.signal, "signal", lambda *_: None)
     monkeypatch.setattr(
-        serve, "gc", SimpleNamespace(unfreeze=int, collect=int, freeze=int, set_threshold=max)
+        process, "gc", SimpleNamespace(unfreeze=int, collect=int, freeze=int, set_threshold=max)
     )
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
     monkeypatch.setenv("WATCHDOG_USEC", "40000")

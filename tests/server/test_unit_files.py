@@ -42,10 +42,10 @@ DEBIANS = {
 SPECIFIERS = {"%m": "0123abcd", "%H": "host.example", "%l": "host", "%p": "etcd", "%S": "/var/lib"}
 
 
-def our_unit() -> dict[str, str]:
+def our_unit(name: str = "oarlock") -> dict[str, str]:
     unit = configparser.ConfigParser(interpolation=None)
     unit.optionxform = str
-    unit.read(ROOT / "deploy/oarlock.service")
+    unit.read(ROOT / f"deploy/{name}.service")
     return dict(unit["Service"])
 
 

@@ -46,7 +46,7 @@ _COMMANDS = {
     "member": ("oarlock.cli.member", "List, add, remove and change the members of a cluster."),
     "move-leader": ("oarlock.cli.leader", "Transfer leadership to another member."),
     "put": ("oarlock.cli.kv", "Write a key."),
-    "replica": ("oarlock.cli.replica", "Back up, restore and upgrade an application's Replica."),
+    "replica": ("oarlock.cli.replica", "Run and operate members with locks, queues, or your own class."),
     "role": ("oarlock.cli.role", "Manage roles and their permissions."),
     "serve": ("oarlock.cli.serve", "Run one member of a cluster; accepts etcd's flags."),
     "sim": ("oarlock.cli.sim", "Run the simulator, replay a run, shrink a failure."),
@@ -57,6 +57,13 @@ _COMMANDS = {
     "watch": ("oarlock.cli.watch", "Print changes to keys, or run a command for each."),
 }
 """Maps each command name to the module that implements it, and to its `--help` summary."""
+_SECTIONS = {
+    "The library (import oarlock)": "replica",
+    "Run an etcd server": "serve demo member move-leader endpoint snapshot hashkv compaction defrag alarm",
+    "Use an etcd server": "get put del txn watch lease lock elect make-mirror auth user role",
+    "Diagnose, learn and verify": "doctor inspect lab sim check bench",
+    "Other": "completion version",
+}
 _BARE_FLAGS = frozenset(
     {"--debug", "--hex", "--insecure-discovery", "--insecure-skip-tls-verify", "--insecure-transport"}
 )
@@ -112,8 +119,10 @@ class _LazyGroup(click.Group):
         return [*words, *options, *args]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, line) for name, (_, line) in sorted(_COMMANDS.items())])
+        width = max(map(len, _COMMANDS))
+        for heading, names in _SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), _COMMANDS[name][1]) for name in names.split()])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         from click.shell_completion import CompletionItem
@@ -124,7 +133,11 @@ class _LazyGroup(click.Group):
 
 @click.group(cls=_LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
 def oarlock() -> None:
-    """Oarlock: a consistent key-value store that speaks the etcd v3 API.
+    """Oarlock: Raft for Python.
+
+    \b
+    A library for locks, queues and replicated classes: try `oarlock replica serve`.
+    A key-value server that speaks the etcd v3 API: try `oarlock demo`.
 
     Run `oarlock COMMAND --help` for the options of a command, and `oarlock --version` for the version.
     """

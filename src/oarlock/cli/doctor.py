@@ -8,6 +8,7 @@ reachable endpoint is enough to find them.
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -30,10 +31,13 @@ TIMEOUT_MIN = 0.001
 
 @command("doctor")
 @endpoints_option
+@click.option("--config", type=click.Path(path_type=Path), help="admin.toml, for ready members.")
 @tls_options
 @duration_option("--timeout", "2s", "Timeout for each member.")
 @json_option
-def doctor_command(endpoints: tuple[str, ...], timeout: float, write_out: str, **options: Any) -> int:
+def doctor_command(
+    endpoints: tuple[str, ...], config: Path | None, timeout: float, write_out: str, **options: Any
+) -> int:
     """Diagnose why a cluster has no leader or makes no progress, and suggest a fix.
 
     Contacts the --endpoints, and every other member that those endpoints list. Reports unreachable members,
@@ -42,9 +46,18 @@ def doctor_command(endpoints: tuple[str, ...], timeout: float, write_out: str, *
 
     The exit code is 0 if nothing is wrong, and 1 otherwise.
     """
+    timeout = max(timeout, TIMEOUT_MIN)
+    if config is None:
+        return report(run_async(gather(endpoints, timeout, tls_context(options, HTTP1))), write_out)
+    from oarlock.library.ready.statuses import gather_statuses
+
+    return report(run_async(gather_statuses(config, timeout)), write_out)
+
+
+def report(statuses: dict[str, Status | str], write_out: str) -> int:
+    """Print the statuses and their diagnosis, and return the exit code."""
     from oarlock.monitoring.doctor import Severity, diagnose
 
-    statuses = run_async(gather(endpoints, max(timeout, TIMEOUT_MIN), tls_context(options, HTTP1)))
     findings = diagnose(statuses)
     if write_out == "json":
         click.echo(json_line([_plain(finding) for finding in findings]), nl=False)

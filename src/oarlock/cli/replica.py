@@ -2,99 +2,161 @@
 
 from __future__ import annotations
 
+import json
+import os
 import re
-from itertools import islice
+from functools import partial
+from itertools import count, islice, takewhile
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from oarlock.cli.flags import group
+from oarlock.cli.flags import Command, group
+from oarlock.cli.options import json_option, split_list, together
+from oarlock.cli.output import table
+from oarlock.cli.replica_cluster import COMMANDS, DIRECTORY, FILE, timeout_option, with_cluster
 from oarlock.errors import CommandFailed, OarlockError, StorageError, UsageError
 
-_data_dir = click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
-_timeout = click.option(
-    "--timeout", type=click.FloatRange(0, min_open=True), default=3600, show_default=True, help="Seconds."
+if TYPE_CHECKING:
+    from oarlock.library.remote.client import RemoteAccess
+
+_CONNECT_SECONDS = 30.0
+_EXISTING = click.Path(exists=True, file_okay=False, path_type=Path)
+_data_dir = click.argument("data_dir", type=_EXISTING)
+_timeout = timeout_option(3600)
+_client_options = together(
+    click.option("--config", type=FILE, help="client.toml or admin.toml. [OARLOCK_CLUSTER]"),
+    click.option(
+        "--endpoints", help="The members' serve URLs, separated by commas. [OARLOCK_REPLICA_ENDPOINTS]"
+    ),
+    click.option("--token-file", help="A file with the token. [OARLOCK_REPLICA_TOKEN_FILE]"),
+    click.option("--cacert", default="", help="The certificate authorities that verify the members."),
+    click.option("--cert", default="", help="The client certificate, for mutual TLS."),
+    click.option("--key", default="", help="The client certificate's private key."),
+    timeout_option(5),
 )
 
 
 @group("replica")
 def replica_command() -> None:
-    """Call, back up, restore and upgrade a Replica embedded in an application.
+    """Run and operate the library's members: ready ones, or Replicas in your own program.
 
-    All subcommands except "call" must run on the member's machine, as a user who may write to its data
-    directory.
+    \b
+      oarlock replica serve        # one member, for this machine
+      oarlock replica init cluster a=10.0.0.1 b=10.0.0.2 c=10.0.0.3
+      oarlock replica serve --config cluster/a.toml
+
+    A command with a DATA_DIR must run on the member's machine, as a user who may write to that directory.
     """
 
 
-@replica_command.command("call", context_settings={"ignore_unknown_options": True})
+for _each in COMMANDS:
+    replica_command.add_command(_each)
+
+
+class _CallCommand(Command):
+    """Takes words such as -1 and -x7h as arguments, where click would look for short options in them."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        options: list[str] = []
+        arguments: list[str] = []
+        for word in (words := iter(args)):
+            if word == "--":
+                arguments += words
+            elif word in ctx.help_option_names:
+                options.append(word)
+            elif word.startswith("--"):
+                value = [] if "=" in word else list(islice(words, 1))
+                if not value and "=" not in word:
+                    return super().parse_args(ctx, [word])  # reports the mistake
+                options += [word, *value]
+            else:
+                arguments.append(word)
+        if "-h" in options and len(arguments) > 1:
+            ctx.fail("-h is ambiguous here: write --help, or put -- before the arguments")
+        return super().parse_args(ctx, [*options, "--", *arguments])
+
+
+@replica_command.command("call", cls=_CallCommand)
 @click.argument("method")
 @click.argument("arguments", nargs=-1)
-@click.option(
-    "--endpoints",
-    required=True,
-    envvar="OARLOCK_REPLICA_ENDPOINTS",
-    show_envvar=True,
-    help="The members' serve URLs, separated by commas.",
-)
-@click.option(
-    "--token-file", envvar="OARLOCK_REPLICA_TOKEN_FILE", show_envvar=True, help="A file with the token."
-)
-@click.option("--cacert", default="", help="The certificate authorities that verify the members.")
-@click.option("--cert", default="", help="The client certificate, for mutual TLS.")
-@click.option("--key", default="", help="The client certificate's private key.")
-@click.option(
-    "--timeout", type=click.FloatRange(0, min_open=True), default=5, show_default=True, help="Seconds."
-)
-def _call(
-    method: str,
-    arguments: tuple[str, ...],
-    endpoints: str,
-    token_file: str | None,
-    cacert: str,
-    cert: str,
-    key: str,
-    timeout: float,
-) -> None:
-    """Call a command or query on Replicas that were started with serve=…, and print the result as JSON.
+@_client_options
+def _call(method: str, arguments: tuple[str, ...], **options: Any) -> None:
+    """Call a command or query, and print the result as JSON.
 
     METHOD is a method name such as "add", or a dotted name such as "stock.set" for a nested state machine.
-    Each argument is JSON, or NAME=JSON. Plain text that is not JSON counts as a string. A command runs
-    exactly once, even across a failover.
+    Each argument is JSON, or NAME=JSON. Plain text that is not JSON counts as a string, and so does a number
+    where only a string fits. Options end at --. A command runs exactly once, even across a failover.
 
     \b
       oarlock replica call stock.set oar 5 ttl=60 --endpoints http://127.0.0.1:7101
     """
-    import asyncio
-
-    from oarlock.library.remote.client import connect
-    from oarlock.machine import StateMachine
-    from oarlock.tls import Certificates
-
     args, kwargs = [], {}
     for argument in arguments:
-        if argument.startswith("--"):
-            raise click.NoSuchOption(argument)
         if named := re.fullmatch(r"([^\W\d]\w*)=(.*)", argument, re.DOTALL):
             kwargs[named[1]] = _as_json(named[2])
         else:
             args.append(_as_json(argument))
-    tls = Certificates(trusted_ca_file=cacert, cert_file=cert, key_file=key)
-    client = connect(StateMachine, endpoints, tls=tls, token_file=token_file, request_timeout=timeout)
+    click.echo(_call_with_json(method, args, kwargs, options))
 
-    async def call() -> str:
-        async with client:
-            try:
-                return await client._access.call_with_json(method, args, kwargs)
-            except OarlockError:
-                raise
-            except Exception as error:  # raised by a query
-                raise CommandFailed(f"{type(error).__name__}: {error}") from None
 
-    click.echo(asyncio.run(call()))
+def _call_with_json(method: str, args: list[bytes], kwargs: dict[str, bytes], options: dict[str, Any]) -> str:
+    from oarlock.library.remote.settings import find_endpoints
+    from oarlock.tls import Certificates
+
+    async def call(access: RemoteAccess) -> str:
+        try:
+            return await access.call_with_json(method, args, kwargs)
+        except OarlockError:
+            raise
+        except Exception as error:  # raised by a query
+            raise CommandFailed(f"{type(error).__name__}: {error}") from None
+
+    target, token_file = options["config"], options["token_file"]
+    if options["endpoints"] is not None:
+        if target is not None:
+            raise UsageError("give either --config or --endpoints")
+        target = split_list(options["endpoints"])
+        token_file = token_file or os.environ.get("OARLOCK_REPLICA_TOKEN_FILE") or None
+    tls = Certificates(trusted_ca_file=options["cacert"], cert_file=options["cert"], key_file=options["key"])
+    return with_cluster(
+        find_endpoints(target, tls if tls.files else None, token_file), options["timeout"], call
+    )
+
+
+@replica_command.command("list")
+@_client_options
+@json_option
+def _list(**options: Any) -> None:
+    """List the named structures, with each queue's backlog.
+
+    OLDEST is the age of the oldest waiting item in seconds. To delete a structure, run
+    `oarlock replica call delete NAME`.
+    """
+    _show("structures", "name kind size bytes waiting in_progress dead_letters oldest", options)
+
+
+@replica_command.command("locks")
+@_client_options
+@json_option
+def _locks(**options: Any) -> None:
+    """List who holds which lock, as HOST/PID/ID: up to 10,000 holders."""
+    _show("oarlock/locks.held", "name owner token waiters", options)
+
+
+def _show(query: str, columns: str, options: dict[str, Any]) -> None:
+    def cell(value: object) -> str:
+        return "" if value is None else f"{value:.1f}" if isinstance(value, float) else str(value)
+
+    text = _call_with_json(query, [], {}, options)
+    if options["write_out"] != "json":
+        rows = [[cell(row.get(column)) for column in columns.split()] for row in json.loads(text)]
+        text = table([column.replace("_", " ") for column in columns.split()], sorted(rows)).rstrip()
+    click.echo(text)
 
 
 def _as_json(text: str) -> bytes:
-    import json
 
     try:
         json.loads(text)
@@ -116,20 +178,53 @@ def _snapshot(data_dir: Path, timeout: float) -> None:
 
 
 @replica_command.command("backup")
-@_data_dir
-@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@click.argument("data_dir", nargs=-1, type=_EXISTING, metavar="[DATA_DIR]")
+@click.argument("file", type=FILE)
+@click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
 @_timeout
-def _backup(data_dir: Path, file: Path, timeout: float) -> None:
-    """Write the state of the member in DATA_DIR to FILE.
+def _backup(data_dir: tuple[Path, ...], file: Path, config: Path | None, timeout: float) -> None:
+    """Write the state of a cluster, or of the member in DATA_DIR, to FILE.
 
     If the member is running, the backup includes every command acknowledged so far. If the member was stopped
     cleanly, the backup includes every command that the member had applied.
     """
-    from oarlock.library.backups import check_target, read_backup, write_backup
+    from oarlock.library.backups import check_target
+    from oarlock.library.remote.settings import find_endpoints
+
+    if len(data_dir) + bool(config) > 1 or not (data_dir or config or os.environ.get("OARLOCK_CLUSTER")):
+        raise UsageError("give either one DATA_DIR or --config admin.toml, and the FILE to write")
+    check_target(file)
+    if data_dir:
+        index = _copy_backup(data_dir[0], file, timeout)
+    else:
+        fetch = partial(_fetch_backup, file, timeout)
+        index = with_cluster(find_endpoints(config), min(timeout, _CONNECT_SECONDS), fetch)
+    click.echo(f"{file} has the state up to index {index}.")
+
+
+async def _fetch_backup(file: Path, timeout: float, access: RemoteAccess) -> int:
+    import asyncio
+
+    from oarlock.decoders import msgpack_decoder
+    from oarlock.library.backups import write_backup
+    from oarlock.library.remote.messages import ReadBackup
+    from oarlock.raft.types import Snapshot
+
+    async def read(piece: int) -> bytes:
+        seconds = min(timeout, _CONNECT_SECONDS) if piece else timeout
+        return await access.ask(partial(ReadBackup, piece), seconds, repeat=True)
+
+    snapshot = msgpack_decoder(Snapshot).decode(await read(0))
+    pieces = (asyncio.run_coroutine_threadsafe(read(piece), access.loop()).result() for piece in count(1))
+    await asyncio.to_thread(write_backup, file, snapshot, takewhile(bool, pieces))
+    return snapshot.index
+
+
+def _copy_backup(data_dir: Path, file: Path, timeout: float) -> int:
+    from oarlock.library.backups import read_backup, write_backup
     from oarlock.library.consistency.replay import newest_snapshot, read_log
     from oarlock.library.member.admin_requests import is_running, send_request
 
-    check_target(file)
     if is_running(data_dir):
         send_request(data_dir, "snapshot", timeout)
     else:
@@ -138,19 +233,40 @@ def _backup(data_dir: Path, file: Path, timeout: float) -> None:
             raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
     snapshot, chunks = read_backup(newest_snapshot(data_dir))
     write_backup(file, snapshot, chunks)
-    click.echo(f"{file} has the state up to index {snapshot.index}.")
+    return snapshot.index
 
 
 @replica_command.command("restore")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.argument("data_dir", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--name", required=True, help="The name of this member.")
-@click.option("--initial-cluster", required=True, help="All members, as a=http://host:port,b=…")
-@click.option("--token", default="oarlock", show_default=True, help="The token that the program uses.")
-def _restore(file: Path, data_dir: Path, name: str, initial_cluster: str, token: str) -> None:
-    """Create DATA_DIR for one member of a new cluster, with the state in the backup FILE."""
+@click.argument("data_dir", type=DIRECTORY, required=False)
+@click.option("--config", type=FILE, help="The member's file, with defaults for DATA_DIR and all options.")
+@click.option("--name", help="The name of this member.")
+@click.option("--initial-cluster", help="All members, as a=http://host:port,b=…")
+@click.option("--token", help="The cluster token that the program uses. [oarlock]")
+def _restore(
+    file: Path,
+    data_dir: Path | None,
+    config: Path | None,
+    name: str | None,
+    initial_cluster: str | None,
+    token: str | None,
+) -> None:
+    """Create DATA_DIR for one member of a new cluster, from the backup FILE."""
+    from oarlock.library.config_files import MemberFile, read_file
     from oarlock.library.restore import restore
 
+    if config is not None:
+        own = read_file(config, MemberFile)
+        data_dir, name = data_dir or config.parent / own.data_dir, name or own.name
+        initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
+        if not initial_cluster:
+            raise UsageError(
+                f"{name} was not an initial member: restore those and run `oarlock replica add` again, or "
+                f"give every member the same --initial-cluster {name}={own.peer_url},…"
+            )
+    if data_dir is None or name is None or initial_cluster is None:
+        raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
+    token = "oarlock" if token is None else token
     index = restore(file, data_dir, name=name, initial_cluster=initial_cluster, token=token)
     click.echo(f"{data_dir} has the state up to index {index}. Restore the others, then start them all.")
 

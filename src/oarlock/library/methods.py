@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from types import MethodType
 from typing import Any, NamedTuple
 
@@ -98,7 +99,7 @@ class Methods:
         values = {}
         for parameter, text in list(given.items())[1:]:
             try:
-                values[parameter] = json_decoder(hints.get(parameter, Any), from_fields).decode(text)
+                values[parameter] = _from_json(text, hints.get(parameter, Any))
             except (TypeError, *DECODE_ERRORS) as error:
                 raise UsageError(f"{name}: argument {parameter} does not match: {error}") from None
         named = {parameter: values.pop(parameter) for parameter in kwargs}
@@ -116,3 +117,17 @@ def locate(machine: Any, prefix: str, method: Callable[..., Any]) -> tuple[Any, 
         method = getattr(type(part), method.__name__, method)
     check_method(machine, method)
     return machine, prefix, method
+
+
+def _from_json(text: bytes, hint: Any) -> Any:
+    """Decode an argument. A word such as 4711 or true is a string where only a string fits."""
+    decode = json_decoder(hint, from_fields).decode
+    try:
+        return decode(text)
+    except DECODE_ERRORS as error:
+        with suppress(*DECODE_ERRORS):
+            if isinstance(value := decode(msgspec.json.encode(text.decode())), str):
+                if text.strip() != b"null" and not text.lstrip().startswith((b"{", b"[", b'"')):
+                    return value
+                error = ValueError(f"{error}; to pass it as text, write a JSON string, as in '\"null\"'")
+        raise error from None

@@ -37,6 +37,15 @@ class Grant(msgspec.Struct, frozen=True):
     """The cluster time at which the lease expires."""
 
 
+class Holder(msgspec.Struct, frozen=True):
+    """One row in the list of all held locks."""
+
+    name: str
+    owner: str
+    token: int
+    waiters: int
+
+
 class Semaphore(msgspec.Struct, array_like=True):
     """The holders of a semaphore, and its waiters in FIFO order with the expiry times of their leases."""
 
@@ -144,6 +153,17 @@ class LockTable(StateMachine):
         semaphore = self.semaphores.get(name)
         holders = {} if semaphore is None else semaphore.holders
         return {owner: grant for owner, grant in holders.items() if not has_passed(grant.until)}
+
+    @query
+    def held(self, limit: int = OWNERS_MAX) -> list[Holder]:
+        """Return up to `limit` holders of any lock or semaphore."""
+        found = (
+            Holder(name, owner, grant.token, len(semaphore.waiters))
+            for name, semaphore in self.semaphores.items()
+            for owner, grant in semaphore.holders.items()
+            if not has_passed(grant.until)
+        )
+        return list(islice(found, max(0, min(limit, OWNERS_MAX))))
 
     def has_waiters(self, name: str) -> bool:
         return name in self.semaphores and bool(self.semaphores[name].waiters)

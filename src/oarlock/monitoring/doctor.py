@@ -32,6 +32,8 @@ _SLOW_WRITE_SHARE = 0.2
 """A disk counts as slow if its p99 write latency exceeds this fraction of the election timeout."""
 _RECENT_TIMEOUTS = 10.0
 """A rejected vote is reported for this many election timeouts."""
+_CERTIFICATE_DAYS = 60
+"""A certificate is reported this long before it expires."""
 _NO_CONFIGURATION = ConfigurationStatus(index=0, committed=True, joint=False, voters=())
 
 
@@ -85,6 +87,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _membership,
         _lagging,
         _connections,
+        _certificates,
     )
     findings = [finding for check in checks for finding in check(view)]
     return sorted(findings, key=lambda finding: -finding.severity)
@@ -173,6 +176,17 @@ def _not_queried(view: _ClusterView) -> Iterator[Finding]:
             f"not queried, because they have published no client address: {view.names(view.not_queried)}",
             "add their addresses to --endpoints. A member in your own program needs the argument `monitor`",
         )
+
+
+def _certificates(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.by_id.values():
+        if (days := status.certificate_days) is not None and days < _CERTIFICATE_DAYS:
+            when = f"expires in {days:.1f} days" if days > 0 else "has expired"
+            yield (warning if days > 0 else critical)(
+                f"the certificate of {view.name(status.id)} {when}",
+                "run `oarlock replica renew`, and copy the member's file to its host",
+                status.id,
+            )
 
 
 def _stopped(view: _ClusterView) -> Iterator[Finding]:

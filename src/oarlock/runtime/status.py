@@ -344,6 +344,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     history: HistoryStatus | None = None
     conflicts: tuple[HistoryConflict, ...] = ()
     quarantined: tuple[QuarantineStatus, ...] = ()
+    certificate_days: float | None = None
+    """Days until the certificate of a ready member expires."""
 
 
 def hexadecimal(node_id: int) -> str:

@@ -1,4 +1,4 @@
-"""Creates TLS certificates, for `--auto-tls`, demos and tests."""
+"""Creates TLS certificates, for `oarlock replica init`, `--auto-tls`, demos and tests."""
 
 from __future__ import annotations
 
@@ -15,9 +15,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from oarlock.tls.contexts import Certificates
+from oarlock.tls.pem import CERTIFICATE, read
 
 THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
 _AUTHORITY_DAYS = 3650
+_CLUSTER_DAYS = 36500
+"""The lifetime of a cluster's own authority. Replacing it would change the file of every client."""
 _CLOCK_SKEW = timedelta(minutes=5)
 """Certificates are backdated by this much, to tolerate clock skew."""
 
@@ -93,6 +96,41 @@ def self_signed(directory: Path, hosts: Sequence[str], days: float) -> Certifica
     return Certificates(cert_file=str(files[0]), key_file=str(files[1]), verify=False)
 
 
+def new_authority(name: str) -> tuple[str, str]:
+    """Return the certificate and the key of a new authority, as PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    return _pem(_certificate(_Subject(_name(name), key, _CLUSTER_DAYS), _name(name), key)), _pem(key)
+
+
+def issue_bundle(authority: str, trusted: str, name: str, hosts: Sequence[str], days: float) -> str:
+    """Return a new certificate, its authority's certificate, and its key, as PEM. Raises `ValueError`.
+
+    Args:
+        authority: The authority's certificate and key.
+        trusted: Certificates that must include the authority's.
+    """
+    issuer = x509.load_pem_x509_certificate(authority.encode())
+    signer = serialization.load_pem_private_key(authority.encode(), None)
+    is_trusted = issuer in x509.load_pem_x509_certificates(trusted.encode())
+    if not (is_trusted and isinstance(signer, ec.EllipticCurvePrivateKey)):
+        raise ValueError("this is the authority of another cluster")
+    key = ec.generate_private_key(ec.SECP256R1())
+    certificate = _certificate(_Subject(_name(name), key, days, hosts), issuer.subject, signer)
+    return _pem(certificate) + _pem(issuer) + _pem(key)
+
+
+def expiry(file: str) -> float:
+    """Return the Unix time at which a file's first certificate expires. Raises `UsageError`, `ValueError`."""
+    return x509.load_pem_x509_certificate(read(file, CERTIFICATE)).not_valid_after_utc.timestamp()
+
+
+def _pem(item: x509.Certificate | ec.EllipticCurvePrivateKey) -> str:
+    pem = serialization.Encoding.PEM
+    if isinstance(item, x509.Certificate):
+        return item.public_bytes(pem).decode()
+    return item.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode()
+
+
 def _name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
@@ -164,14 +202,9 @@ def _write(
     certificate_file: Path, key_file: Path, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
 ) -> None:
     """Write a certificate and its key atomically. Only its owner can read the key file."""
-    pem = serialization.Encoding.PEM
-    secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    for file, data, mode in (
-        (key_file, secret, 0o600),
-        (certificate_file, certificate.public_bytes(pem), 0o644),
-    ):
+    for file, text, mode in ((key_file, _pem(key), 0o600), (certificate_file, _pem(certificate), 0o644)):
         temporary = file.with_suffix(f"{file.suffix}.new")
         temporary.unlink(missing_ok=True)
         with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
-            out.write(data)
+            out.write(text.encode())
         temporary.replace(file)

@@ -15,7 +15,7 @@ from oarlock.host.clock import monotonic
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
 from oarlock.library.member.handover import when_released
-from oarlock.library.member.monitoring import serve_pages
+from oarlock.library.member.monitoring import MoreMetrics, serve_pages
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
@@ -63,7 +63,9 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                     f"listening on {address} needs tls=oarlock.Certificates(cert_file=…, key_file=…)"
                 )
 
-    async def start(self, machine: CheckedMachine, parts: AsyncExitStack) -> Runtime:
+    async def start(
+        self, machine: CheckedMachine, parts: AsyncExitStack, metrics: MoreMetrics = tuple
+    ) -> Runtime:
         """Recover the stored state, and start participating in the cluster.
 
         Args:
@@ -72,9 +74,9 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             UsageError, StorageError: See `Replica.start`.
         """
-        return await when_released(self.data_dir, lambda: self._start(machine, parts))
+        return await when_released(self.data_dir, lambda: self._start(machine, parts, metrics))
 
-    async def _start(self, machine: CheckedMachine, parts: AsyncExitStack) -> Runtime:
+    async def _start(self, machine: CheckedMachine, parts: AsyncExitStack, metrics: MoreMetrics) -> Runtime:
         origin = self.origin
         settings = NodeSettings(
             name=origin.name,
@@ -97,7 +99,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         )
         node = Node(settings, _Embedded(self, machine), environment)
         async with AsyncExitStack() as opened:
-            pages = serve_pages(node, self.monitor, self.certificates, opened)
+            pages = serve_pages(node, self.monitor, self.certificates, opened, metrics)
             try:
                 runtime = await node.start()
             except DataDirError as error:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
+from pathlib import Path
 
 import msgspec
 
@@ -14,6 +15,9 @@ from oarlock.errors import DECODE_ERRORS, Busy, RequestError, RequestTimeout, Us
 from oarlock.host import keep_from_children
 from oarlock.host.descriptors import is_in_reserve, raise_limit
 from oarlock.library.access import Access
+from oarlock.library.backups import read_backup
+from oarlock.library.consistency.replay import newest_snapshot
+from oarlock.library.in_thread import in_thread
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.service import Connection, Service
 from oarlock.library.peer_messages import send, subscribe
@@ -25,6 +29,7 @@ from oarlock.library.remote.messages import (
     VERSION,
     Heartbeat,
     decode_connect,
+    encode,
     frame,
 )
 from oarlock.library.security import ServeSettings
@@ -75,15 +80,21 @@ class RemoteService(Service):
 
     Args:
         admin: The interface to the member that executes the requests of admin clients.
+        data_dir: Where the member keeps its snapshots, which admin clients fetch as backups.
     """
 
     greeting_bytes_max = 8192
     frame_bytes_max = REQUEST_BYTES_MAX
 
-    def __init__(self, frontend: Frontend, settings: ServeSettings, admin: Access | None) -> None:
+    def __init__(
+        self, frontend: Frontend, settings: ServeSettings, admin: Access | None, data_dir: Path | None = None
+    ) -> None:
         super().__init__(frontend)
         self._settings = settings
         self._admin = admin
+        self._data_dir = data_dir
+        self._backups: dict[Connection, tuple[int, Iterator[bytes]]] = {}
+        """The backups in progress: the number of the next piece, and the remaining data."""
         self._loop = asyncio.get_running_loop()
         self._problem = "it has not reached a quorum yet"
         self._urls: dict[NodeId, str] = {}
@@ -171,6 +182,7 @@ class RemoteService(Service):
             if not self._per_host[connection.host]:
                 del self._per_host[connection.host]
         self._sessions.pop(connection, None)
+        self._backups.pop(connection, None)
         super().closed(connection)
 
     def _complain(self, connection: Connection, error: Exception) -> None:
@@ -181,7 +193,26 @@ class RemoteService(Service):
     # ---- Requests
 
     def check_backup(self) -> None:
-        raise UsageError("a remote client cannot write a backup: run `oarlock replica backup` on a member")
+        raise UsageError("a remote client cannot write a backup: run `oarlock replica backup`")
+
+    def check_status(self, connection: Connection) -> None:
+        if self._settings.token_file or self._settings.serve.tls:  # otherwise, it is open to this machine
+            connection.require_admin()
+
+    async def read_backup(self, connection: Connection, piece: int, timeout: float) -> bytes:
+        if self._data_dir is None:
+            raise UsageError("this member keeps its state in memory, so it has no backup to send")
+        expected, chunks = self._backups.pop(connection, (0, iter(())))
+        if not piece:
+            await connection.require_admin().snapshot(None, timeout)
+            snapshot, chunks = await in_thread(read_backup, await in_thread(newest_snapshot, self._data_dir))
+            data = encode(snapshot)
+        elif piece == expected:
+            data = await in_thread(lambda: next(filter(None, chunks), b""))
+        else:
+            raise RequestError("the connection changed during the backup: try again")
+        self._backups[connection] = piece + 1, chunks
+        return data
 
     async def submit(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
         if call.name != OPEN:

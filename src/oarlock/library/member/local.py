@@ -30,6 +30,7 @@ from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.features import Restored
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
+from oarlock.library.member.monitoring import MoreMetrics
 from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.methods import Methods
 from oarlock.library.source_code import code_of, source_files
@@ -59,6 +60,7 @@ class LocalAccess(MemberAccess):
         sources: The source files of the state machine.
         code: The checksum of those files at startup.
         frontend: Executes the requests, once the member has started.
+        more_metrics: Adds to the monitoring page, if it is set before the start.
     """
 
     def __init__(self, machine: MachineAdapter, assembly: Assembly) -> None:
@@ -66,6 +68,7 @@ class LocalAccess(MemberAccess):
         self.commands = machine.commands
         self.methods = Methods(machine)
         self.frontend: Frontend
+        self.more_metrics: MoreMetrics = tuple
         self._safeguards: Safeguards
         self.sources = source_files(machine)
         self.code = code_of(self.sources)
@@ -118,7 +121,7 @@ class LocalAccess(MemberAccess):
             self._safeguards.spawn(parts, self.frontend.prepare)
             self._safeguards.spawn(parts, self.frontend.waits.run)
             if self._assembly.serving is not None:
-                service = RemoteService(self.frontend, self._assembly.serving, self)
+                service = RemoteService(self.frontend, self._assembly.serving, self, data_dir)
                 self._safeguards.spawn(parts, service.run)
                 await service.listen(parts)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
@@ -128,7 +131,7 @@ class LocalAccess(MemberAccess):
     async def _open(self, parts: AsyncExitStack) -> tuple[Runtime, CheckedMachine]:
         checked = CheckedMachine(self._machine, self._assembly.data_dir)
         parts.callback(checked.close)
-        return await self._assembly.start(checked, parts), checked
+        return await self._assembly.start(checked, parts, self.more_metrics), checked
 
     def refuse(self) -> None:
         if self._runtime is not None and not self._closed:

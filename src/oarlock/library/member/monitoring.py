@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
     from prometheus_client.registry import Collector
 
+MoreMetrics = Callable[[], Iterable["Metric"]]
+
 _LOOPBACK = "127.0.0.1"
 _GRACE_SECONDS = 0.5
 """Grace period for in-flight requests at shutdown."""
@@ -42,7 +44,7 @@ def page_address(monitor: int | str | None) -> Address | None:
 
 
 def serve_pages(
-    node: Node, address: Address | None, certificates: Certificates, parts: AsyncExitStack
+    node: Node, address: Address | None, certificates: Certificates, parts: AsyncExitStack, more: MoreMetrics
 ) -> Callable[[], Awaitable[None]]:
     """Prepare the monitoring server, if configured. It starts listening once the member's startup blocks.
 
@@ -60,7 +62,7 @@ def serve_pages(
         from oarlock.monitoring.listener import page_server
     except ModuleNotFoundError as error:
         raise UsageError(f"monitor needs a Python package that is missing: {error}") from None
-    server = page_server(node)
+    server = page_server(node, more)
     parts.push_async_callback(server.close, _GRACE_SECONDS)
     ssl = server_context(certificates, ("http/1.1",)) if address.tls else None
 

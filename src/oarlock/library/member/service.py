@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import cast
 
+import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS, OarlockError, ResultTooLarge, UsageError, WireError
@@ -26,8 +27,10 @@ from oarlock.library.remote.messages import (
     Cancel,
     ChangeMembership,
     EncodeCall,
+    GetStatus,
     NextChange,
     Query,
+    ReadBackup,
     Request,
     Result,
     Submit,
@@ -93,6 +96,13 @@ class Service(ABC):
 
     def check_backup(self) -> None:  # noqa: B027
         """Raise `UsageError` unless clients are allowed to choose the path of a backup file."""
+
+    def check_status(self, connection: Connection) -> None:
+        """Raise `UsageError` unless a client may read the member's status."""
+        connection.require_admin()
+
+    async def read_backup(self, connection: Connection, piece: int, timeout: float) -> bytes:
+        raise UsageError("this member does not send backups")
 
     def broadcast(self, message: bytes) -> None:
         for connection in self.connections:
@@ -281,25 +291,35 @@ class Connection(asyncio.Protocol):
                 return b""
             case EncodeCall(name, args, kwargs):
                 return encode(frontend.reads.methods.call_from_json(name, args, kwargs))
+            case GetStatus():
+                self._service.check_status(self)
+                return msgspec.json.encode(frontend.runtime.status())
         return await self._administer(request, timeout)
 
-    async def _administer(self, request: AdminRequest, timeout: float) -> bytes:
+    def require_admin(self) -> Access:
         if self.admin is None:
             raise UsageError(
-                "this client may not administer the cluster: connect with a token from the members' "
-                "admin_token_file"
+                "this client may not administer the cluster: connect with admin.toml, or with a token from "
+                "the members' admin_token_file"
             )
+        return self.admin
+
+    async def _administer(self, request: AdminRequest, timeout: float) -> bytes:
+        admin = self.require_admin()
         match request:
+            case ReadBackup(piece):
+                await self._drain()
+                return await self._service.read_backup(self, piece, timeout)
             case Upgrade():
-                return (await self.admin.upgrade(timeout)).to_bytes(8)
+                return (await admin.upgrade(timeout)).to_bytes(8)
             case WriteSnapshot(backup):
                 if backup:
                     self._service.check_backup()
                 path = Path(os.fsdecode(backup)) if backup else None
-                return (await self.admin.snapshot(path, timeout)).to_bytes(8)
+                return (await admin.snapshot(path, timeout)).to_bytes(8)
             case ChangeMembership(change):
-                await self.admin.change_membership(change, timeout)
+                await admin.change_membership(change, timeout)
                 return b""
             case TransferLeadership(target):
-                return (await self.admin.transfer_leadership(target, timeout)).to_bytes(8)
-        return encode(await self.admin.configuration())
+                return (await admin.transfer_leadership(target, timeout)).to_bytes(8)
+        return encode(await admin.configuration())

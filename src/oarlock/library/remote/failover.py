@@ -207,7 +207,7 @@ class FailoverLink(Link):
             in_use = self.address == address and self.was_connected and address not in self._problems
             if channel is not None:
                 self._disconnected(channel)
-        self._problems[address] = _describe(error)
+        self._problems[address] = describe_problem(error)
         interrupted = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
         if isinstance(error, UsageError | WireError | ssl.SSLError) and not interrupted and not in_use:
             self._rejections.add(address)
@@ -265,7 +265,7 @@ class FailoverLink(Link):
         )
 
 
-def _describe(error: Exception) -> str:
+def describe_problem(error: Exception) -> str:
     if isinstance(error, ssl.SSLError):
         return reason(error)
     if isinstance(error, ConnectionRefusedError):

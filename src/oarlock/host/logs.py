@@ -1,4 +1,4 @@
-"""Logging for `oarlock serve`: one line per event on standard error."""
+"""Logging for a member's process: one line per event on standard error."""
 
 from __future__ import annotations
 

@@ -1,0 +1,167 @@
+"""The commands of `oarlock replica` that create, run and change a cluster of ready members."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+import click
+
+from oarlock.cli.failure import Failure, explained
+from oarlock.cli.flags import command
+from oarlock.cli.options import Decorator, json_option
+from oarlock.cli.runners import run_async
+from oarlock.errors import IncompatibleCode, OarlockError, UsageError
+
+if TYPE_CHECKING:
+    from oarlock.library.remote.client import RemoteAccess
+    from oarlock.library.remote.failover import Endpoints
+
+T = TypeVar("T")
+
+FILE = click.Path(dir_okay=False, path_type=Path)
+DIRECTORY = click.Path(file_okay=False, path_type=Path)
+_CHANGE_SECONDS = 30.0
+_admin_file = click.option(
+    "--config", type=FILE, required=True, envvar="OARLOCK_CLUSTER", show_envvar=True, help="admin.toml."
+)
+_days = click.option(
+    "--days", type=click.IntRange(1, 36500), default=825, show_default=True, help="Lifetime of certificates."
+)
+
+
+def timeout_option(seconds: float) -> Decorator:
+    kind = click.FloatRange(0, min_open=True)
+    return click.option("--timeout", type=kind, default=seconds, show_default=True, help="Seconds.")
+
+
+def with_cluster(endpoints: Endpoints, timeout: float, use: Callable[[RemoteAccess], Awaitable[T]]) -> T:
+    """Connect without the state machine's class, make requests, and disconnect."""
+    import asyncio
+
+    from oarlock.library.remote.client import RemoteAccess, RemoteClient
+    from oarlock.machine import MachineAdapter, StateMachine
+
+    machine = StateMachine()
+    access = RemoteAccess(MachineAdapter(machine), endpoints, timeout)
+
+    async def main() -> T:
+        async with RemoteClient(access, machine, timeout):
+            return await use(access)
+
+    return asyncio.run(main())
+
+
+@command("init")
+@click.argument("directory", type=DIRECTORY)
+@click.argument("hosts", nargs=-1, required=True, metavar="NAME=HOST[:PORT]...")
+@_days
+def _init(directory: Path, hosts: tuple[str, ...], days: int) -> None:
+    """Write the files of a new cluster, with TLS and tokens.
+
+    A member accepts clients on PORT (7101), its peers on PORT-100, and serves health checks and metrics on
+    PORT+100 of loopback. Members on the same host get successive ports. No file is ever overwritten.
+
+    \b
+      oarlock replica init cluster a=10.0.0.1 b=10.0.0.2 c=10.0.0.3
+    """
+    from oarlock.library.ready import files
+
+    if "=" in directory.name:
+        raise UsageError(f"name a directory first: oarlock replica init cluster {directory} …")
+    addresses = files.parse_hosts(hosts)
+    files.create(directory, addresses, days)
+    for name, address in addresses.items():
+        _explain_start(directory / f"{name}.toml", address.host)
+    click.echo(
+        f"Applications connect with {directory / files.CLIENT}, operators with {directory / files.ADMIN}."
+    )
+    click.echo(f"Copy {directory / files.AUTHORITY} to no host, but keep it: it adds and renews members.")
+
+
+def _explain_start(path: Path, host: str) -> None:
+    click.echo(f"Copy {path} to {host}, and run there: oarlock replica serve --config {path}")
+
+
+@command("serve")
+@click.argument("machine", required=False, metavar="[MODULE:CLASS]")
+@click.option("--config", type=FILE, help="The member's file from `oarlock replica init`.")
+@click.option("--data-dir", type=DIRECTORY, help="[NAME.data beside the file, or ./oarlock.data]")
+@click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]), default="info")
+def _serve(machine: str | None, config: Path | None, data_dir: Path | None, log_level: str) -> int:
+    """Run a member, until SIGTERM or Ctrl-C.
+
+    The member has locks and named structures, or locks and the state machine MODULE:CLASS. Without --config,
+    it is a cluster of one on 127.0.0.1:7101, open to every process on this machine.
+
+    The file may also set machine, election_timeout, heartbeat_interval, priority, auto_upgrade and
+    auto_replace. New certificates and tokens in the file take effect without a restart.
+    """
+    from oarlock.library.ready.member import run
+    from oarlock.server.transient_errors import is_transient
+
+    try:
+        return run(config, machine, data_dir, log_level.upper())
+    except OarlockError as error:
+        if isinstance(error, IncompatibleCode):
+            error.add_note("check that MODULE:CLASS is the same as in earlier starts, and on all members")
+        if is_transient(error):
+            raise Failure(explained(error), 1) from None
+        raise
+
+
+@command("status")
+@click.option("--config", type=FILE, help="admin.toml. [OARLOCK_CLUSTER]")
+@timeout_option(2)
+@json_option
+def _status(config: Path | None, timeout: float, write_out: str) -> int:
+    """Show the members, and what is wrong, as `oarlock doctor` does."""
+    from oarlock.cli.doctor import report
+    from oarlock.library.ready.statuses import gather_statuses
+
+    return report(run_async(gather_statuses(config, timeout)), write_out)
+
+
+@command("add")
+@click.argument("host", metavar="NAME=HOST[:PORT]")
+@_admin_file
+@_days
+def _add(host: str, config: Path, days: int) -> None:
+    """Add a member, and write its file.
+
+    admin.toml has to be in the directory that `init` wrote. The member votes once it has caught up.
+    """
+    from oarlock.library.ready.membership import add_host
+    from oarlock.library.remote.settings import find_endpoints
+
+    endpoints = find_endpoints(config)
+    _explain_start(
+        *with_cluster(endpoints, _CHANGE_SECONDS, lambda access: add_host(access, config, host, days))
+    )
+
+
+@command("remove")
+@click.argument("name")
+@_admin_file
+def _remove(name: str, config: Path) -> None:
+    """Remove a member permanently."""
+    from oarlock.library.ready.membership import remove_host
+    from oarlock.library.remote.settings import find_endpoints
+
+    with_cluster(find_endpoints(config), _CHANGE_SECONDS, lambda access: remove_host(access, config, name))
+    click.echo(f"{name} was removed. Delete its file on its host: the certificate and the tokens stay valid.")
+
+
+@command("renew")
+@click.argument("directory", type=DIRECTORY)
+@_days
+def _renew(directory: Path, days: int) -> None:
+    """Renew the certificates in the members' files in DIRECTORY."""
+    from oarlock.library.ready.files import renew
+
+    click.echo(f"Renewed for {days} days: {', '.join(map(str, renew(directory, days)))}.")
+    click.echo("Copy each file to its host. Members need no restart, and clients keep their files.")
+
+
+COMMANDS = (_init, _serve, _status, _add, _remove, _renew)

@@ -1,0 +1,195 @@
+"""Creates, extends and renews the directory with a cluster's files. `library.config_files` reads them."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import secrets
+import tempfile
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from oarlock.errors import UsageError
+from oarlock.host import read_text
+from oarlock.host.addresses import Address, advertised_urls, format_host, is_loopback, parse_peer_url
+from oarlock.library.config_files import ClientFile, MemberFile, read_file
+from oarlock.library.identity import BootstrapArguments, initial_members
+from oarlock.tls.authority import issue_bundle, new_authority
+
+AUTHORITY, CLIENT, ADMIN = "authority.pem", "client.toml", "admin.toml"
+CLIENT_PORT = 7101
+_PORT_STEP = 100
+"""The peer port is this much below the client port, and the monitoring port this much above."""
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+_PEM = re.compile(r"-----BEGIN .*-----END [A-Z ]+-----\n?", re.DOTALL)
+_ENDPOINTS = re.compile(r"""^endpoints\s*=\s*\[("[^"]*"|'[^']*'|#.*|[\s,])*+\]""", re.MULTILINE)
+
+
+def peer_url_of(serve: Address) -> str:
+    return str(serve._replace(port=serve.port - _PORT_STEP))
+
+
+def serve_url_of(peer_url: str) -> str:
+    """Return where a member accepts clients, unless its file was edited."""
+    peer = parse_peer_url(peer_url)
+    return str(peer._replace(port=peer.port + _PORT_STEP))
+
+
+def parse_hosts(words: Iterable[str], others: Iterable[str] = ()) -> dict[str, Address]:
+    """Parse ``NAME=HOST[:PORT]`` into client addresses. Members on one host get successive ports.
+
+    Args:
+        others: The client URLs of the existing members.
+    """
+    hosts: dict[str, Address] = {}
+    taken = [parse_peer_url(url) for url in others]
+    for word in words:
+        name, _, place = word.partition("=")
+        if not (_NAME.fullmatch(name) and re.fullmatch(r"[\w.:\[\]-]+", place, re.ASCII)):
+            raise UsageError(f"{word!r}: write NAME=HOST or NAME=HOST:PORT, as in a=10.0.0.1")
+        if name.lower() in ("client", "admin", *map(str.lower, hosts)):  # file names may ignore case
+            raise UsageError(f"{word!r}: another file is already called {name}.toml: choose another name")
+        place = format_host(place) if _is_ip(place) else place
+        has_port = re.search(r":\d+$", place)
+        address = parse_peer_url(f"https://{place}" + ("" if has_port else f":{CLIENT_PORT}"), name)
+        if _is_ip(address.host) and ip_address(address.host).is_unspecified:
+            raise UsageError(f"{word!r}: give the address at which the other hosts reach this one")
+        if taken and is_loopback(taken[0].host) != is_loopback(address.host):
+            raise UsageError(f"{word!r}: either all members are on loopback addresses, or none")
+        ports = [each.port for each in taken if each.host == address.host]
+        if ports and not has_port:
+            address = address._replace(port=max(ports) + 1)
+        overlaps = any(abs(address.port - port) in (0, _PORT_STEP, 2 * _PORT_STEP) for port in ports)
+        if overlaps or not _PORT_STEP < address.port < 65536 - _PORT_STEP:
+            raise UsageError(f"{word!r}: a member needs PORT and PORT±{_PORT_STEP}: choose another port")
+        hosts[name] = address
+        taken.append(address)
+    return hosts
+
+
+def create(directory: Path, hosts: Mapping[str, Address], days: float) -> None:
+    """Write the files of a new cluster. Raises `UsageError` if one of them exists."""
+    token = secrets.token_hex(8)
+    peers = ",".join(f"{name}={peer_url_of(address)}" for name, address in hosts.items())
+    initial_members(peers, token)
+    for name in (AUTHORITY, CLIENT, ADMIN, *(f"{name}.toml" for name in hosts)):
+        if os.path.lexists(directory / name):
+            raise UsageError(
+                f"{directory / name} exists: choose another directory, or change that cluster with "
+                "`oarlock replica add` and `oarlock replica renew`"
+            )
+    if not directory.exists():
+        directory.mkdir(0o700, parents=True)
+        write_new(directory / ".gitignore", "*\n")
+    certificate, key = new_authority(f"Oarlock cluster {token}")
+    write_new(directory / AUTHORITY, certificate + key)
+    for name, who in ((CLIENT, "applications"), (ADMIN, "operators")):
+        file = ClientFile(list(map(str, hosts.values())), secrets.token_hex(32), certificate)
+        write_new(directory / name, _as_toml(file, who))
+    for name, address in hosts.items():
+        text = member_text(directory, name, address, days, cluster_token=token, initial_cluster=peers)
+        write_new(directory / f"{name}.toml", text)
+
+
+def member_text(directory: Path, name: str, address: Address, days: float, **origin: Any) -> str:
+    """Return the content of a new member's file. `origin` has the keys that bootstrap or join a cluster."""
+    # A host often resolves its own name to a loopback address.
+    local = address if _is_ip(address.host) or is_loopback(address.host) else address._replace(host="0.0.0.0")
+    monitor = Address(local.host if is_loopback(local.host) else "127.0.0.1", local.port + _PORT_STEP, False)
+    file = MemberFile(
+        name=name,
+        data_dir=f"{name}.data",
+        listen=peer_url_of(local),
+        serve=str(local),
+        monitor=str(monitor),
+        client_tokens=[read_file(directory / CLIENT, ClientFile).token],
+        admin_tokens=[read_file(directory / ADMIN, ClientFile).token],
+        tls=_issue(directory, name, [address.host], days, read_file(directory / ADMIN, ClientFile).tls),
+        **origin,
+    )
+    return _as_toml(file, f"the member {name}")
+
+
+def member_files(directory: Path) -> dict[Path, MemberFile]:
+    """Return the members' files in a directory, which may contain other TOML files."""
+    paths = sorted(directory.glob("*.toml"))
+    return {path: read_file(path, MemberFile) for path in paths if "client_tokens" in read_text(path)}
+
+
+def renew(directory: Path, days: float) -> list[Path]:
+    """Replace the certificate and the key in each member's file, and keep the rest of its text."""
+    texts = {}
+    for path, file in member_files(directory).items():
+        own = BootstrapArguments.of(file.name, "", file.initial_cluster, file.join, file.peer_url).peer_url
+        hosts = {parse_peer_url(url).host for url in (own, *advertised_urls(parse_peer_url(file.serve), own))}
+        bundle = _issue(directory, file.name, sorted(hosts), days, file.tls)
+        texts[path] = _PEM.sub(bundle, read_text(path))
+    if not texts:
+        raise UsageError(f"{directory} has no member's file: give the directory from `oarlock replica init`")
+    for path, text in texts.items():
+        _replace(path, text)
+    return list(texts)
+
+
+def change_endpoints(directory: Path, tls: str, *, add: str = "", remove: str = "") -> None:
+    """Update the endpoints in those clients' files of a directory that trust the authority `tls`."""
+    for path in (directory / CLIENT, directory / ADMIN):
+        if path.exists() and (file := read_file(path, ClientFile)).tls == tls:
+            urls = [url for url in dict.fromkeys([*file.endpoints, add]) if url not in ("", remove)]
+            _replace(
+                path, _ENDPOINTS.sub(f"endpoints = {json.dumps(urls, ensure_ascii=False)}", read_text(path))
+            )
+
+
+def write_new(path: Path, text: str) -> None:
+    """Create a file that only its owner can read. Raises `FileExistsError`."""
+    _write(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), text)
+
+
+def _replace(path: Path, text: str) -> None:
+    """Replace a file atomically, and keep it readable for a member that runs as another user."""
+    path, old = path.resolve(), path.stat()
+    descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
+    try:
+        _write(descriptor, text)
+        with suppress(AttributeError, PermissionError):  # Windows has no `chown`
+            os.chown(temporary, old.st_uid, old.st_gid)
+            os.chmod(temporary, old.st_mode)
+        os.replace(temporary, path)
+    finally:
+        Path(temporary).unlink(missing_ok=True)
+
+
+def _write(descriptor: int, text: str) -> None:
+    with open(descriptor, "wb") as file:
+        file.write(text.encode())
+        file.flush()
+        os.fsync(descriptor)
+
+
+def _issue(directory: Path, name: str, hosts: list[str], days: float, trusted: str) -> str:
+    path = directory / AUTHORITY
+    try:
+        return issue_bundle(read_text(path), trusted, name, hosts, days)
+    except (UsageError, ValueError, TypeError) as error:
+        raise UsageError(f"a certificate for {name} needs the cluster's {path}: {error}") from None
+
+
+def _as_toml(file: ClientFile | MemberFile, who: str) -> str:
+    lines = [
+        f'{key} = """\n{value}"""' if key == "tls" else f"{key} = {json.dumps(value)}"
+        for key, value in msgspec.to_builtins(file).items()
+    ]
+    return "\n".join([f"# Oarlock: the file for {who}. Keep it secret.", *lines, ""])
+
+
+def _is_ip(host: str) -> bool:
+    with suppress(ValueError):
+        return bool(ip_address(host))
+    return False

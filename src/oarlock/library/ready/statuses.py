@@ -1,0 +1,64 @@
+"""Fetches each member's status from its client port, which works without a quorum."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from oarlock.decoders import json_decoder
+from oarlock.errors import DECODE_ERRORS, OarlockError
+from oarlock.host.addresses import Address
+from oarlock.library.ready.files import serve_url_of
+from oarlock.library.remote.failover import Endpoints, describe_problem
+from oarlock.library.remote.failures import Failure
+from oarlock.library.remote.link import Channel
+from oarlock.library.remote.messages import REQUEST_BYTES_MAX, GetStatus, Result
+from oarlock.library.remote.settings import find_endpoints
+from oarlock.runtime.status import Status
+
+
+async def gather_statuses(config: Path | None, timeout: float) -> dict[str, Status | str]:
+    """Return the status of each member by its URL, or why there is none. See `find_endpoints`."""
+    endpoints = find_endpoints(config)
+    found: dict[str, Status | str] = {}
+    urls: dict[str, str] = {}
+    for _ in range(2):
+        new = [each for each in endpoints.all if str(each) not in found]
+        fetched = await asyncio.gather(*(_fetch(endpoints, each, timeout) for each in new))
+        found.update(zip(map(str, new), fetched, strict=True))
+        answers = {url: each for url, each in found.items() if isinstance(each, Status)}
+        if not answers:
+            return found
+        newest = max((each.configuration for each in answers.values()), key=lambda each: each.index)
+        urls = {each.id: serve_url_of(each.peer_urls[0]) for each in newest.members if each.peer_urls}
+        urls.update((status.id, url) for url, status in answers.items())
+        endpoints.learn(endpoints.given[0], list(urls.values()))
+    for url, status in answers.items():  # the diagnosis identifies silent members by their client URLs
+        members = [
+            replace(each, client_urls=(urls.get(each.id, ""),)) for each in status.configuration.members
+        ]
+        found[url] = replace(status, configuration=replace(status.configuration, members=tuple(members)))
+    # An old file may list members that were removed.
+    return {url: each for url, each in found.items() if url in urls.values() or not newest.members}
+
+
+async def _fetch(endpoints: Endpoints, address: Address, timeout: float) -> Status | str:
+    def on_notice(channel: Channel, notice: object) -> None:
+        if isinstance(notice, Failure):
+            channel.abort(notice.exception())
+
+    channel = Channel(endpoints.greeting(), on_notice)
+    try:
+        await asyncio.wait_for(endpoints.dial(address, channel), timeout)
+        response = await channel.exchange(GetStatus(timeout), timeout, REQUEST_BYTES_MAX)
+        if isinstance(response, Result):
+            return json_decoder(Status).decode(response.value)
+        if not isinstance(response, Failure):
+            raise (channel.closed.done() and channel.closed.result()) or TimeoutError()
+    except (OSError, OarlockError, *DECODE_ERRORS) as error:
+        return describe_problem(error)
+    finally:
+        channel.abort()
+    raise response.exception()  # the client lacks the right, which says nothing about the member

@@ -1,0 +1,110 @@
+"""The files of `oarlock replica init`, and how clients find their cluster."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from oarlock.cli import run
+from oarlock.errors import UsageError
+from oarlock.library.config_files import ClientFile, MemberFile, read_file
+from oarlock.library.ready.files import change_endpoints, parse_hosts
+from oarlock.library.remote.settings import find_endpoints
+from oarlock.tls.authority import expiry
+
+
+@pytest.fixture(autouse=True)
+def _cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert run(["replica", "init", "cluster", "a=127.0.0.1", "b=::1", "--days", "3"]) == 0
+
+
+def contents() -> dict[str, str]:
+    return {path.name: path.read_text() for path in Path("cluster").iterdir()}
+
+
+def test_each_file_is_private_and_has_only_its_own_secrets() -> None:
+    assert {path.stat().st_mode & 0o777 for path in Path("cluster").iterdir()} == {0o600}
+    keys = {name: text.split("PRIVATE KEY")[1::2] for name, text in contents().items()}
+    assert keys["client.toml"] == keys["admin.toml"] == []
+    assert sum(map(len, keys.values())) == len({key for each in keys.values() for key in each}) == 3
+    assert read_file("cluster/admin.toml", ClientFile).token not in contents()["client.toml"]
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("init cluster c=127.0.0.1", "exists"),
+        ("init a=127.0.0.1 b=127.0.0.1", "name a directory"),
+        ("init new 127.0.0.1", "NAME=HOST"),
+        ("init new ../a=127.0.0.1", "NAME=HOST"),
+        ("init new a=https://localhost", "NAME=HOST"),
+        ("init new Admin=localhost", "another name"),
+        ("init new a=localhost a=localhost", "another name"),
+        ("init new a=localhost b=localhost:7201", "another port"),
+        ("init new a=localhost:80", "another port"),
+        ("init new a=0.0.0.0", "other hosts reach"),
+        ("init new a=localhost b=b.example", "loopback"),
+        ("renew new", "no member's file"),
+        ("serve --config cluster/client.toml", "is a client's file"),
+        ("serve cluster/a.toml", "--config"),
+        ("list --config cluster/a.toml", "is a member's file"),
+        ("list --config cluster/authority.pem", "not a valid file"),
+        ("backup file", "DATA_DIR or --config"),
+    ],
+)
+def test_a_mistake_is_explained_and_changes_nothing(
+    line: str, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    before = contents()
+    assert run(["replica", *line.split()]) == 2
+    assert message in capsys.readouterr().err
+    assert (contents(), list(Path().iterdir())) == (before, [Path("cluster")])
+
+
+def test_members_on_one_host_get_successive_ports() -> None:
+    hosts = parse_hosts(["b=localhost", "c=localhost", "d=[::1]:8101"], ["https://localhost:7101"])
+    assert [each.port for each in hosts.values()] == [7102, 7103, 8101]
+
+
+def test_renewing_keeps_edits_and_the_files_of_clients() -> None:
+    Path("cluster/a.toml").write_text(f"# Tromsø\n{contents()['a.toml']}priority = 2\n")
+    before, until = contents(), expiry("cluster/a.toml")
+    assert run(["replica", "renew", "cluster"]) == 0
+    assert {name for name, text in contents().items() if text != before[name]} == {"a.toml", "b.toml"}
+    assert contents()["a.toml"].startswith("# Tromsø")
+    assert read_file("cluster/a.toml", MemberFile).priority == 2
+    assert round((expiry("cluster/a.toml") - until) / 86400) == 822
+
+
+def test_the_authority_of_another_cluster_renews_nothing() -> None:
+    assert run(["replica", "init", "other", "a=127.0.0.1"]) == 0
+    shutil.copy("other/authority.pem", "cluster")
+    before = contents()
+    assert run(["replica", "renew", "cluster"]) == 2
+    assert contents() == before
+
+
+def test_endpoints_are_changed_in_a_reformatted_file() -> None:
+    path = Path("cluster/client.toml")
+    path.write_text(path.read_text().replace('", "', '",  # [a]\n  "'))
+    tls = read_file(path, ClientFile).tls
+    change_endpoints(path.parent, tls, add="https://localhost:1", remove="https://127.0.0.1:7101")
+    assert read_file(path, ClientFile).endpoints == ["https://[::1]:7101", "https://localhost:1"]
+
+
+def test_a_client_finds_its_cluster_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert list(map(str, find_endpoints(None).all)) == ["http://127.0.0.1:7101"]
+    for name, value, ports in (
+        ("OARLOCK_REPLICA_ENDPOINTS", "http://localhost:1", [1]),
+        ("OARLOCK_CLUSTER", "http://localhost:2, http://localhost:3", [2, 3]),
+        ("OARLOCK_CLUSTER", "cluster/client.toml", [7101, 7101]),
+    ):
+        monkeypatch.setenv(name, value)
+        assert [each.port for each in find_endpoints(None).all] == ports
+    assert read_file("cluster/client.toml", ClientFile).token.encode() in find_endpoints(None).greeting()
+    for wrong, message in (("", "not be empty"), ("localhost:7101", "scheme"), ("x.toml", "No such file")):
+        with pytest.raises(UsageError, match=message):
+            find_endpoints(wrong)

@@ -1,0 +1,160 @@
+"""`oarlock replica serve`, started as its systemd unit starts it."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+import oarlock.sync
+from oarlock.cli import run
+from oarlock.client.status_pages import open_page
+from oarlock.library.config_files import ClientFile, read_file
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import PATIENCE, insist
+from tests.server.test_unit_files import our_unit, start
+from tests.test_docs import ROOT
+
+pytestmark = pytest.mark.processes
+
+MEMBER, CLIENT, ADMIN = (Path(f"etc/{name}.toml") for name in ("oarlock-replica", "client", "admin"))
+
+
+class Host:
+    def __init__(self, ports: PortReservation, capsys: pytest.CaptureFixture[str]) -> None:
+        self._ports, self._capsys = ports, capsys
+
+    def init(self, more: str = "") -> None:
+        self.cli(f"replica init etc oarlock-replica={HOST} {more}")
+        self.ports = {usual: self._ports.take() for usual in (7001, 7002, 7101, 7102, 7201)}
+        for path in (MEMBER, CLIENT, ADMIN):
+            for usual, port in self.ports.items():
+                edit(path, f":{usual}", f":{port}")
+
+    def cli(self, line: str, code: int = 0) -> str:
+        result, output = run(line.split()), "".join(self._capsys.readouterr())
+        assert result == code, output
+        return output
+
+    @contextmanager
+    def serving(self, until: bytes = b"READY=1") -> Iterator[subprocess.Popen[str]]:
+        notify = Path("notify").absolute()
+        notify.unlink(missing_ok=True)
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+            systemd.bind(str(notify))
+            systemd.settimeout(PATIENCE)
+            with start(our_unit("oarlock-replica"), Path.cwd(), str(notify), f"PYTHONPATH={ROOT}") as process:
+                try:
+                    while not systemd.recv(100).startswith(until):
+                        pass
+                    yield process
+                    if process.returncode is None:
+                        process.terminate()
+                        assert process.wait(PATIENCE) == 0
+                finally:
+                    process.kill()
+
+
+def edit(path: Path, old: str, new: str) -> None:
+    path.write_text(path.read_text().replace(old, new))
+
+
+@pytest.fixture
+def host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Iterator[Host]:
+    monkeypatch.chdir(tmp_path)
+    with closing(PortReservation()) as ports:
+        yield Host(ports, capsys)
+
+
+def test_queues_and_lock_holders_are_shown(host: Host) -> None:
+    host.init()
+    with host.serving(), oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as cluster:
+        mail = cluster.queue("mail", int)
+        for number in range(4):
+            mail.put(number)
+        with pytest.raises(KeyError), mail.take(attempts=1):
+            raise KeyError
+        with cluster.lock("report"), mail.take():
+            holder = f"{socket.gethostname()}/{os.getpid()}"
+            assert f"report | {holder}/" in host.cli(f"replica locks --config {CLIENT}")
+            [row] = json.loads(host.cli(f"replica list --config {CLIENT} -w json"))
+            with open_page(f"http://{HOST}:{host.ports[7201]}/metrics", PATIENCE, None) as page:
+                metrics = dict(line.rsplit(" ", 1) for line in page.read().decode().splitlines())
+        assert "report" not in host.cli(f"replica locks --config {CLIENT}")
+    for name, count in {"waiting": 2, "in_progress": 1, "dead_letters": 1}.items():
+        assert row[name] == float(metrics[f'oarlock_queue_{name}{{queue="mail"}}']) == count
+    assert float(metrics['oarlock_queue_oldest_seconds{queue="mail"}']) > 0
+    assert f'oarlock_lock_holder{{holder="{holder}",lock="report"}}' in metrics
+    assert round(float(metrics["oarlock_certificate_remaining_seconds"]) / 86400) == 825
+
+
+def test_the_doctor_needs_no_quorum_and_warns_until_certificates_are_renewed(host: Host) -> None:
+    host.init(f"--days 10 b={HOST}")
+
+    def warns() -> None:
+        assert "expires in 10.0 days" in host.cli(f"doctor --endpoints {HOST}:{host.ports[7201]}", 1)
+
+    with host.serving(until=b"EXTEND"):
+        insist(warns)
+        assert "expires in 10.0 days" in host.cli(f"doctor --config {ADMIN} --timeout 60", 1)
+        assert "admin.toml" in host.cli(f"replica status --config {CLIENT} --timeout 60", 2)
+        host.cli("replica renew etc")
+        status = host.cli(f"replica status --config {ADMIN} --timeout 60", 1)
+        assert "bootstrapping" in status
+        assert "expires" not in status
+
+
+def test_a_client_is_no_peer_and_its_token_can_be_rotated(host: Host) -> None:
+    host.init()
+    with host.serving():
+        context = ssl.create_default_context(cafile=CLIENT)
+        peer = socket.create_connection((HOST, host.ports[7001]), PATIENCE)
+        with (
+            context.wrap_socket(peer, server_hostname=HOST) as tls,
+            pytest.raises(ssl.SSLError, match="REQUIRED"),
+        ):
+            tls.recv(1)
+        old = read_file(CLIENT, ClientFile).token
+        edit(MEMBER, old, old[::-1])
+        assert "token is wrong" in host.cli(f"replica list --config {CLIENT}", 2)
+        edit(CLIENT, old, old[::-1])
+        host.cli(f"replica list --config {CLIENT}")
+        assert "admin.toml" in host.cli(f"replica add b={HOST} --config {CLIENT}", 2)
+        assert not Path("etc/b.toml").exists()
+
+
+def test_a_backup_of_many_pieces_is_fetched_and_restored(host: Host) -> None:
+    host.init()
+    values = {str(number): os.urandom(500_000) for number in range(8)}
+    with host.serving(), oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as cluster:
+        for key, value in values.items():
+            cluster.dict("blobs", bytes).set(key, value)
+        host.cli(f"replica backup saved --config {ADMIN}")
+    Path("var").rename("old")
+    host.cli(f"replica restore saved var/lib/oarlock-replica --config {MEMBER}")
+    with host.serving(), oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as cluster:
+        assert {key: cluster.dict("blobs", bytes).get(key) for key in values} == values
+
+
+def test_the_data_of_a_class_survives_a_start_without_it(host: Host) -> None:
+    host.init()
+    edit(MEMBER, "data_dir =", 'machine = "tests.remote.office:Office"\ndata_dir =')
+    call = f"replica call --config {CLIENT} --timeout 60 -- hits.add --help 5"
+    with host.serving():
+        assert host.cli(call) == "5\n"
+    edit(MEMBER, "machine =", "# machine =")
+    with host.serving(until=b"EXTEND") as process:
+        assert process.wait(PATIENCE) != 0
+        assert "MODULE:CLASS" in process.stderr.read()
+    edit(MEMBER, "# machine =", "machine =")
+    with host.serving():
+        assert host.cli(call) == "10\n"

@@ -1,0 +1,241 @@
+"""Follows docs/start.md with one network namespace and one directory per host.
+
+Run it in an empty directory with ``unshare --map-root-user --net``, so that it reaches no other network. It
+uses the `oarlock` and `python` on the PATH. Only `scp` is replaced, by a copy between directories.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import ssl
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+PAGE = (Path(__file__).parents[2] / "docs/start.md").read_text().partition("## The etcd server")[0]
+BLOCKS = re.findall(r"^```(\w+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+LINES = {
+    line.partition("#")[0].strip() for kind, code in BLOCKS if kind == "sh" for line in code.splitlines()
+}
+HOSTS = {name: f"10.0.0.{number}" for number, name in enumerate("abcd", 1)}
+PATIENCE = 90
+
+unused = set(LINES)
+namespaces: dict[str, int] = {}
+members: dict[str, subprocess.Popen[bytes]] = {}
+
+
+def step(beginning: str, host: str = "a") -> str:
+    """Return the tutorial's shortest command with this beginning, adapted to a host."""
+    line = min((line for line in LINES if line.startswith(beginning)), key=len)
+    unused.discard(line)
+    return line.replace("a.toml", f"{host}.toml").replace("10.0.0.1:", f"{HOSTS[host]}:")
+
+
+def words(line: str, host: str) -> list[str]:
+    return shlex.split(f"nsenter --net=/proc/{namespaces[host]}/ns/net {line}" if host else line)
+
+
+def run(line: str, host: str = "", *, ok: bool | None = True) -> str:
+    done = subprocess.run(
+        words(line, host), cwd=host or ".", capture_output=True, text=True, timeout=PATIENCE
+    )
+    output = done.stdout + done.stderr
+    print(f"{host}$ {line[:200]}\n{output[-2000:]}", end="")
+    assert ok in (None, done.returncode == 0)
+    return output
+
+
+def spawn(line: str, log: str, host: str = "") -> subprocess.Popen[bytes]:
+    with open(f"{log}.log", "ab") as file:
+        return subprocess.Popen(words(line, host), cwd=host or ".", stdout=file, stderr=file)
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+def logged(word: str) -> list[str]:
+    text = "".join(path.read_text() for path in Path().glob("*.log"))
+    return re.findall(rf"^{word} (\S+)\n", text, re.MULTILINE)
+
+
+def create_host(name: str) -> None:
+    Path(name).mkdir()
+    namespaces[name] = pid = spawn("unshare --net sleep 900", name).pid
+    wait_until(lambda: os.readlink(f"/proc/{pid}/ns/net") != os.readlink("/proc/self/ns/net"))
+    run(f"ip link add name to-{name} up master lan type veth peer name eth0 netns {pid}")
+    for line in ("link set lo up", "link set eth0 up", f"address add {HOSTS[name]}/24 dev eth0"):
+        run(f"ip {line}", name)
+
+
+def copy_file(name: str) -> None:
+    _, source, target = step("scp", name).split()
+    assert target == f"{HOSTS[name]}:"
+    shutil.copy(source, name)
+
+
+def start(names: str) -> None:
+    for name in names:
+        copy_file(name)
+        members[name] = spawn(step("oarlock replica serve --config", name), name, name)
+
+
+def wipe(names: str) -> None:
+    for name in names:
+        members[name].kill()
+        members[name].wait()
+        shutil.rmtree(name)
+        Path(name).mkdir()
+
+
+def wait_for_voters(names: str) -> str:
+    """Wait until the members vote and nothing is pending, and return the leader."""
+    roles: dict[str, str] = {}
+
+    def settled() -> bool:
+        time.sleep(0.5)  # each attempt starts an interpreter
+        status = run(step("oarlock replica status"), ok=None)
+        roles.clear()
+        roles.update(re.findall(r"7101: (\w) \(\w+\), (leader|follower), term [1-9]", status))
+        warnings = [line for line in re.findall("(?:WARNING|CRITICAL).*", status) if "disk" not in line]
+        return sorted(roles) == sorted(names) and "leader" in roles.values() and not warnings
+
+    wait_until(settled)
+    return next(name for name, role in roles.items() if role == "leader")
+
+
+def produce(batch: str, count: int = 20) -> subprocess.Popen[bytes]:
+    return spawn("python producer.py " + " ".join(f"{batch}{n}" for n in range(count)), "producer")
+
+
+def check_delivery(producer: subprocess.Popen[bytes]) -> None:
+    assert producer.wait(PATIENCE) == 0
+    wait_until(lambda: set(logged("queued")) <= set(logged("sent")))
+
+
+def start_workers() -> list[subprocess.Popen[bytes]]:
+    return [spawn(step("python worker.py"), f"worker{number}") for number in (1, 2)]
+
+
+def stop(processes: list[subprocess.Popen[bytes]]) -> list[int]:
+    for process in processes:
+        process.terminate()
+    return [process.wait(PATIENCE) for process in processes]
+
+
+def one_member() -> None:
+    member = spawn(step("oarlock replica serve"), "laptop")
+    wait_until(lambda: "accepts clients" in Path("laptop.log").read_text())
+    run(step("python producer.py ann"))
+    member.kill()
+    member.wait()
+    member, worker = spawn(step("oarlock replica serve"), "laptop"), spawn(step("python worker"), "worker1")
+    wait_until(lambda: logged("sent") == ["ann@example.org", "bob@example.org"])
+    assert "leader" in run("oarlock replica status", ok=None)
+    stop([worker])
+    assert stop([member]) == [0]
+
+
+def nothing_is_readable_without_a_file() -> None:
+    run(step("oarlock replica init").replace("cluster", "other"))
+    assert "certificate" in run("oarlock replica list --config other/admin.toml", ok=False)
+    trusting = "--endpoints https://10.0.0.1:7101 --cacert cluster/client.toml"
+    assert "needs a token" in run(f"oarlock replica list {trusting}", ok=False)
+    assert "may not administer" in run("oarlock replica backup not.backup", ok=False)
+    run("curl -sS --noproxy * http://10.0.0.1:7201/metrics", ok=False)
+
+
+def restore(names: str, options: str = "") -> None:
+    for name in names:
+        copy_file(name)
+        shutil.copy("mail.backup", name)
+        run(step("oarlock replica restore", name) + options, name)
+    start(names)
+    wait_for_voters(names)
+
+
+def main() -> None:
+    os.environ["PYTHONUNBUFFERED"] = "1"
+    for kind, code in BLOCKS:
+        if kind == "python":
+            Path(code.split()[1]).write_text(code)
+    for line in ("link set lo up", "link add lan up type bridge", "address add 10.0.0.100/24 dev lan"):
+        run(f"ip {line}")
+    run("ip link set lan address 02:00:00:00:00:01")
+    for name in HOSTS:
+        create_host(name)
+    one_member()
+
+    run(step("oarlock replica init"))
+    start("abc")
+    os.environ.update([step("export").split()[1].split("=")])
+    leader = wait_for_voters("abc")
+    run(step("python producer.py cy"))
+    assert re.search(r"mail \| queue \| +1 ", run(step("oarlock replica list")))
+    run(step("oarlock replica locks"))
+    nothing_is_readable_without_a_file()
+
+    workers, producer = start_workers(), produce("failover", 500)
+    wait_until(lambda: logged("queued"))
+    members[leader].kill()
+    print("killed the leader after", len(logged("queued")), "items")
+    check_delivery(producer)
+    start(leader)
+
+    wipe(leader := wait_for_voters("abc"))
+    start(leader)
+    check_delivery(produce("wiped"))
+    wait_for_voters("abc")
+
+    run(step("oarlock replica add"))
+    start("d")
+    wait_for_voters("abcd")
+    run(step("oarlock replica remove"))
+    assert members["c"].wait(PATIENCE) == 0
+
+    run(step("oarlock replica renew"))
+    for name in "abd":
+        old = ssl.get_server_certificate((HOSTS[name], 7101))
+        copy_file(name)
+        new = ssl.get_server_certificate((HOSTS[name], 7101))
+        assert old != new
+        assert new in Path(f"cluster/{name}.toml").read_text()
+    wipe("d")  # so that peers have to connect with the new certificates
+    start("d")
+    check_delivery(produce("renewed"))
+    wait_for_voters("abd")
+
+    stop(workers)
+    assert produce("saved").wait(PATIENCE) == 0
+    run(step("oarlock replica backup"))
+    wipe("abcd")
+    restore("abc")
+    run(step("oarlock replica add"))
+    start("d")
+    workers = start_workers()
+    check_delivery(produce("restored"))
+    wait_for_voters("abcd")
+    assert len(logged("queued")) == 580
+    assert len(set(logged("sent"))) == len(logged("sent")) == 583
+
+    wipe("abcd")
+    restore("abd", " --initial-cluster " + ",".join(f"{name}=https://{HOSTS[name]}:7001" for name in "abd"))
+    check_delivery(produce("moved"))  # by the same workers
+    wipe("a")
+    start("a")
+    wait_for_voters("abd")
+    stop(workers)
+    assert stop([members[name] for name in "abd"]) == [0, 0, 0]
+    assert not unused, unused
+
+
+if __name__ == "__main__":
+    main()
