@@ -134,3 +134,89 @@ def test_the_stamps_of_truncated_entries_do_not_count() -> None:
     stage.heal()
     stage.run(0.5)
     assert stage[1].clock.read(stage.now) <= stage[2].clock.read(stage.now)
+
+
+def idle_stage(seconds: float, **config: float) -> Stage:
+    stage = Stage(3, **config)
+    stage.elect(1)
+    stage.run(seconds)
+    return stage
+
+
+def lag(stage: Stage) -> float:
+    """Return by how many seconds the leader's cluster clock is behind the real time."""
+    return stage.now - stage[stage.leader()].clock.read(stage.now) / 1000
+
+
+@pytest.mark.parametrize("clean", [True, False], ids=["stopped", "killed"])
+def test_a_rolling_restart_keeps_the_time_since_the_last_entry(clean: bool) -> None:
+    stage = idle_stage(60)
+    before = lag(stage)
+    for member in (3, 2, 1):
+        if clean and member == 1:
+            stage.transfer(1)
+            stage.deliver()
+        stage.crash(member)
+        stage.run(3.0)
+        stage.restart(member)
+        stage.run(0.5)
+    assert 0 <= lag(stage) - before <= (0.21 if clean else 3.0)
+
+
+def test_a_restarted_candidate_learns_the_time_from_its_voters_without_the_outage() -> None:
+    stage = idle_stage(60)
+    before = stage[1].clock.read(stage.now)
+    stage.crash(1)
+    stage.now += 30
+    stage.restart(1)
+    stage.elect(1)
+    assert before - 210 <= stage[1].clock.time <= before
+
+
+def test_a_heartbeat_from_before_the_last_entry_does_not_set_the_clock() -> None:
+    stage = idle_stage(5)
+    stage.timeout(1)
+    late, stage.queue = stage.queue, []
+    stage.now += 0.9  # a pause, after which the leader continues from before its heartbeat
+    stage.propose(1, "a lease")
+    stage.deliver()
+    assert late[0].time > stage[2].clock.time
+    stage.step(late[0])
+    assert stage[2].clock.read(stage.now) == stage[2].clock.time
+
+
+def test_a_voter_that_lacks_the_last_entry_does_not_set_the_clock() -> None:
+    stage = idle_stage(5)
+    stage.timeout(1)
+    stage.deliver()
+    stage.now += 0.9
+    stage.propose(1, "a lease")
+    stage.deliver(1, 2)
+    stage.drop()
+    stage.crash(1)
+    granted = stage[2].clock.time
+    assert stage[3].clock.last_led > granted
+    stage.elect(2)
+    assert stage[2].clock.time == granted
+
+
+@pytest.mark.parametrize(("idle", "loss", "entries"), [(50, 1, 50), (600, 6, 290)])
+def test_a_restart_of_all_members_loses_little_time_for_few_entries(
+    idle: int, loss: int, entries: int
+) -> None:
+    stage = idle_stage(idle, clock_interval=1.0)
+    before = stage[1].clock.read(stage.now)
+    assert stage[1].log.last_index <= 2 + entries
+    for member in (1, 2, 3):
+        stage.crash(member)
+        stage.restart(member)
+    stage.elect(2)
+    assert before - 1000 * loss - 210 <= stage[2].clock.time <= before
+
+
+def test_a_command_makes_an_idle_leader_log_the_time_often_again() -> None:
+    stage = idle_stage(300, clock_interval=1.0)
+    stage.propose(1, "a")
+    index = stage[1].log.last_index
+    stage.run(1.3)
+    assert stage[1].log.last_index == index + 1

@@ -153,6 +153,7 @@ class Node:
                 id=self.id,
                 election_timeout=cluster.election_timeout,
                 heartbeat_interval=cluster.election_timeout / 10,
+                clock_interval=cluster.clock_interval,
             ),
             initial=self.initial,
             snapshots=DiskSnapshots(
@@ -211,6 +212,7 @@ class Cluster:
         disk_bytes: int = 0,
     ) -> None:
         self.election_timeout = election_timeout
+        self.clock_interval = 0.0
         self.disk_bytes = disk_bytes
         """Size of each member's disk; 0 for unlimited disks."""
         self.random = random.Random(seed)

@@ -510,3 +510,15 @@ def make(storage: MemoryStorage, initial: Configuration | None = None) -> Runtim
         storage=storage,
         transport=ChannelNetwork().transport(1, 1),
     )
+
+
+async def test_the_only_voter_keeps_the_cluster_time_across_a_clean_restart() -> None:
+    cluster = Cluster(1)
+    cluster.clock_interval = 10.0
+    async with cluster:
+        node = await cluster.leader()
+        await asyncio.sleep(8)
+        before = node.runtime.cluster_time
+        await node.runtime.hand_over()
+        await node.stop()
+        assert (await node.start()).cluster_time == before > 7900

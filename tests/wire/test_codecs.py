@@ -112,7 +112,7 @@ def message_strategy(kind: type[Any]) -> st.SearchStrategy[Message]:
         | st.builds(StoredSnapshot, snapshots(), st.integers(0, 2**60), st.integers(0, 2**32 - 1)),
         "tuple[bytes, ...]": st.lists(st.binary(max_size=30), max_size=4).map(tuple),
     }
-    names = {"Term": "int", "NodeId": "int", "Index": "int"}
+    names = {"Term": "int", "NodeId": "int", "Index": "int", "Milliseconds": "int"}
     fields = {
         field.name: values[names.get(text, text)]
         for field in msgspec.structs.fields(kind)

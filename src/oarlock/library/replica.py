@@ -38,6 +38,7 @@ from oarlock.runtime import (
     SnapshotPolicy,
     Status,
 )
+from oarlock.runtime.settings import CLOCK_INTERVAL
 from oarlock.tls import Certificates
 from oarlock.transport import parse_peer_url
 
@@ -179,6 +180,7 @@ class Replica(ClusterHandle[M]):
                 election_timeout=election_timeout,
                 heartbeat_interval=heartbeat_interval,
                 commit_delay=COMMIT_DELAY,
+                clock_interval=CLOCK_INTERVAL,
                 spare_interval=SPARE_INTERVAL,
                 early_bytes_max=EARLY_BYTES_MAX,
                 lease_reads=lease_reads,

@@ -70,6 +70,8 @@ def step(raft: Raft, message: Message) -> None:
         case AppendEntries() | InstallSnapshot():
             follower.step(raft, message)  # another member was elected
         case RequestVoteReply() if raft.role is Role.CANDIDATE:
+            if message.time > raft.clock.last_led:
+                raft.clock.adopt(message.time, raft.now)
             _handle_vote(raft, message.sender, message.granted)
         case Propose() | ReadIndex() | ChangeMembership():
             follower.reject_request(raft, message)

@@ -7,6 +7,11 @@ timestamp, excluding periods without a leader.
 
 The clock stops while there is no leader, because clients need a leader to renew sessions and leases. After an
 outage, each session and lease has as much time left as before.
+
+The log does not tell a restarted member how much time has passed since the last entry, so heartbeats and
+votes report the time. A report only counts between members whose logs end with the same entry. Otherwise it
+could be ahead of a later timestamp, and shorten a lease that began there. For a restart of all members, an
+idle leader also logs the time: see `Config.clock_interval`.
 """
 
 from __future__ import annotations
@@ -24,10 +29,24 @@ class ClusterClock:
         """The reading of the local clock that corresponds to the cluster time in `time`."""
         self.led_at = now
         """Local time at which the cluster last had a known leader."""
+        self.report: tuple[Milliseconds, float] = (time, now)
+        """The last cluster time that was adopted from a peer, and the local time of its arrival."""
 
     def read(self, now: float) -> Milliseconds:
         """Return the timestamp for the leader's next entry, never earlier than the last one in the log."""
         return self.time + max(0, int((now - self._known_at) * 1000))
+
+    @property
+    def last_led(self) -> Milliseconds:
+        """The cluster time at which this member last knew of a leader."""
+        return self.read(self.led_at)
+
+    def adopt(self, time: Milliseconds, now: float) -> None:
+        """Adopt the time that a member with the same log reports. A report of 0 is ignored."""
+        if time > self.time:
+            self._known_at = now - (time - self.time) / 1000
+            self.led_at = now
+            self.report = time, now
 
     def resume(self, now: float) -> None:
         """Resume the cluster clock under a new leader, without counting the time that had no leader."""

@@ -83,6 +83,12 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     leadership and does not campaign. The default is the election timeout."""
     strict_reconfiguration: bool = True
     """Whether to reject a membership change unless a quorum of the new voters is responding to the leader."""
+    clock_interval: float = 0.0
+    """Seconds without an entry after which a leader logs the cluster time; 0: never.
+
+    A restart of all members sets the cluster clock back by at most this interval, or by 1 % of the time for
+    which the cluster was idle if that is more.
+    """
 
     @property
     def stall_timeout(self) -> float:
@@ -97,7 +103,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
                 f"heartbeat_interval ({self.heartbeat_interval} s) must be above 0 and below "
                 f"election_timeout ({self.election_timeout} s)"
             )
-        for name in ("commit_delay", "spare_interval", "unwatched_interval"):
+        for name in ("commit_delay", "spare_interval", "unwatched_interval", "clock_interval"):
             if not getattr(self, name) >= 0:
                 raise UsageError(f"{name} must be at least 0 s, not {getattr(self, name)}")
         for name in (

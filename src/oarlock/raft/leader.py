@@ -41,6 +41,10 @@ from oarlock.raft.types import NOBODY, Entry, EntryKind, Index, NodeId, Term
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
+_IDLE_SHARE = 0.01
+"""An idle leader logs the time at intervals of at least this share of the idle period. Every pending deadline
+is older than that period, so its relative error stays small, and an idle year takes about 1,100 entries."""
+
 # ---- Figure 2
 
 
@@ -134,6 +138,7 @@ def timeout(raft: Raft) -> None:
     raft.clock.led_at = _quorum_heard_at(raft)
     if tick_heartbeat(raft):
         snapshot_sources.seek(raft)
+        _tick_clock(raft)
     transfer.timeout(raft)
 
 
@@ -248,6 +253,27 @@ def append_noop(raft: Raft) -> None:
     noop = Entry(log.last_index + 1, raft.term, EntryKind.NOOP, b"", raft.clock.read(raft.now))
     log_changes.append(raft, (noop,))
     update_commit(raft)
+
+
+def _tick_clock(raft: Raft) -> None:
+    """Log the cluster time if there has been no entry for too long."""
+    leading = leading_of(raft)
+    if leading.clock_index != raft.log.last_index:
+        leading.idle_since = raft.clock.time
+    idle = (raft.clock.time - leading.idle_since) / 1000
+    log_time(raft, max(raft.config.clock_interval, _IDLE_SHARE * idle))
+
+
+def log_time(raft: Raft, seconds: float) -> bool:
+    """Append a no-op if the last entry is committed and at least `seconds` old. Return whether it did."""
+    leading, log, time = leading_of(raft), raft.log, stamp(raft)
+    if not raft.config.clock_interval or time - raft.clock.time < 1000 * seconds:
+        return False
+    if log.commit_index < log.last_index or leading.transfer is not None or raft.durable.disk_full:
+        return False
+    leading.clock_index = log.last_index + 1
+    log_changes.append(raft, (Entry(leading.clock_index, raft.term, EntryKind.NOOP, b"", time),))
+    return True
 
 
 def propose(raft: Raft, commands: Sequence[bytes]) -> Index:

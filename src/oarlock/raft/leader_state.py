@@ -83,6 +83,10 @@ class LeaderState:
         """When this leader was elected, or last tried a transfer to a member with a higher priority."""
         self.permits: dict[NodeId, float] = {}
         """The members that the leader has permitted to write a snapshot, and when each permit expires."""
+        self.clock_index: Index = 0
+        """The last entry that this leader appended only for its timestamp."""
+        self.idle_since: Milliseconds = 0
+        """The timestamp of the last entry before `clock_index` that had another purpose."""
 
     @property
     def deadline(self) -> float:

@@ -134,6 +134,10 @@ class RaftLog:
         self.next_to_apply += len(committed)
         return committed
 
+    def ends_with(self, index: Index, term: Term) -> bool:
+        """Whether the last entry has this index and term."""
+        return index == self.last_index and term == self.last_term
+
     def up_to_date(self, last_index: Index, last_term: Term) -> bool:
         """Whether a log that ends with this entry is at least as up-to-date as this log (3.6.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)

@@ -12,7 +12,17 @@ from __future__ import annotations
 
 import msgspec
 
-from oarlock.raft.types import NOBODY, Change, Entry, Index, NodeId, Snapshot, StoredSnapshot, Term
+from oarlock.raft.types import (
+    NOBODY,
+    Change,
+    Entry,
+    Index,
+    Milliseconds,
+    NodeId,
+    Snapshot,
+    StoredSnapshot,
+    Term,
+)
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True, gc=False, tag_field="kind"):
@@ -59,6 +69,8 @@ class RequestVoteReply(_Message, frozen=True, tag=4):
     granted: bool
     reason: str = ""
     """Why the vote was rejected, as in `PreVoteReply`."""
+    time: Milliseconds = 0
+    """The cluster time at which the voter last knew of a leader, if it has the candidate's log, or 0."""
 
 
 class AppendEntries(_Message, frozen=True, tag=5):
@@ -81,6 +93,8 @@ class AppendEntries(_Message, frozen=True, tag=5):
     early_after: Index = 0
     """If nonzero, the index after which a follower that waits for a snapshot should buffer entries. See
     `oarlock.raft.buffered_entries`."""
+    time: Milliseconds = 0
+    """In a heartbeat, the cluster time; otherwise 0. See `oarlock.raft.cluster_clock`."""
 
 
 class AppendEntriesReply(_Message, frozen=True, tag=6):

@@ -317,6 +317,10 @@ class Raft:
         self.now = now
         return self.leading is not None and self.leading.transfer is None and leader.has_quorum(self)
 
+    def log_time(self, now: float) -> bool:
+        """Before a shutdown, log the cluster time if this is an idle leader. Return whether it was logged."""
+        return self.leads(now) and leader.log_time(self, self.config.election_timeout)
+
     def gives_up(self, now: float) -> bool:
         """Whether `timeout` would now campaign, step down, or transfer leadership because of a stalled disk.
 

@@ -33,7 +33,7 @@ class EntryKind(enum.IntEnum):
     COMMAND = 0
     """The data is a command for the state machine."""
     NOOP = 1
-    """There is no data. A leader appends a no-op entry at the start of its term (dissertation 6.4)."""
+    """No data. A leader appends one at the start of its term (dissertation 6.4), or to log the time."""
     CONFIGURATION = 2
     """The data is an encoded `Configuration`, in effect as soon as it is appended (dissertation 4.1)."""
 

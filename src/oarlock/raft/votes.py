@@ -22,15 +22,18 @@ def request_vote(raft: Raft, message: RequestVote) -> None:
     else:
         raft.voted_for = message.sender
         raft.rearm_election()
-        raft.send_after_stored(
-            RequestVoteReply(term=raft.term, sender=raft.id, to=message.sender, granted=True)
-        )
+        raft.send_after_stored(_grant(raft, message))
         trace_vote(raft, message)
 
 
 def log_is_behind(raft: Raft, message: PreVote | RequestVote) -> bool:
     """Whether the candidate's log is less up-to-date than this member's."""
     return not raft.log.up_to_date(message.last_log_index, message.last_log_term)
+
+
+def _grant(raft: Raft, message: RequestVote) -> RequestVoteReply:
+    time = raft.clock.last_led if raft.log.ends_with(message.last_log_index, message.last_log_term) else 0
+    return RequestVoteReply(term=raft.term, sender=raft.id, to=message.sender, granted=True, time=time)
 
 
 def reject(raft: Raft, message: PreVote | RequestVote, reason: Reason) -> None:

@@ -509,8 +509,8 @@ class Runtime:
         """Before a shutdown, transfer leadership to the most up-to-date voter, if this member leads.
 
         Args:
-            timeout: seconds; None for two election timeouts. If no voter can take over, this method returns
-                immediately.
+            timeout: seconds; None for two election timeouts. If no voter can take over, this method does
+                not wait for one.
 
         Returns:
             The new leader; 0 if this member did not lead, or no member took over.
@@ -518,7 +518,17 @@ class Runtime:
         seconds = 2 * self._config.election_timeout if timeout is None else timeout
         if self._ready_loop is None:
             return NOBODY
+        await self._log_time(seconds)
         return await self._changes.hand_over(seconds, self._disconnected)
+
+    async def _log_time(self, seconds: float) -> None:
+        """Store the cluster time if there is no other voter that would remember it."""
+        raft = self.raft
+        if raft.alone and not (self._closed or self.failed.done()) and raft.log_time(self._clock()):
+            self._wake()
+            index = raft.log.last_index
+            with suppress(TimeoutError, Stopped):
+                await self._conditions.until(lambda: raft.commit_index >= index, seconds)
 
     # ---- For the services on top of a member
 

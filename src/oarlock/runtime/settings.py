@@ -23,6 +23,10 @@ fifty entries.
 """
 UNWATCHED_INTERVAL = 0.025
 """The value that the server uses for `Config.unwatched_interval`."""
+CLOCK_INTERVAL = 10.0
+"""The value that the library uses for `Config.clock_interval`."""
+SERVER_CLOCK_INTERVAL = 60.0
+"""The server's value, for auth tokens. While there are leases, the server logs the time more often."""
 EARLY_BYTES_MAX = 256 * 1024 * 1024
 """The runtime's value for `Config.early_bytes_max`: enough for about 20 seconds of puts at full
 load."""

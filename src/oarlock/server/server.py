@@ -42,6 +42,7 @@ from oarlock.runtime import (
     SnapshotPolicy,
 )
 from oarlock.runtime.metrics import Histogram
+from oarlock.runtime.settings import SERVER_CLOCK_INTERVAL
 from oarlock.runtime.status import AlarmStatus
 from oarlock.server import api, certificates
 from oarlock.server.addresses import check_free, listen, resolve
@@ -332,6 +333,7 @@ def node_settings(settings: Settings) -> NodeSettings:
             election_timeout=settings.election_timeout,
             heartbeat_interval=settings.heartbeat_interval,
             commit_delay=COMMIT_DELAY,
+            clock_interval=SERVER_CLOCK_INTERVAL,
             spare_interval=SPARE_INTERVAL,
             unwatched_interval=UNWATCHED_INTERVAL,
             early_bytes_max=EARLY_BYTES_MAX,

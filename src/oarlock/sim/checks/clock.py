@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from oarlock.raft import Entry, EntryKind, Raft, Role
+from oarlock.raft import Entry, Raft, Role
 
 ROUNDING = 2
 """Tolerance in milliseconds, because timestamps are rounded."""
@@ -55,10 +55,13 @@ class ClockChecker:
         known = self._known.get(name)
         if known is None:
             return  # the member is starting
-        if raft.role is Role.LEADER and entry.kind is EntryKind.NOOP:
+        if raft.role is Role.LEADER and raft.log.term_at(entry.index - 1) != entry.term:
             # Use the new leader's local clock, so that drift and late messages cause no false positives.
             counted = entry.time - known.stamp
             led = max(known.led - known.at, 0.0)
+            reported, at = raft.clock.report
+            if at >= known.at:  # a peer knew of a leader for longer
+                led = max(led, (reported - known.stamp) / 1000 + max(known.led - at, 0.0))
             if counted > 1000 * led + ROUNDING:
                 self._on_violation(
                     f"the cluster's clock advances without a leader: {name}, elected in term {raft.term}, "

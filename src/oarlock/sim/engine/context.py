@@ -10,6 +10,7 @@ from oarlock.machine import Command, Machine
 from oarlock.raft import Config, NodeId
 from oarlock.raft.trace import Event
 from oarlock.runtime import COMMIT_DELAY, EARLY_BYTES_MAX, SPARE_INTERVAL, UNWATCHED_INTERVAL, SnapshotPolicy
+from oarlock.runtime.settings import CLOCK_INTERVAL
 from oarlock.sim.engine.network import Network
 from oarlock.sim.engine.world import World
 from oarlock.sim.plan import Parameters
@@ -70,6 +71,7 @@ class SimContext(NamedTuple):
             election_timeout=self.parameters.election_timeout,
             heartbeat_interval=self.parameters.heartbeat_interval,
             commit_delay=COMMIT_DELAY,
+            clock_interval=CLOCK_INTERVAL,
             spare_interval=SPARE_INTERVAL,
             unwatched_interval=UNWATCHED_INTERVAL,
             early_bytes_max=EARLY_BYTES_MAX,
