@@ -1,20 +1,32 @@
-"""Small versions of `tests.remote.simulate` and `tests.remote.faults`, and tests of their checks."""
+"""Short simulations of the recipes, a small `tests.remote.faults`, and tests of their checks."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from oarlock.library.recipes import lease
 from oarlock.machine.sessions import Sessions
 from oarlock.sim.campaigns.worker import run_plan
+from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
 from oarlock.sim.workloads.recipes.history import Operation, problems
-from oarlock.sim.workloads.recipes.workload import plan_of
 from tests.remote import faults
+
+
+def plan_of(seed: int) -> Plan:
+    """Return a short plan with faults, and without procedures."""
+    size, seconds = 5 if seed % 5 == 0 else 3, min(SAFETY_SECONDS)
+    plans = (draw(each, workload="recipes") for each in count(1000 * seed))
+    plan = next(each for each in plans if each.parameters.members == size and each.faults)
+    parameters = replace(plan.parameters, safety_seconds=seconds, think_seconds=0.05)
+    faults = tuple(each for each in plan.faults if each.at < seconds)
+    return replace(plan, parameters=parameters, faults=faults, procedures=())
 
 
 @pytest.fixture

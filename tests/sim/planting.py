@@ -137,7 +137,7 @@ def _clean(plan: Plan) -> bool:
 def drawn(planted: Planted, seed: int) -> Plan:
     """Return the default plan of a seed, with either its faults or the accident that a bug needs."""
     if planted.accident is None:
-        return msgspec.structs.replace(draw(seed), accident=None)
+        return msgspec.structs.replace(draw(seed), accident=None, procedures=())
     parameters = msgspec.structs.replace(draw(seed, workload="kv").parameters, safety_seconds=0.3, clients=1)
     return Plan(seed=seed, parameters=parameters, accident=planted.accident)
 

@@ -55,6 +55,12 @@ _ACCIDENT_WEIGHTS = {"kv": (5, 3, 3, 3, 4, 4), "etcd": (2, 3, 3, 3, 6, 6), "sess
 The failures `poison` and `store_damage` require a workload with a key-value store.
 """
 
+Procedure = Literal["rolling_stop", "rolling_kill", "restore_all", "force_new_cluster"]
+PROCEDURES: tuple[Procedure, ...] = get_args(Procedure)
+"""See `oarlock.sim.workloads.recipes.procedures`."""
+_RECIPES_EVERY, _RECIPES_AT = 8, 6
+"""The seeds 6, 14, 22, … run the recipes. A fixed rule leaves the plans of all other seeds alone."""
+
 _DATA: tuple[FaultKind, ...] = ("lose_data", "old_copy", "small_disk")
 """Fault kinds that are drawn from a separate random stream."""
 SAFETY_SECONDS = (4.0, 8.0, 15.0)
@@ -149,11 +155,15 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Ordered by time."""
     accident: Accident | None = None
     """The correlated failure that is injected after the linearizability check."""
+    procedures: Annotated[tuple[Procedure, ...], Meta(max_length=100)] = ()
+    """What an operator does at the end of the `recipes` workload, which has no accident."""
     format: int = FORMAT
 
 
 def draw(seed: int, *, workload: str | None = None) -> Plan:
     """Generate the random parameters and fault schedule for a seed."""
+    if workload is None and seed % _RECIPES_EVERY == _RECIPES_AT:
+        workload = "recipes"
     rng, links = random.Random(f"{seed}/plan"), random.Random(f"{seed}/plan/links")
     election_timeout = rng.choice((0.15, 0.3, 0.5, 1.0))
     snapshots = rng.random() < 0.6
@@ -189,6 +199,11 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
     )
     faults = _draw_faults(parameters, rng) + _draw_losses(parameters, random.Random(f"{seed}/plan/data"))
     faults = tuple(sorted(faults, key=lambda fault: fault.at))
+    if workload == "recipes":
+        # Mutual exclusion depends on accurate clock rates.
+        faults = tuple(fault for fault in faults if fault.kind not in ("drift", "jump"))
+        procedures = random.Random(f"{seed}/plan/procedures").choices(PROCEDURES, (1, 1, 2, 1), k=3)
+        return Plan(seed=seed, parameters=parameters, faults=faults, procedures=tuple(procedures))
     weights = _ACCIDENT_WEIGHTS.get(parameters.workload)
     accident = random.Random(f"{seed}/plan/accident").choices(ACCIDENTS, weights)[0] if weights else None
     return Plan(seed=seed, parameters=parameters, faults=faults, accident=accident)
@@ -261,6 +276,8 @@ def describe(plan: Plan) -> Iterator[str]:
         yield f"    and {len(plan.faults) - _SHOWN_MAX} more"
     if plan.accident:
         yield f"  {'accident':<20} {plan.accident}"
+    if plan.procedures:
+        yield f"  {'procedures':<20} {' '.join(plan.procedures)}"
 
 
 def in_short(plan: Plan) -> str:

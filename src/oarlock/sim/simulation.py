@@ -8,7 +8,8 @@ must be elected, every member must apply all committed entries, and requests mus
 
 **Verdict.** The combined history of all clients must be linearizable.
 
-**Accident phase.** Finally, a correlated failure from `oarlock.sim.accidents` may be injected.
+**Accident phase.** Finally, a correlated failure from `oarlock.sim.accidents` may be injected. The workload
+`recipes` has an operator's procedures instead: restarts, restores and forced recoveries.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Any
 
 import msgspec
 
+from oarlock.errors import UsageError
 from oarlock.sim.checks.checkers import Checkers
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
@@ -64,10 +66,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "sessions": SessionsWorkload,
     "recipes": _recipes,
 }
-"""The `kv` and `etcd` workloads need LMDB, so they are imported lazily: `storm` must work without LMDB.
-
-Randomly generated runs never use the `recipes` workload, which has its own generator, `plan_of`.
-"""
+"""The `kv` and `etcd` workloads need LMDB, so they are imported lazily: `storm` must work without LMDB."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -152,8 +151,8 @@ class Simulation:
             self._safety(cluster)
             self._liveness(cluster)
             self._verdict(cluster)
-            if plan.accident is not None:
-                self._accident(cluster, plan.accident)
+            if plan.accident or plan.procedures:
+                self._accident(cluster)
         except _CheckFailed:
             pass
         except Livelock as stuck:
@@ -254,16 +253,32 @@ class Simulation:
             self._fail(judgement.problem)
             raise _CheckFailed
 
-    def _accident(self, cluster: Cluster, kind: str) -> None:
+    def _accident(self, cluster: Cluster) -> None:
         from oarlock.sim.accidents import Accidents  # imported lazily: `storm` does not need LMDB
 
+        if self.plan.procedures:  # a change of the members may still be pending
+            ends = self.plan.parameters.safety_seconds + self.plan.parameters.request_timeout
+            self._run_until(lambda: False, max(ends - self.world.now, 0.0))
         for member in cluster.members.values():
             if member.damaged:  # bit rot is detected only at startup, and must not compound the accident
                 member.kill()
                 member.start()
         self._demand(self._has_recovered, lambda: f"the cluster has not recovered: {self._state()};")
         self._begin("accident")
-        Accidents(cluster, self._fail, self._run_until, self._demand).run(kind)
+        if self.plan.accident:
+            Accidents(cluster, self._fail, self._run_until, self._demand).run(self.plan.accident)
+        else:
+            self._procedures(cluster)
+
+    def _procedures(self, cluster: Cluster) -> None:
+        from oarlock.sim.workloads.recipes.procedures import Procedures
+        from oarlock.sim.workloads.recipes.workload import RecipesWorkload
+
+        if not isinstance(self._workload, RecipesWorkload):
+            raise UsageError("only a plan with the workload `recipes` can have procedures")
+        procedures = Procedures(cluster, self._fail, self._run_until, self._demand)
+        procedures.carry_out(self.plan.procedures, self._workload, self._task)
+        self._demand(lambda: self._working == 0, lambda: f"{self._working} clients do not end")
 
     # ---- Helpers
 

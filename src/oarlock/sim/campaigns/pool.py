@@ -182,7 +182,7 @@ class CampaignStats(msgspec.Struct):
     """Number of client requests."""
     faults: int = 0
     accidents: dict[str, int] = {}
-    """Number of simulations for each kind of correlated failure (`oarlock.sim.plan.ACCIDENTS`)."""
+    """Number of simulations for each kind of correlated failure or procedure: see `oarlock.sim.plan`."""
 
     @property
     def done(self) -> int:
@@ -198,8 +198,10 @@ class CampaignStats(msgspec.Struct):
         if outcome.report is not None:
             self.simulated_seconds += outcome.report.seconds
             self.calls += outcome.report.calls
-            if outcome.report.phase == "accident" and (kind := outcome.plan.accident):
-                self.accidents[kind] = self.accidents.get(kind, 0) + 1
+            if outcome.report.phase == "accident":
+                plan = outcome.plan
+                for kind in [plan.accident] if plan.accident else dict.fromkeys(plan.procedures):
+                    self.accidents[kind] = self.accidents.get(kind, 0) + 1
         self.faults += len(outcome.plan.faults)
 
 

@@ -88,6 +88,7 @@ class Shrinker:
         """Run every shrinking pass once, and return whether the failing simulation became smaller."""
         before = self.best
         await self._first(self._ended_at_failure())
+        await self._first(self._fewer_procedures())
         await self._fewer_faults()
         for name in ("members", "clients", "keys"):
             await self._first(self._fewer(name))
@@ -145,6 +146,11 @@ class Shrinker:
                 if self._stop():
                     return
             size //= 2
+
+    def _fewer_procedures(self) -> Iterator[Plan]:
+        procedures = self.best.plan.procedures
+        for number in range(len(procedures)):
+            yield _replace(self.best.plan, procedures=procedures[:number] + procedures[number + 1 :])
 
     def _fewer(self, name: str) -> Iterator[Plan]:
         plan = self.best.plan

@@ -41,16 +41,27 @@ class Operation(msgspec.Struct, omit_defaults=True):
 
 def problems(history: Sequence[Operation]) -> Iterator[str]:
     """Yield the violations in a history, which must end by draining the queue and reading the counter."""
-    completed: dict[str, list[Operation]] = defaultdict(list)
-    for each in history:
-        if each.returned is not None:
-            completed[each.kind].append(each)
+    completed = _completed(history)
     yield from _counter(completed["add"], completed["read"], [each for each in history if each.kind == "add"])
+    yield from fencing_problems(history)
+    yield from _queue([each for each in history if each.kind.startswith("put")], completed["take"])
+
+
+def fencing_problems(history: Sequence[Operation]) -> Iterator[str]:
+    """Yield the violations of what holds even across a restore: rising tokens, and mutual exclusion."""
+    completed = _completed(history)
     for kind, permits in PERMITS.items():
         yield from _order(kind, completed[kind])
         yield from _exclusion(kind, completed[kind], permits)
     yield from _order("queue", completed["take"])
-    yield from _queue([each for each in history if each.kind.startswith("put")], completed["take"])
+
+
+def _completed(history: Sequence[Operation]) -> dict[str, list[Operation]]:
+    completed: dict[str, list[Operation]] = defaultdict(list)
+    for each in history:
+        if each.returned is not None:
+            completed[each.kind].append(each)
+    return completed
 
 
 def _order(name: str, writes: list[Operation], reads: Iterable[Operation] = ()) -> Iterator[str]:

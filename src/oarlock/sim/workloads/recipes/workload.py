@@ -9,8 +9,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from msgspec.structs import replace
-
+from oarlock.library.member.features import Restored
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
 from oarlock.library.remote.client import RemoteAccess, RemoteClient
@@ -18,6 +17,7 @@ from oarlock.library.remote.failover import Endpoints
 from oarlock.library.remote.link import Channel
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter
+from oarlock.node.source import SOURCE, read_source
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
@@ -25,7 +25,6 @@ from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.network import ENDED_PORT
-from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
 from oarlock.sim.workloads.recipes.history import Operation, problems
 from oarlock.sim.workloads.recipes.operations import Operations, Workshop
 from oarlock.sim.workloads.recipes.streams import Stream
@@ -39,18 +38,8 @@ _STALLS = 0.03
 """The share of operations during which a client is cut off, often for longer than its leases last."""
 
 
-def plan_of(seed: int) -> Plan:
-    """Generate a short random simulation plan for this workload.
-
-    The simulation has no clock drift, because mutual exclusion depends on accurate clock rates. Only the
-    guarantees of fencing tokens hold regardless of drift.
-    """
-    size, seconds = 5 if seed % 5 == 0 else 3, min(SAFETY_SECONDS)
-    plans = (draw(each, workload="recipes") for each in count(1000 * seed))
-    plan = next(each for each in plans if each.parameters.members == size and each.faults)
-    parameters = replace(plan.parameters, safety_seconds=seconds, think_seconds=0.05)
-    faults = tuple(each for each in plan.faults if each.at < seconds and each.kind not in ("jump", "drift"))
-    return replace(plan, parameters=parameters, faults=faults)
+_WALL_CLOCK = 1.8e9
+"""The Unix time at which a run begins."""
 
 
 class _SimulatedAccess(RemoteAccess):
@@ -90,7 +79,10 @@ class RecipesWorkload:
         watched._every = _COMPARE_EVERY
         rollout, trusted = Rollout(member.runtime, watched.machine), asyncio.Event()
         trusted.set()
-        frontend, address = Frontend(member.runtime, watched.machine, rollout, trusted), _address(member.name)
+        frontend = Frontend(
+            member.runtime, watched.machine, rollout, trusted, _restored(member, member.runtime)
+        )
+        address = _address(member.name)
         settings = ServeSettings(
             serve=address,
             advertised=(str(address),),
@@ -110,7 +102,7 @@ class RecipesWorkload:
     # ---- Clients
 
     async def client(self, client: Client) -> None:
-        handle, operations = self._connect(client)
+        handle, operations = self.connect(client)
         while not client.stopping:
             await client.think()
             if client.random.random() < _STALLS and client.now < client.parameters.safety_seconds:
@@ -122,7 +114,7 @@ class RecipesWorkload:
         await handle.close()
 
     async def final(self, client: Client) -> None:
-        handle, operations = self._connect(client)
+        handle, operations = self.connect(client)
         await operations.finish()
         await handle.close()
 
@@ -133,7 +125,7 @@ class RecipesWorkload:
         client.log("fault", f"is cut off for {seconds:.2f} s")
         self._stalled_until[client.number] = client.now + seconds
 
-    def _connect(self, client: Client) -> tuple[RemoteClient[Workshop], Operations]:
+    def connect(self, client: Client) -> tuple[RemoteClient[Workshop], Operations]:
         client.cluster.network.host(CLIENTS).ports[ENDED_PORT] = self._on_exit
         urls = [str(_address(name)) for name in client.cluster.members]
         endpoints = Endpoints(urls, Certificates(), "", partial(self._dial, client), client.random)
@@ -192,6 +184,13 @@ class _Accepted(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._protocol.connection_lost(exc)
+
+
+def _restored(member: SimMember, runtime: Runtime) -> Restored | None:
+    files = member.disk.files
+    source = read_source(files, member.directory, runtime.cluster_id)
+    forget = partial(files.remove, member.directory / SOURCE)
+    return None if source is None else Restored(source, lambda: _WALL_CLOCK + member.world.now, forget)
 
 
 async def _serve(service: RemoteService) -> None:
