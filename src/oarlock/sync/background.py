@@ -11,10 +11,7 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from oarlock.errors import RequestTimeout, UsageError
-from oarlock.host.background import background_loop
-from oarlock.host.background import hold as hold
-from oarlock.host.background import post as post
-from oarlock.host.background import soon as soon
+from oarlock.host.background import background_loop, post
 from oarlock.host.threads import CrossThreadCall
 
 A = TypeVar("A")

@@ -21,9 +21,10 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from oarlock.errors import OarlockError, RequestTimeout, UsageError
+from oarlock.host.background import hold, soon
 from oarlock.host.callbacks import call_blocking, require_blocking
 from oarlock.host.threads import Messenger, messenger
-from oarlock.sync.background import GRACE_SECONDS, hold, soon, wait
+from oarlock.sync.background import GRACE_SECONDS, wait
 
 OnLost = Callable[[], object]
 """A callback that runs once, in a separate thread, when a resource is lost."""

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from oarlock.errors import RequestError
+from oarlock.host.background import hold
 from oarlock.host.threads import Messenger, messenger
 from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.members import MemberInfo
@@ -24,7 +25,7 @@ from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.machine import Machine, StateMachine
 from oarlock.monitoring.health import Health
 from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
-from oarlock.sync.background import hold, wait, waits
+from oarlock.sync.background import wait, waits
 from oarlock.sync.handle import ClusterHandle
 from oarlock.sync.held import OnLost
 from oarlock.sync.leadership import ReplicaLeadership

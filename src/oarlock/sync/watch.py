@@ -15,7 +15,8 @@ from contextlib import nullcontext
 
 from oarlock.client import Batch, Event
 from oarlock.client import Watch as AsyncWatch
-from oarlock.sync.background import post, wait
+from oarlock.host.background import post
+from oarlock.sync.background import wait
 from oarlock.sync.items import Items
 from oarlock.sync.lease import INSTEAD
 
