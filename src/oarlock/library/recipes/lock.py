@@ -26,6 +26,8 @@ from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS, pause_after
 from oarlock.machine.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
 
 R = TypeVar("R")
+_RESTORED_SECONDS = 10.0
+"""How long a holder tries to release its lock in a restored cluster."""
 
 
 class Lock(Lease):
@@ -144,7 +146,8 @@ class Lock(Lease):
         await self._leave(min(self._handle.timeout, self._ttl))
 
     async def _release_lost(self, completed: bool) -> bool:
-        await self._leave(ABANDON_SECONDS)  # the cluster may still count this owner as the holder
+        # The cluster may still count this owner as the holder. A new epoch holds commands back at first.
+        await self._leave(min(self._ttl, _RESTORED_SECONDS) if self._is_restored else ABANDON_SECONDS)
         return False
 
     async def _leave(self, seconds: float) -> None:
