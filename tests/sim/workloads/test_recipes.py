@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from oarlock.batteries import Locks, Queue
 from oarlock.library.recipes.lease import Lease
+from oarlock.library.recipes.lock import Lock
 from oarlock.library.remote.failover import FailoverLink
 from oarlock.machine.extensions import Extensions
 from oarlock.raft.cluster_clock import ClusterClock
@@ -37,7 +38,6 @@ BUGS = {
         "clock by -",
     ),
     "clock runs fast": (ClusterClock.adopt, "/ 1000", "/ 500", ("rolling_stop",), "moves the cluster clock"),
-    "lock tokens repeat": (Extensions.begin_epoch, "= number, {}", "= highest, {}", RESTORE, "restore_all"),
     "epoch guessed": (
         Extensions.begin_epoch,
         "if self.epoch.cluster_id ==",
@@ -46,10 +46,10 @@ BUGS = {
         "reject this client",
     ),
     "locks stay held": (
-        Extensions.begin_epoch,
-        "part.__oarlock_release__()",
-        "pass",
-        FORCE,
+        Lock._release_lost,
+        "self._is_restored",
+        "False",
+        PROCEDURES[:3],
         "cannot be acquired",
     ),
     "holder not told": (Lease._why_lost, "self._is_restored", "False", FORCE, "has not learned"),
@@ -85,10 +85,17 @@ def test_a_planted_bug_is_caught(
 
 @pytest.mark.mutations
 @pytest.mark.parametrize("procedures", [RESTORE, FORCE])
-@pytest.mark.parametrize(("battery", "symptom"), [(Locks, "battery: "), (Queue, "queue: ")])
-def test_a_battery_whose_tokens_fall_is_caught(
-    battery: type, symptom: str, procedures: tuple[Procedure, ...], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("function", "old", "new", "symptom"),
+    [
+        (Extensions.begin_epoch, "self.locks.last_token = self.epoch.number", "pass", "lock: "),
+        (Locks._grant, "running_epoch()", "0", "battery: "),
+        (Queue.get, "running_epoch()", "0", "queue: "),
+    ],
+)
+def test_tokens_that_fall_are_caught(
+    function: Callable[..., object], old: str, new: str, symptom: str, procedures: tuple[Procedure, ...]
 ) -> None:
-    monkeypatch.setattr(f"{battery.__module__}.token_after", lambda last: last + 1)
-    with quiet():
+    trusting = Mutation("trusting", "", Lock._wait_in_queue, "token < self._handle.epoch", "False")
+    with quiet(), broken(Mutation("planted", "", function, old, new)), broken(trusting):
         assert symptom in (run_plan(replace(PLAN, procedures=procedures)).failure or "")

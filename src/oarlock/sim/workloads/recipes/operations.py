@@ -90,6 +90,13 @@ class Operations:
                 await self.perform("take")
             await asyncio.sleep(0.001)
 
+    def lock(self, kind: str, name: str, ttl: float, timeout: float | None) -> Lease:
+        """Return a lock of one of the kinds in `PERMITS`."""
+        handle = self._handle
+        if kind == "battery":
+            return handle.part(handle.machine.locks).lock(name, ttl=ttl, timeout=timeout)
+        return handle.semaphore(f"{kind} {name}", PERMITS[kind], ttl=ttl, timeout=timeout)
+
     async def _perform(self, operation: Operation) -> None:
         handle, machine, ttl, random = self._handle, self._handle.machine, self._ttl, self._random
         counter = handle.part(machine.counter)
@@ -122,10 +129,7 @@ class Operations:
                 self._record(operation)
             operation.finished = True
         else:
-            lock = handle.semaphore(operation.kind, PERMITS[operation.kind], ttl=ttl, timeout=2 * ttl)
-            if operation.kind == "battery":
-                lock = handle.part(machine.locks).lock("battery", ttl=ttl, timeout=2 * ttl)
-            async with lock:
+            async with self.lock(operation.kind, operation.kind, ttl, 2 * ttl) as lock:
                 await self._use(operation, lock)
 
     def _returned(self, operation: Operation, result: int) -> None:

@@ -58,6 +58,7 @@ class Procedures(Accidents):
         self._rounds = Counter[int]()
         """How often each client has completed all kinds of operations."""
         self._held: dict[str, Lease] = {}
+        self._lock_name = "long"
         for member in self._cluster.members.values():
             if member not in self._members:
                 member.kill()
@@ -85,6 +86,8 @@ class Procedures(Accidents):
         """Restore the backup on all machines. A second restore uses the same backup."""
         saved, members = self._saved, self._members
         snapshot = Snapshot(saved.index, TERM, _configuration(members), saved.index, saved.time)
+        if self._held != self._held_in_backup:  # nobody would release the backup's locks
+            self._lock_name = "not in the backup"
         self._stop(members, "are restored from the backup")
         for member in members:
             files = self._restored(member, snapshot, self._backup)
@@ -108,6 +111,7 @@ class Procedures(Accidents):
 
     def _back_up(self) -> None:
         self._settle()
+        self._held_in_backup = dict(self._held)
         source = self._rng.choice(self._members)
         self._saved = cast(Runtime, source.runtime).describe_applied()
         with closing(cast(Machine, source.machine).capture()) as capture:
@@ -152,13 +156,17 @@ class Procedures(Accidents):
         return [member for member in self._serving if member.id in voters]
 
     def _settle(self) -> Runtime:
-        """Wait until all members follow one leader and have applied its first entry. Return the leader."""
+        """Wait until all members follow one leader and have caught up. Return the leader."""
+        committed = max((each.runtime.commit_index for each in self._serving if each.runtime), default=0)
 
         def leader() -> Runtime | None:
             member = self._cluster.leader()
             if member is None or (found := member.runtime) is None or found.raft.leading is None:
                 return None
-            first, runtimes = found.raft.leading.first_index, [each.runtime for each in self._serving]
+            first, runtimes = (
+                max(found.raft.leading.first_index, committed),
+                [each.runtime for each in self._serving],
+            )
             follow = all(
                 each and each.leader_id == member.id and each.applied_index >= first for each in runtimes
             )
@@ -185,20 +193,17 @@ class Procedures(Accidents):
         await handle.close()
 
     async def _hold_locks(self, client: Client) -> None:
-        async def hold(kind: str, make: Callable[[], Lease]) -> None:
+        async def hold(kind: str) -> None:
             while not self._over:
                 with suppress(LockLost, RequestError):
-                    async with make() as self._held[kind]:
+                    async with operations.lock(kind, self._lock_name, _LONG_TTL, None) as self._held[kind]:
                         while not self._over:
                             await client.think()
                 self._held.pop(kind, None)
                 await client.think()
 
-        handle, _ = self._workload.connect(client)
-        await asyncio.gather(
-            hold("lock", partial(handle.lock, "long", ttl=_LONG_TTL)),
-            hold("battery", partial(handle.part(handle.machine.locks).lock, "long", ttl=_LONG_TTL)),
-        )
+        handle, operations = self._workload.connect(client)
+        await asyncio.gather(hold("lock"), hold("battery"))
         await handle.close()
 
     def _check_clients(self, after: str) -> None:
