@@ -24,6 +24,8 @@ jobs:
             command: oarlock sim run --seconds 7200 --keep-going
           - name: simulation of the recipes, with restores and rolling restarts
             command: oarlock sim run --workload recipes --seconds 3600 --keep-going
+          - name: simulation of named structures
+            command: oarlock sim run --workload named --seconds 3600 --keep-going
           - name: plans for planted bugs
             # The artifact has the new plans. tests/sim/test_planted.py lists the bugs that have none yet.
             command: python -m tests.sim.mutations --measure --jobs 4 --seeds 150

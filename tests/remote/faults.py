@@ -28,7 +28,8 @@ import oarlock
 from oarlock.library.identity import member_id
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sim.workloads.recipes.history import Operation, problems
-from oarlock.sim.workloads.recipes.operations import Operations, Workshop
+from oarlock.sim.workloads.recipes.operations import Operations
+from oarlock.sim.workloads.recipes.targets import Workshop
 from tests.polling import PATIENCE
 
 NAMES = "abc"

@@ -76,6 +76,8 @@ def take(at: float, item: str, attempt: int = 1, **fields: Any) -> Operation:
         ([done("a", "add", 1, 1), done("b", "add", 1, 1)], "same result"),
         ([done("a", "lock", 1, 2), done("b", "lock", 2, 1)], "went back"),
         ([done(str(n), "semaphore", n, n, held_until=9) for n in (1, 2, 3)], "at the same time"),
+        ([done("a-1", "add", 1, 1), done("b-1", "stale", 3, 0, staleness=1)], "stale read"),
+        ([done("a-1", "add", 1, 1), done("a-2", "stale", 2, 0, staleness=1)], "stale read"),
         ([done("x", "put", 1)], "is lost"),
         ([take(2, "x")], "nobody has put"),
         ([done("x", "put", 1), take(2, "x", finished=True), take(3, "x", 2)], "doubled"),

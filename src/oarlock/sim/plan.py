@@ -58,8 +58,8 @@ The failures `poison` and `store_damage` require a workload with a key-value sto
 Procedure = Literal["rolling_stop", "rolling_kill", "restore_all", "force_new_cluster"]
 PROCEDURES: tuple[Procedure, ...] = get_args(Procedure)
 """See `oarlock.sim.workloads.recipes.procedures`."""
-_RECIPES_EVERY, _RECIPES_AT = 8, 6
-"""The seeds 6, 14, 22, … run the recipes. A fixed rule leaves the plans of all other seeds alone."""
+_RECIPES = {6: "recipes", 14: "named"}
+"""The workloads with remote clients, by seed modulo 16. A fixed rule leaves the other seeds' plans alone."""
 
 _DATA: tuple[FaultKind, ...] = ("lose_data", "old_copy", "small_disk")
 """Fault kinds that are drawn from a separate random stream."""
@@ -156,14 +156,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     accident: Accident | None = None
     """The correlated failure that is injected after the linearizability check."""
     procedures: Annotated[tuple[Procedure, ...], Meta(max_length=100)] = ()
-    """What an operator does at the end of the `recipes` workload, which has no accident."""
+    """What an operator does at the end of `recipes` and `named`, which have no accident."""
     format: int = FORMAT
 
 
 def draw(seed: int, *, workload: str | None = None) -> Plan:
     """Generate the random parameters and fault schedule for a seed."""
-    if workload is None and seed % _RECIPES_EVERY == _RECIPES_AT:
-        workload = "recipes"
+    workload = workload or _RECIPES.get(seed % 16)
     rng, links = random.Random(f"{seed}/plan"), random.Random(f"{seed}/plan/links")
     election_timeout = rng.choice((0.15, 0.3, 0.5, 1.0))
     snapshots = rng.random() < 0.6
@@ -199,7 +198,7 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
     )
     faults = _draw_faults(parameters, rng) + _draw_losses(parameters, random.Random(f"{seed}/plan/data"))
     faults = tuple(sorted(faults, key=lambda fault: fault.at))
-    if workload == "recipes":
+    if workload in _RECIPES.values():
         # Mutual exclusion depends on accurate clock rates.
         faults = tuple(fault for fault in faults if fault.kind not in ("drift", "jump"))
         procedures = random.Random(f"{seed}/plan/procedures").choices(PROCEDURES, (1, 1, 2, 1), k=3)

@@ -54,10 +54,10 @@ def _etcd() -> Workload:
     return EtcdWorkload()
 
 
-def _recipes() -> Workload:
+def _recipes(*, named: bool = False) -> Workload:
     from oarlock.sim.workloads.recipes.workload import RecipesWorkload
 
-    return RecipesWorkload()
+    return RecipesWorkload(named=named)
 
 
 WORKLOADS: dict[str, Callable[[], Workload]] = {
@@ -65,6 +65,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "etcd": _etcd,
     "sessions": SessionsWorkload,
     "recipes": _recipes,
+    "named": lambda: _recipes(named=True),
 }
 """The `kv` and `etcd` workloads need LMDB, so they are imported lazily: `storm` must work without LMDB."""
 
@@ -275,7 +276,7 @@ class Simulation:
         from oarlock.sim.workloads.recipes.workload import RecipesWorkload
 
         if not isinstance(self._workload, RecipesWorkload):
-            raise UsageError("only a plan with the workload `recipes` can have procedures")
+            raise UsageError("only a plan with the workload `recipes` or `named` can have procedures")
         procedures = Procedures(cluster, self._fail, self._run_until, self._demand)
         procedures.carry_out(self.plan.procedures, self._workload, self._task)
         self._demand(lambda: self._working == 0, lambda: f"{self._working} clients do not end")

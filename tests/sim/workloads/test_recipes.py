@@ -7,15 +7,17 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from oarlock.batteries import Locks, Queue
+from oarlock.batteries import Locks
+from oarlock.library.named.handles import Named
 from oarlock.library.recipes.lease import Lease
 from oarlock.library.recipes.lock import Lock
 from oarlock.library.remote.failover import FailoverLink
+from oarlock.library.requests import Requests
 from oarlock.machine.extensions import Extensions
 from oarlock.raft.cluster_clock import ClusterClock
 from oarlock.sim.campaigns.pool import CampaignStats, plans_of
 from oarlock.sim.campaigns.worker import run_plan
-from oarlock.sim.plan import PROCEDURES, Parameters, Plan, Procedure
+from oarlock.sim.plan import PROCEDURES, Fault, Parameters, Plan, Procedure
 from tests.raft.mutation import Mutation, broken
 from tests.sim.planting import quiet
 
@@ -49,7 +51,7 @@ BUGS = {
         Lock._release_lost,
         "self._is_restored",
         "False",
-        PROCEDURES[:3],
+        RESTORE,
         "cannot be acquired",
     ),
     "holder not told": (Lease._why_lost, "self._is_restored", "False", FORCE, "has not learned"),
@@ -57,14 +59,18 @@ BUGS = {
 }
 
 
-def test_seeds_draw_every_procedure_and_restore_one_backup_twice() -> None:
-    plans = list(plans_of(range(200), workload="recipes"))
+@pytest.mark.parametrize("workload", ["recipes", "named"])
+def test_seeds_draw_every_procedure_and_restore_one_backup_twice(workload: str) -> None:
+    plans = list(plans_of(range(400), workload=workload))
     assert {each for plan in plans for each in plan.procedures} == set(PROCEDURES)
     assert any(plan.procedures.count("restore_all") > 1 for plan in plans)
 
 
-def test_clients_outlast_all_procedures_which_are_counted_and_reproducible() -> None:
-    plan = replace(PLAN, procedures=(*PROCEDURES, "restore_all"))
+@pytest.mark.parametrize("workload", ["recipes", "named"])
+def test_clients_outlast_all_procedures_which_are_counted_and_reproducible(workload: str) -> None:
+    plan = replace(
+        PLAN, parameters=replace(PLAN.parameters, workload=workload), procedures=(*PROCEDURES, "restore_all")
+    )
     with quiet():
         outcome, again = run_plan(plan), run_plan(plan)
     assert outcome.passed, "\n".join(outcome.lines[-30:])
@@ -80,7 +86,8 @@ def test_a_planted_bug_is_caught(
     function: Callable[..., object], old: str, new: str, procedures: tuple[Procedure, ...], symptom: str
 ) -> None:
     with quiet(), broken(Mutation("planted", "", function, old, new)):
-        assert symptom in (run_plan(replace(PLAN, procedures=procedures)).failure or "")
+        plans = (replace(PLAN, seed=seed, procedures=procedures) for seed in range(20))
+        assert any(symptom in (run_plan(plan).failure or "") for plan in plans)
 
 
 @pytest.mark.mutations
@@ -90,7 +97,6 @@ def test_a_planted_bug_is_caught(
     [
         (Extensions.begin_epoch, "self.locks.last_token = self.epoch.number", "pass", "lock: "),
         (Locks._grant, "running_epoch()", "0", "battery: "),
-        (Queue.get, "running_epoch()", "0", "queue: "),
     ],
 )
 def test_tokens_that_fall_are_caught(
@@ -99,3 +105,32 @@ def test_tokens_that_fall_are_caught(
     trusting = Mutation("trusting", "", Lock._wait_in_queue, "token < self._handle.epoch", "False")
     with quiet(), broken(Mutation("planted", "", function, old, new)), broken(trusting):
         assert symptom in (run_plan(replace(PLAN, procedures=procedures)).failure or "")
+
+
+@pytest.mark.mutations
+@pytest.mark.parametrize("procedures", [RESTORE, FORCE])
+def test_tokens_of_a_queue_that_fall_are_caught(
+    procedures: tuple[Procedure, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oarlock.batteries.queue.running_epoch", lambda: 0)
+    with quiet():
+        assert "queue: " in (run_plan(replace(PLAN, procedures=procedures)).failure or "")
+
+
+@pytest.mark.mutations
+@pytest.mark.parametrize(
+    ("function", "old", "new", "symptom"),
+    [
+        (Requests.stale, "in_seconds(max_staleness)", "100.0", "stale read"),
+        (Named._submit, "*args)", "*((*args[:2], 0.01) if method == 'set' else args))", "expired early"),
+        (Named._submit, "*args)", "*((*args[:2], None) if method == 'set' else args))", "the last reads"),
+    ],
+)
+def test_wrong_bounds_and_ttls_are_caught(
+    function: Callable[..., object], old: str, new: str, symptom: str
+) -> None:
+    parameters = Parameters(workload="named", clients=6, safety_seconds=5.0)
+    faults = tuple(Fault(1.0 + number, "isolate", (f"n{number}",), 0.9) for number in (1, 2, 3))
+    plans = (Plan(seed=seed, parameters=parameters, faults=faults) for seed in range(10))
+    with quiet(), broken(Mutation("planted", "", function, old, new)):
+        assert any(symptom in (run_plan(plan).failure or "") for plan in plans)

@@ -23,7 +23,7 @@ class Operation(msgspec.Struct, omit_defaults=True):
 
     id: str
     """The unique ID of the operation. A `put` also uses the ID as the item that it enqueues."""
-    kind: Literal["add", "read", "lock", "battery", "semaphore", "put", "put_later", "take"]
+    kind: Literal["add", "read", "stale", "lock", "battery", "semaphore", "put", "put_later", "take"]
     called: float
     returned: float | None = None
     failed: bool = False
@@ -37,12 +37,19 @@ class Operation(msgspec.Struct, omit_defaults=True):
     finishing: bool = False
     """Whether the worker has started to acknowledge its job."""
     finished: bool = False
+    staleness: float = 0.0
+    """The bound of a stale read, in seconds."""
+
+    @property
+    def client(self) -> str:
+        return self.id.rpartition("-")[0]
 
 
 def problems(history: Sequence[Operation]) -> Iterator[str]:
     """Yield the violations in a history, which must end by draining the queue and reading the counter."""
     completed = _completed(history)
     yield from _counter(completed["add"], completed["read"], [each for each in history if each.kind == "add"])
+    yield from _stale(completed["add"], completed["stale"])
     yield from fencing_problems(history)
     yield from _queue([each for each in history if each.kind.startswith("put")], completed["take"])
 
@@ -86,6 +93,15 @@ def _counter(adds: list[Operation], reads: list[Operation], attempted: list[Oper
         missing = each.result - explained
         if missing > len(unknown) or (missing > 0 and unknown[missing - 1] > (each.returned or 0.0)):
             yield f"counter: {each.id} saw {each.result}, so an addition was doubled"
+
+
+def _stale(adds: list[Operation], reads: list[Operation]) -> Iterator[str]:
+    """A stale read includes its client's own additions, and all that are older than its bound."""
+    for read in reads:
+        for add in (each for each in adds if each.result > read.result):
+            age = read.called - (add.returned or 0.0)
+            if age > (0.0 if add.client == read.client else read.staleness):
+                yield f"stale read: {read.id}, bound {read.staleness} s, misses {add.id} after {age:.3f} s"
 
 
 def _exclusion(name: str, holds: list[Operation], permits: int) -> Iterator[str]:

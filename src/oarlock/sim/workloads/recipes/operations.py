@@ -8,25 +8,18 @@ from contextlib import suppress
 from random import Random
 from typing import Any
 
-from oarlock.batteries import Counter, Dict, Locks, Parts, Queue
 from oarlock.errors import CommandFailed, LockLost, RequestError
 from oarlock.library.handle import ClusterHandle
 from oarlock.library.recipes.lease import Lease
+from oarlock.library.remote.client import Cluster
 from oarlock.sim.workloads.recipes.history import PERMITS, Operation
+from oarlock.sim.workloads.recipes.targets import OnNames, OnParts
 
 _KINDS: tuple[Any, ...] = (*["add", "read", "lock", "semaphore", "take"] * 2, "battery", "put", "put_later")
+_STALENESS = (0.05, 0.3, 1.0)
+_ROUNDING_SECONDS = 0.002
 _FAILURES = 0.15
 """The share of jobs whose handler raises."""
-
-
-class Workshop(Parts):
-    """The state machine of the workload."""
-
-    def __init__(self) -> None:
-        self.counter = Counter[str]()
-        self.jobs = Queue[str]()
-        self.locks = Locks()
-        self.cache = Dict[str, int]()
 
 
 class _HandlerFailed(Exception):
@@ -44,7 +37,7 @@ class Operations:
 
     def __init__(
         self,
-        handle: ClusterHandle[Workshop],
+        handle: ClusterHandle[Any],
         name: str,
         random: Random,
         clock: Callable[[], float],
@@ -61,7 +54,7 @@ class Operations:
         self._ttl = ttl
         self._hold = hold
         self._count = 0
-        self._jobs = handle.part(handle.machine.jobs)
+        self._target = OnNames(handle) if isinstance(handle, Cluster) else OnParts(handle)
 
     async def perform(self, kind: Any = None) -> bool:
         """Perform one operation, by default a random one, and return whether it has completed."""
@@ -82,32 +75,33 @@ class Operations:
         return operation.returned is not None
 
     async def finish(self) -> None:
-        """Drain the queue and read the counter, after all other clients have stopped."""
+        """Drain the queue, let all keys expire and read the counter, after all other clients have stopped."""
         while True:
             with suppress(RequestError):
-                if not await self._jobs.query(Queue.size) and await self.perform("read"):
+                if await self._target.is_drained() and await self.perform("read"):
                     return
                 await self.perform("take")
             await asyncio.sleep(0.001)
 
     def lock(self, kind: str, name: str, ttl: float, timeout: float | None) -> Lease:
         """Return a lock of one of the kinds in `PERMITS`."""
-        handle = self._handle
         if kind == "battery":
-            return handle.part(handle.machine.locks).lock(name, ttl=ttl, timeout=timeout)
-        return handle.semaphore(f"{kind} {name}", PERMITS[kind], ttl=ttl, timeout=timeout)
+            return self._target.locks.lock(name, ttl=ttl, timeout=timeout)
+        return self._handle.semaphore(f"{kind} {name}", PERMITS[kind], ttl=ttl, timeout=timeout)
 
     async def _perform(self, operation: Operation) -> None:
-        handle, machine, ttl, random = self._handle, self._handle.machine, self._ttl, self._random
-        counter = handle.part(machine.counter)
+        target, ttl, random = self._target, self._ttl, self._random
         if operation.kind == "add":
-            self._returned(operation, await counter.submit(Counter.add, "total"))
+            self._returned(operation, await target.add())
             if random.random() < 0.3:
-                await handle.part(machine.cache).submit(Dict.set, random.choice("ab"), 1, self._hold * 5)
+                await self._check_expiry(operation.id, self._hold * 5)
+        elif operation.kind == "stale":
+            operation.staleness = random.choice(_STALENESS)
+            self._returned(operation, await target.total(operation.staleness))
         elif operation.kind == "read" and random.random() < 0.5:
-            self._returned(operation, await counter.query(Counter.get, "total"))
+            self._returned(operation, await target.total())
         elif operation.kind == "read":
-            watch = counter.watch(Counter.get, "total")
+            watch = target.watch()
             with suppress(TimeoutError):
                 async with asyncio.timeout(ttl):
                     self._returned(operation, await anext(watch))
@@ -115,10 +109,10 @@ class Operations:
                     if (value := await anext(watch)) <= operation.result:
                         raise AssertionError(f"a watch went back from {operation.result} to {value}")
         elif operation.kind in ("put", "put_later"):
-            await self._jobs.submit(Queue.put, operation.id, self._hold * (operation.kind == "put_later"))
+            await target.put(operation.id, self._hold * (operation.kind == "put_later"))
             self._returned(operation, 0)
         elif operation.kind == "take":
-            async with self._jobs.take(
+            async with target.jobs.take(
                 ttl=ttl, timeout=self._hold * 5, attempts=None, retry_delay=0.01
             ) as job:
                 operation.item, operation.attempt = job.item, job.attempt
@@ -131,6 +125,14 @@ class Operations:
         else:
             async with self.lock(operation.kind, operation.kind, ttl, 2 * ttl) as lock:
                 await self._use(operation, lock)
+
+    async def _check_expiry(self, key: str, ttl: float) -> None:
+        """Set a key with a TTL, and check that it does not expire early."""
+        earliest = self._clock() + ttl - _ROUNDING_SECONDS
+        await self._target.remember(key, ttl)
+        await asyncio.sleep(self._random.uniform(0.0, ttl))
+        if await self._target.recall(key) is None and self._clock() < earliest:
+            raise AssertionError(f"the key {key} has expired early")
 
     def _returned(self, operation: Operation, result: int) -> None:
         operation.returned, operation.result = self._clock(), result

@@ -12,11 +12,13 @@ from typing import Any
 from oarlock.library.member.features import Restored
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
+from oarlock.library.named.structures import Structures
+from oarlock.library.remote.client import Cluster as NamedClient
 from oarlock.library.remote.client import RemoteAccess, RemoteClient
 from oarlock.library.remote.failover import Endpoints
 from oarlock.library.remote.link import Channel
 from oarlock.library.security import ServeSettings
-from oarlock.machine import Machine, MachineAdapter
+from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.node.source import SOURCE, read_source
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
@@ -26,14 +28,16 @@ from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.network import ENDED_PORT
 from oarlock.sim.workloads.recipes.history import Operation, problems
-from oarlock.sim.workloads.recipes.operations import Operations, Workshop
+from oarlock.sim.workloads.recipes.operations import Operations
 from oarlock.sim.workloads.recipes.streams import Stream
+from oarlock.sim.workloads.recipes.targets import Workshop
 from oarlock.sim.workloads.workload import CLIENTS, Client, MemberResponse
 from oarlock.tls import Certificates
 from oarlock.transport import Address
 
 _COMPARE_EVERY = 16
 """Number of entries between comparisons of the members' states. Frequent comparisons are too slow."""
+_STALE_READ_SECONDS = 0.1
 _STALLS = 0.03
 """The share of operations during which a client is cut off, often for longer than its leases last."""
 
@@ -58,9 +62,14 @@ class RecipesWorkload:
     """Simulated remote clients that use locks, queues and watches, and the checks of their history.
 
     Implements `oarlock.sim.workloads.workload.Workload`.
+
+    Args:
+        named: Use the named structures of a ready member, instead of a class with batteries.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, named: bool = False) -> None:
+        self._machine: Callable[[], StateMachine] = Structures if named else Workshop
+        self._handle: type[RemoteClient[Any]] = NamedClient if named else RemoteClient
         self.history: dict[str, Operation] = {}
         self._services: dict[str, RemoteService] = {}
         self._streams: list[Stream] = []
@@ -70,7 +79,7 @@ class RecipesWorkload:
     # ---- Members
 
     def make_machine(self, directory: Path) -> Machine:
-        return MachineAdapter(Workshop())
+        return MachineAdapter(self._machine())
 
     def member_started(self, member: SimMember) -> None:
         watched: Any = member.machine
@@ -103,6 +112,16 @@ class RecipesWorkload:
 
     async def client(self, client: Client) -> None:
         handle, operations = self.connect(client)
+        await asyncio.gather(self._work(client, operations), self._read_stale(client, operations))
+        await handle.close()
+
+    async def _read_stale(self, client: Client, operations: Operations) -> None:
+        """Keep reading, also while the client is cut off and its other calls hang."""
+        while not client.stopping:
+            await asyncio.sleep(client.random.expovariate(1 / _STALE_READ_SECONDS))
+            await operations.perform("stale")
+
+    async def _work(self, client: Client, operations: Operations) -> None:
         while not client.stopping:
             await client.think()
             if client.random.random() < _STALLS and client.now < client.parameters.safety_seconds:
@@ -111,7 +130,6 @@ class RecipesWorkload:
             call = client.recorder.call(client.number, None, "recipe", (), client.now)
             if await operations.perform():
                 client.recorder.returned(call, None, client.now)
-        await handle.close()
 
     async def final(self, client: Client) -> None:
         handle, operations = self.connect(client)
@@ -125,14 +143,14 @@ class RecipesWorkload:
         client.log("fault", f"is cut off for {seconds:.2f} s")
         self._stalled_until[client.number] = client.now + seconds
 
-    def connect(self, client: Client) -> tuple[RemoteClient[Workshop], Operations]:
+    def connect(self, client: Client) -> tuple[RemoteClient[Any], Operations]:
         client.cluster.network.host(CLIENTS).ports[ENDED_PORT] = self._on_exit
         urls = [str(_address(name)) for name in client.cluster.members]
         endpoints = Endpoints(urls, Certificates(), "", partial(self._dial, client), client.random)
-        machine, name, timeout = Workshop(), f"c{client.number}", client.parameters.request_timeout
+        machine, name, timeout = self._machine(), f"c{client.number}", client.parameters.request_timeout
         access, numbers = _SimulatedAccess(MachineAdapter(machine), endpoints, timeout), count()
         access.new_owner = lambda: f"{name}/{next(numbers)}"
-        handle = RemoteClient(access, machine, timeout)
+        handle = self._handle(access, machine, timeout)
 
         def record(operation: Operation) -> None:
             self.history[operation.id] = operation
