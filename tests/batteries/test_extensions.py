@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from random import Random
 from typing import Any
 
 import msgspec
@@ -214,3 +215,18 @@ def test_a_stored_snapshot_of_format_3_still_opens() -> None:
     )
     apply(adapter, 12)
     assert cache.copy() == {"kept": 1}
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_skipping_the_search_for_expired_holders_changes_no_result(seed: int) -> None:
+    random, quick, thorough = Random(seed), LockTable(), LockTable()
+    for step in range(1500):
+        name, owner, ttl = random.choice("abc"), str(random.randrange(8)), random.choice((0.5, 2.0, 9.0))
+        method, *more = random.choice(
+            [("acquire", ttl, True, 3)] * 2 + [("renew", ttl), ("release",), ("turn",)]
+        )
+        thorough.load(thorough.last_token, thorough.semaphores)
+        with querying_at(step / 10):
+            assert getattr(quick, method)(name, owner, *more) == getattr(thorough, method)(name, owner, *more)
+        assert quick.semaphores == thorough.semaphores
+        assert quick._safe_until.keys() <= quick.semaphores.keys()

@@ -197,7 +197,7 @@ class Extensions(StateMachine):
         """Restore the locks and TTLs from a snapshot, after the state machine itself has been restored."""
         stored = stored or StoredExtensions(0, {}, {}, 0)
         self.level, self.epoch = stored.level, stored.epoch
-        self.locks.last_token, self.locks.semaphores = stored.last_token, stored.semaphores
+        self.locks.load(stored.last_token, stored.semaphores)
         self.deadlines.clear()
         for prefix, (keys, times) in stored.deadlines.items():
             if (battery := self._find(prefix)) is not None:  # unless the part is retired

@@ -7,8 +7,9 @@ lease when it is granted a permit, so a handover takes one log entry.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 import msgspec
@@ -66,6 +67,13 @@ class LockTable(StateMachine):
     def __init__(self) -> None:
         self.last_token = 0
         self.semaphores: dict[str, Semaphore] = {}
+        self._safe_until: dict[str, float] = {}
+        """For some semaphores, a time before which no holder expires. It is not part of the state."""
+        self._affected: list[str] = []
+        """The owners that the latest command has granted or expired."""
+
+    def load(self, last_token: int, semaphores: dict[str, Semaphore]) -> None:
+        self.last_token, self.semaphores, self._safe_until = last_token, semaphores, {}
 
     @command
     @topics(lock_topics)
@@ -78,6 +86,7 @@ class LockTable(StateMachine):
         if not 0 < permits <= OWNERS_MAX or max(len(name), len(owner)) > NAME_MAX:
             raise UsageError(f"a lock has 1 to {OWNERS_MAX:,} permits, and a name of {NAME_MAX} characters")
         semaphore = self._current(name) or self._create(name, permits)
+        self._note(name, until)
         if permits != semaphore.permits:
             raise UsageError(f"{name!r:.50} is in use with {semaphore.permits} permits, not {permits}")
         if (grant := semaphore.holders.get(owner)) is not None:
@@ -109,6 +118,7 @@ class LockTable(StateMachine):
             or semaphore.holders[owner].token < running_epoch()
         ):
             return False
+        self._note(name, until)
         semaphore.holders[owner] = Grant(semaphore.holders[owner].token, until)
         return True
 
@@ -143,8 +153,9 @@ class LockTable(StateMachine):
         if owner not in semaphore.waiters:
             return None
         first = next((each for each, end in semaphore.waiters.items() if not has_passed(end)), None)
-        expired = first == owner and any(has_passed(each.until) for each in semaphore.holders.values())
-        return None if expired else WAITING
+        if first != owner or not has_passed(self._safe_until.get(name, 0.0)):
+            return WAITING
+        return None if any(has_passed(each.until) for each in semaphore.holders.values()) else WAITING
 
     @query
     @topic("name")
@@ -169,17 +180,22 @@ class LockTable(StateMachine):
         return name in self.semaphores and bool(self.semaphores[name].waiters)
 
     def next_in_line(self, name: str) -> list[str]:
-        """Return the owners whose status (see `turn`) another owner's command can change."""
+        """Return the owners whose status (see `turn`) the latest command may have changed."""
         semaphore = self.semaphores.get(name)
-        return [] if semaphore is None else [*semaphore.holders, *islice(semaphore.waiters, 1)]
+        return [] if semaphore is None else [*self._affected, *islice(semaphore.waiters, 1)]
 
     def _current(self, name: str) -> Semaphore | None:
         """Expire holders, grant the free permits in order, and return the semaphore if it is still in use."""
-        semaphore, time = self.semaphores.get(name), now()
+        semaphore, time, self._affected = self.semaphores.get(name), now(), []
         if semaphore is None:
             return None
-        for owner in [owner for owner, grant in semaphore.holders.items() if grant.until <= time]:
-            del semaphore.holders[owner]
+        if time >= self._safe_until.get(name, 0.0):
+            self._affected += [owner for owner, grant in semaphore.holders.items() if grant.until <= time]
+            for owner in self._affected:
+                del semaphore.holders[owner]
+            self._safe_until[name] = min(
+                (each.until for each in semaphore.holders.values()), default=math.inf
+            )
         while semaphore.waiters:
             owner, until = next(iter(semaphore.waiters.items()))
             if until > time and len(semaphore.holders) >= semaphore.permits:
@@ -187,9 +203,15 @@ class LockTable(StateMachine):
             del semaphore.waiters[owner]
             if until > time:
                 self._grant(semaphore, owner, until)
+                self._note(name, until)
+                self._affected.append(owner)
         if not semaphore.holders:
-            del self.semaphores[name]
+            del self.semaphores[name], self._safe_until[name]
         return self.semaphores.get(name)
+
+    def _note(self, name: str, until: float) -> None:
+        if until < self._safe_until.get(name, 0.0):
+            self._safe_until[name] = until
 
     def _grant(self, semaphore: Semaphore, owner: str, until: float) -> int:
         self.last_token += 1
@@ -200,9 +222,11 @@ class LockTable(StateMachine):
         # Check two semaphores for each new one, so that those of crashed owners cannot accumulate.
         for oldest in list(islice(self.semaphores, 2)):
             semaphore = self.semaphores.pop(oldest)
-            ends = (*(grant.until for grant in semaphore.holders.values()), *semaphore.waiters.values())
-            if max(ends) > now():
+            ends = chain((grant.until for grant in semaphore.holders.values()), semaphore.waiters.values())
+            if any(map(now().__lt__, ends)):
                 self.semaphores[oldest] = semaphore
+            else:
+                self._safe_until.pop(oldest, None)
         if len(self.semaphores) >= LOCKS_MAX:
             raise UsageError(f"{LOCKS_MAX:,} locks are in use: try again later")
         self.semaphores[name] = Semaphore(permits, {}, {})
