@@ -59,8 +59,9 @@ check: lint ## Lint, types (of the guides' programs, too), layering.
 package: $(READY) ## Build the package, install it elsewhere, and try it.
 	$(BIN)/python scripts/check_package.py
 
-bench: $(READY) ## Compare with the newest available etcd, under etcd's own load generator.
+bench: $(READY) ## Compare with the newest available etcd, under etcd's own load generator, and with Redis.
 	$(BIN)/python benchmarks/against_etcd.py
+	$(BIN)/python benchmarks/against_redis.py
 
 sim: $(READY) ## Simulate for two minutes: new seeds, every fault; failures are stored in sim-failures.
 	$(BIN)/oarlock sim run --seconds 120 --keep-going

@@ -27,7 +27,7 @@ from harness import peers
 from harness.debian import run
 from harness.generator import Requests
 from harness.loads import LOADS, WARM_UP, Load
-from harness.report import machine, print_table, ratio, rounded, warn_if_unoptimized
+from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
 from harness.systems import System, Target, checkout, etcd_program, executable, in_checkout, in_turn, running
 
 from oarlock.errors import OarlockError
@@ -89,18 +89,20 @@ class Comparison:
         assert self.generator
         return await load.work.send(self.generator, target, self.scale)
 
-    def median(self, load: Load, system: str, figure: str) -> float | None:
-        """Return the median of a figure. For etcd, use the configuration with the higher rate."""
-        if system == ETCD and self.tuned_etcd_wins(load):
-            system = TUNED_ETCD
-        return self._median(load, system, figure)
+    def rounds(self, load: Load, system: str, figure: str) -> list[float]:
+        """Return a figure of each round. For etcd, use the configuration with the higher rate."""
+        return self._rounds(
+            load, TUNED_ETCD if system == ETCD and self.tuned_etcd_wins(load) else system, figure
+        )
 
     def tuned_etcd_wins(self, load: Load) -> bool:
-        return (self._median(load, TUNED_ETCD, "rate") or 0) > (self._median(load, ETCD, "rate") or 0)
+        tuned, plain = (
+            statistics.median(self._rounds(load, each, "rate") or [0]) for each in (TUNED_ETCD, ETCD)
+        )
+        return tuned > plain
 
-    def _median(self, load: Load, system: str, figure: str) -> float | None:
-        values = [figures[figure] for figures in self.results[load.name].get(system, ()) if figure in figures]
-        return statistics.median(values) if values else None
+    def _rounds(self, load: Load, system: str, figure: str) -> list[float]:
+        return [figures[figure] for figures in self.results[load.name].get(system, ()) if figure in figures]
 
 
 def show(comparison: Comparison, loads: Sequence[Load]) -> None:
@@ -109,9 +111,13 @@ def show(comparison: Comparison, loads: Sequence[Load]) -> None:
     columns = [*names, *(f"{name} / {names[-1]}" for name in names[:-1])]
 
     def row(load: Load, figure: str, title: str, unit: str) -> list[str]:
-        values = [comparison.median(load, name, figure) for name in names]
-        ratios = (ratio(value, values[-1]) for value in values[:-1])
-        return [title, *(rounded(value, unit) for value in values), *ratios]
+        values = [comparison.rounds(load, name, figure) for name in names]
+        ratios = (ratio_of_rounds(value, values[-1]) for value in values[:-1])
+        return [
+            title,
+            *(rounded(statistics.median(value) if value else None, unit) for value in values),
+            *ratios,
+        ]
 
     for heading, figure, unit in (
         ("rate", "rate", "/s"),

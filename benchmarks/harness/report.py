@@ -8,6 +8,7 @@ import sys
 import sysconfig
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from statistics import median
 
 MISSING = "n/a"
 
@@ -22,6 +23,15 @@ def rounded(value: float | None, unit: str = "") -> str:
 
 def ratio(ours: float | None, theirs: float | None) -> str:
     return f"{ours / theirs:.2f}" if ours is not None and theirs else MISSING
+
+
+def ratio_of_rounds(ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """Return the ratio of the medians, and call it level if the rounds fall on both sides."""
+    if not (ours and theirs):
+        return MISSING
+    sides = {one > other for one, other in zip(ours, theirs, strict=False)}
+    text = ratio(median(ours), median(theirs))
+    return f"level ({text})" if len(sides) > 1 else text
 
 
 def print_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
