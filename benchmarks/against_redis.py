@@ -27,7 +27,7 @@ from harness import peers
 from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
 from harness.systems import checkout, in_checkout, in_turn
 
-from oarlock.server.processes import HOST, OARLOCK, PortReservation
+from oarlock.server.processes import HOST, PortReservation
 from oarlock.tls.authority import Authority
 
 CLIENTS = (sys.executable, str(Path(__file__).parent / "harness/remote_loads.py"))
@@ -57,9 +57,7 @@ class Servers:
         self.pids: list[int] = []
 
     def spawn(self, *command: Any) -> None:
-        process = subprocess.Popen(
-            list(map(str, command)), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        )
+        process = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL)
         self.stack.callback(process.wait)
         self.stack.callback(process.kill)
         self.pids.append(process.pid)
@@ -69,18 +67,24 @@ class Servers:
         urls = {name: f"{scheme}://{HOST}:{self.ports.take()}" for name in "abc"}
         cluster = ",".join(f"{name}={scheme}://{HOST}:{self.ports.take()}" for name in urls)
         self.clients, self.target = in_checkout(source, CLIENTS), ",".join(urls.values())
-        if self.tls:
-            pem = {
-                "tls": "".join(Path(each).read_text() for each in self.tls.files),
-                "client_tokens": [token],
-            }
-            authority = Path(self.tls.trusted_ca_file).read_text()
-            self.target = self.toml("client", endpoints=list(urls.values()), token=token, tls=authority)
+        if is_ready(source):
+            files = (self.tls or Authority(self.directory / "unused").issue("server")).files
+            texts = [Path(each).read_text() for each in files]
+            pem = {"tls": "".join(texts), "client_tokens": [token], "admin_tokens": ["a" * 32]}
+            self.target = self.toml("client", endpoints=list(urls.values()), token=token, tls=texts[-1])
         for name, url in urls.items():
             data = str(self.directory / name)
             if is_ready(source):
                 file = self.toml(name, name=name, data_dir=data, initial_cluster=cluster, serve=url, **pem)
-                self.spawn(*in_checkout(source, OARLOCK), "replica", "serve", "--config", file)
+                self.spawn(
+                    *in_checkout(source, (sys.executable, "-m", "oarlock")),
+                    "replica",
+                    "serve",
+                    "--config",
+                    file,
+                    "--log-level",
+                    "error",
+                )
             else:
                 self.spawn(*self.clients, "member", json.dumps([name, data, cluster, url]))
         return self

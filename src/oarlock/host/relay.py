@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from types import coroutine
 from typing import Any, TypeVar
 
 from oarlock.host.loop_affinity import running_loop
@@ -47,6 +48,8 @@ class _Route(threading.local):
     """The mailboxes from this thread's loop to the other loop, and back."""
 
     mailboxes: tuple[_Mailbox, _Mailbox] | None = None
+    blocks = False
+    """Whether this thread calls `run_inline`."""
 
 
 _route = _Route()
@@ -54,6 +57,8 @@ _route = _Route()
 
 async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitable[R]]) -> R:
     """Run an asynchronous function on `loop`, from any loop. Calls and cancellations keep their order."""
+    if _route.blocks and asyncio._get_running_loop() is None:
+        return await _yield(function)
     here = running_loop()
     if here is loop:
         return await function()
@@ -82,6 +87,24 @@ async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitabl
         raise
 
 
+def run_inline(call: Awaitable[R], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:
+    """Run a coroutine that only awaits `relay` in a thread without a loop. `wait` does the relaying."""
+    steps, value, _route.blocks = call.__await__(), None, True
+    try:
+        while True:
+            value = wait(steps.send(value))
+    except StopIteration as done:
+        result: R = done.value
+        return result
+    finally:
+        steps.close()
+
+
 def _settle(future: asyncio.Future[Any], settle: Callable[[Any], None], outcome: object) -> None:
     if not future.done():
         settle(outcome)
+
+
+@coroutine
+def _yield(function: Callable[[], Awaitable[R]]) -> Generator[Callable[[], Awaitable[R]], R, R]:
+    return (yield function)

@@ -138,7 +138,12 @@ class CrossThreadCall(Generic[R]):
         self._task.add_done_callback(self._end)
 
     async def _run(self) -> R:
-        return await self._function()
+        self._result = await self._function()
+        if self._task is not None:  # finishing here saves an iteration of the loop
+            self._task.remove_done_callback(self._end)
+        self._task, self._done = None, True
+        self._notify(self._pending.release)
+        return self._result
 
     def _end(self, task: asyncio.Task[R]) -> None:
         if self._done:

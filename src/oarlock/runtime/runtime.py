@@ -711,6 +711,11 @@ class Runtime:
         return self.raft.applied_index
 
     @property
+    def staleness(self) -> float:
+        """The local state includes everything that was committed more than this many seconds ago."""
+        return self._clock() - self._reads.fresh_at
+
+    @property
     def cluster_time(self) -> int:
         """The cluster time in milliseconds: roughly the timestamp of the next command."""
         return self.raft.clock.read(self._clock())

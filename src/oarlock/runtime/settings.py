@@ -22,7 +22,7 @@ The fixed overhead of one message, including the disk write and the reply, is ab
 fifty entries.
 """
 UNWATCHED_INTERVAL = 0.025
-"""The value that the server uses for `Config.unwatched_interval`."""
+"""The value that members with network clients use for `Config.unwatched_interval`."""
 CLOCK_INTERVAL = 10.0
 """The value that the library uses for `Config.clock_interval`."""
 SERVER_CLOCK_INTERVAL = 60.0

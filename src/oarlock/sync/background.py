@@ -12,6 +12,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.host.background import background_loop, post
+from oarlock.host.relay import run_inline
 from oarlock.host.threads import CrossThreadCall
 
 A = TypeVar("A")
@@ -76,6 +77,16 @@ def wait(ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = 
         call.cancel()
         raise
     return call.result()
+
+
+def drive(ask: Callable[[], Awaitable[R]], instead: str, timeout: float) -> R:
+    """Like `wait`, for a function that only awaits `relay`. The rest of it runs in the calling thread.
+
+    A call that needs no request, such as a cached read, then never leaves this thread.
+    """
+    if asyncio._get_running_loop() is not None:
+        return wait(ask, instead, timeout)
+    return run_inline(ask(), lambda function: wait(function, instead, timeout))
 
 
 class Synchronous(Protocol[A_co]):

@@ -15,7 +15,7 @@ from oarlock.library.session import Session as AsyncSession
 from oarlock.library.session import SessionPart as AsyncSessionPart
 from oarlock.library.session import TakesBytes
 from oarlock.machine import Machine, StateMachine
-from oarlock.sync.background import wait, waits
+from oarlock.sync.background import drive, wait, waits
 from oarlock.sync.changes import StateChanges
 from oarlock.sync.held import OnLost
 from oarlock.sync.recipes import INSTEAD, Job, QueryWatch, ReplicaLock
@@ -80,7 +80,8 @@ class Requests(Generic[M]):
 
     def query(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read the state linearizably: the result includes every command acknowledged before this call."""
-        return wait(lambda: self._requests.query(query, *args, **kwargs), INSTEAD, self._timeout)
+        run = drive if self._requests._max_staleness and self._requests._access.loop() else wait
+        return run(lambda: self._requests.query(query, *args, **kwargs), INSTEAD, self._timeout)
 
     @overload
     def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...

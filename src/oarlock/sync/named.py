@@ -8,7 +8,7 @@ from typing import Any, TypeVar, overload
 from oarlock.library.durations import Duration
 from oarlock.library.named.handles import Blocking, CounterCalls, DictCalls, Named, QueueCalls, SetCalls
 from oarlock.library.named.structures import StructureInfo, Structures
-from oarlock.sync.background import wait
+from oarlock.sync.background import drive, wait
 from oarlock.sync.handle import Requests
 from oarlock.sync.held import OnLost
 from oarlock.sync.recipes import INSTEAD, Job, QueryWatch
@@ -19,7 +19,7 @@ V = TypeVar("V")
 
 class _Blocks(Named, Blocking):
     def _block(self, call: Callable[[], Awaitable[R]]) -> R:
-        return wait(call, INSTEAD, self._requests.timeout)
+        return (drive if self._requests._max_staleness else wait)(call, INSTEAD, self._requests.timeout)
 
 
 class NamedDict(DictCalls[V], _Blocks):

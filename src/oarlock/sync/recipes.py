@@ -43,6 +43,7 @@ class _HeldLease(Held, Generic[L]):
     def __init__(self, lease: L, on_lost: OnLost | None) -> None:
         super().__init__(timeout=None, on_lost=on_lost)  # the lease has the timeout
         self._lease = lease
+        lease._shield = lambda release: release  # the lease has a task of its own
         self._check_failed = False
 
     @property

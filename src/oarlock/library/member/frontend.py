@@ -47,6 +47,7 @@ class Frontend:
         self.waits = Waits(self.reads)
         self.proposer = Proposer(runtime, machine, self.waits)
         self.features = Features(runtime, machine, rollout, restored)
+        runtime.is_watched = lambda: bool(self.waits or self.reads.watchers)
         self._rollout = rollout
         self._loop = asyncio.get_running_loop()
         self._prepared = asyncio.Event()

@@ -248,7 +248,7 @@ class RemoteService(Service):
         frontend = self.frontend
         # Clients stay through an ordinary election, instead of all reconnecting at once.
         timeout = max(HEARTBEAT_SECONDS, 3 * frontend.runtime.raft.config.election_timeout)
-        history_id = 0
+        history_id = leader_id = 0
         while True:
             try:
                 await frontend.reads.barrier(timeout)
@@ -256,8 +256,12 @@ class RemoteService(Service):
                 problem = ""
             except RequestError as error:
                 problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)
-            if (found := (problem, logged_id(frontend.runtime.raft))) != (self._problem, history_id):
-                self._problem, history_id = found
+            if (found := (problem, logged_id(frontend.runtime.raft), frontend.runtime.leader_id)) != (
+                self._problem,
+                history_id,
+                leader_id,
+            ):
+                self._problem, history_id, leader_id = found
                 self._announce()
                 self.broadcast(self._heartbeat())
             if problem or history_id:
@@ -298,6 +302,7 @@ class RemoteService(Service):
                 history_id,
                 epoch.number,
                 epoch.origin,
+                self._urls.get(runtime.leader_id, ""),
             ),
         )
 

@@ -39,12 +39,20 @@ class Reads:
         self.methods = Methods(machine)
         self._trusted = trusted
         self._loop = asyncio.get_running_loop()
+        self._valid_until = math.inf
+        self.watchers = 0
+        """How many callers wait in `next_change`."""
         self._ticking: asyncio.Future[BaseException | None] | None = None
 
     @property
     def time(self) -> float:
         """This member's estimate of the current cluster time, in seconds."""
         return self.runtime.cluster_time / 1000
+
+    @property
+    def age(self) -> float:
+        """For how many seconds the latest result of `read_current` may have missed commands or expiries."""
+        return max(self.runtime.staleness, self.time - self._valid_until)
 
     async def tick(self, timeout: float | None = None) -> None:
         """Advance the cluster time, which queries read. Concurrent callers share one log entry."""
@@ -82,7 +90,8 @@ class Reads:
         machine, called = self.machine, None
         while True:
             result = self.read(query, clock := QueryClock(machine.time))
-            due = min(clock.valid_until, machine.extensions.next_expiry) + max_staleness
+            self._valid_until = min(clock.valid_until, machine.extensions.next_expiry)
+            due = self._valid_until + max_staleness
             if due == math.inf:
                 return result
             called = self.time if called is None else min(called, self.time)  # a tick corrects the estimate
@@ -110,7 +119,11 @@ class Reads:
             return machine.changed_at > after
 
         while True:
-            await runtime.until(changed)
+            self.watchers += 1
+            try:
+                await runtime.until(changed)
+            finally:
+                self.watchers -= 1
             runtime.check_state()
             change = change_since(machine, after)
             if change.commands or change.replaced:

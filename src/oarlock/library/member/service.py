@@ -53,6 +53,8 @@ REQUESTS_MAX = 1000
 """Limit on one connection's requests in flight, excluding long polls. Further requests are not read."""
 WAITS_MAX = 4096
 """Limit on one connection's long polls. Excess ones fail with `Busy` rather than block lease renewals."""
+_OUTPUT_BYTES = 1 << 14
+"""The responses of one iteration share a system call, up to the size of a TLS record."""
 _TIMEOUT_MAX = 24 * 60 * 60.0
 _FAREWELL_SECONDS = 1.0
 """How long a rejected client may take to read the reason."""
@@ -128,6 +130,7 @@ class Connection(asyncio.Protocol):
         self._backlog: deque[Frame] = deque()
         """Requests that were read from the socket, and are queued until in-flight requests finish."""
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._output = b""
         self._counts = {False: 0, True: 0}
         self._bytes = {False: 0, True: 0}
         """The total size of the in-flight requests, keyed by whether they are long polls."""
@@ -217,7 +220,7 @@ class Connection(asyncio.Protocol):
         if not number or number in self._tasks:
             self.abort()
             return
-        waits = isinstance(request, Wait | NextChange)
+        waits = isinstance(request, (Wait, NextChange))
         if waits and (self._counts[True] >= WAITS_MAX or self._bytes[True] >= REQUEST_BYTES_MAX):
             used = f"{self._counts[True]:,} waits in progress, with {self._bytes[True]:,} bytes"
             request, waits = too_many_waits(f"this client already has {used}"), False
@@ -239,8 +242,12 @@ class Connection(asyncio.Protocol):
             if isinstance(request, OarlockError):
                 raise request
             value = await self._perform(request)
-            await self._drain()
-            response = self._result(number, request, value)
+            frontend = self._service.frontend
+            age = frontend.reads.age if type(request) is Query and request.max_staleness else None
+            result = Result(value, frontend.machine.applied_index, age)  # before the state changes again
+            if not self._writable.is_set():
+                await self._drain()
+            response = self._result(number, request, result)
         except Exception as failure:  # including those of a query
             await self._drain()
             error, response = (
@@ -249,18 +256,27 @@ class Connection(asyncio.Protocol):
                     number, replace(Failure.of(failure), index=self._service.frontend.machine.applied_index)
                 ),
             )
-        if self._service.should_respond(error) and not self.transport.is_closing():
-            self.transport.write(response)
+        if self._service.should_respond(error):
+            self._output += response
+            if self._counts[False] <= 1 or len(self._output) >= _OUTPUT_BYTES:
+                self._flush()
+            elif len(self._output) == len(response):
+                self._loop.call_soon(self._flush)
 
-    def _result(self, number: int, request: Request, value: bytes) -> bytes:
+    def _flush(self) -> None:
+        output, self._output = self._output, b""
+        if output and not self.transport.is_closing():
+            self.transport.write(output)
+
+    def _result(self, number: int, request: Request, result: Result) -> bytes:
         try:
-            return frame(number, Result(value, self._service.frontend.machine.applied_index))
+            return frame(number, result)
         except UsageError:
             if not isinstance(request, Submit):
                 raise
             raise ResultTooLarge(
-                f"the command was applied, but its result of {len(value):,} bytes is too large to send: let "
-                "it return less, and read large data in parts with queries"
+                f"the command was applied, but its result of {len(result.value):,} bytes is too large: "
+                "let it return less, and read large data in parts with queries"
             ) from None
 
     async def _drain(self) -> None:

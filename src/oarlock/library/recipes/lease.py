@@ -94,6 +94,7 @@ class Lease(ABC):
         """When the latest successful renewal was sent, on the clock of `_now`."""
         self._stale_grants = 0
         self._used = False
+        self._shield: Callable[[Coroutine[Any, Any, Any]], Awaitable[Any]] = uninterrupted
         self._ended = "it has not been acquired yet"
 
     @abstractmethod
@@ -168,11 +169,11 @@ class Lease(ABC):
             self.check()
         except LockLost as lost:
             self._ended = self._why_lost()
-            if not await uninterrupted(self._release_lost(completed)) and kind is None:
+            if not await self._shield(self._release_lost(completed)) and kind is None:
                 raise lost from None
             return
         self._ended = "it was released at the end of its block"
-        await uninterrupted(self._release(error if error is not None or kind is None else BaseException()))
+        await self._shield(self._release(error if error is not None or kind is None else BaseException()))
 
     @property
     def _expires(self) -> float:

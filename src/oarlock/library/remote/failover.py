@@ -2,7 +2,7 @@
 
 The client fails over to another member if the current one closes the connection, stops sending heartbeats,
 does not respond, or reports that it cannot confirm a read. The client learns the other members' endpoints
-from the heartbeats.
+from the heartbeats. A busy client moves to the leader, which saves the forwarding of its calls.
 """
 
 from __future__ import annotations
@@ -42,6 +42,9 @@ _CONNECT_SECONDS = 5.0
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.02, 0.5
 """Delay between two rounds over all endpoints. The delay doubles with each round."""
 _REJECTED_SECONDS = 1.0
+_CALLS_PER_CONNECTION = 16
+"""About how many forwarded calls cost as much as a connection. A client that makes so many between two
+heartbeats moves to the leader. Other clients stay spread over the members."""
 _UNREACHABLE_SECONDS = 3.0
 """How long a client that some members reject waits for the unreachable ones, before it reports this."""
 
@@ -136,6 +139,11 @@ class FailoverLink(Link):
         self._rejections: set[Address] = set()
         self._unreachable: set[Address] = set()
         self._unreachable_since = self._lost_at = self.loop.time()
+        self._leader: Address | None = None
+        """The leader, if the current member is a follower."""
+        self._forwarded = 0
+        self._moving_to: Address | None = None
+        self._standby: tuple[Address, Channel, Heartbeat] | None = None
         self._attempts: dict[Address, asyncio.Task[None]] = {}
 
     def obstacle(self) -> str:
@@ -143,6 +151,23 @@ class FailoverLink(Link):
 
     def _should_leave(self, error: Exception | None) -> bool:
         return error is None or isinstance(error, Stopped)
+
+    def _after_call(self, channel: Channel) -> None:
+        # Commands on two connections could overtake each other, so the move waits until none is pending.
+        if (standby := self._standby) is not None and not channel.calls:
+            self._standby = None
+            if not standby[1].closed.done():
+                channel.abort(_Unavailable("it is not the leader"))
+                self._on_notice(*standby)
+        elif (leader := self._leader) is not None:
+            self._forwarded += 1
+            if (
+                self._forwarded == _CALLS_PER_CONNECTION
+                and leader not in self._attempts
+                and not self.is_closing
+            ):
+                self._moving_to = leader
+                self._attempts[leader] = self.loop.create_task(self._use(leader))
 
     async def _stay_connected(self) -> None:
         random, pause = self._endpoints.random, _PAUSE_SECONDS
@@ -228,16 +253,25 @@ class FailoverLink(Link):
             if endpoints.cluster_id in (0, notice.cluster_id) and notice.problem and not endpoints.learned:
                 endpoints.learn(address, notice.endpoints)
             channel.abort(objection)
+        elif self.is_connected and self._ready.result() is not channel:
+            if address == self._moving_to and not notice.leader:
+                self._standby, self._moving_to = (address, channel, notice), None
+            else:
+                channel.abort(_Unavailable("another member responded first"))
         else:
             if notice.endpoints != self._urls:
                 self._urls = notice.endpoints
                 endpoints.learn(address, notice.endpoints)
             endpoints.cluster_id, endpoints.history_id = notice.cluster_id, notice.history_id
             endpoints.origin = notice.origin or notice.history_id
+            self._leader = next((each for each in endpoints.learned if str(each) == notice.leader), None)
+            self._forwarded = 0
             self._enter(notice.epoch)
             self.seen.index = max(self.seen.index, notice.index)
             if not self.is_connected:
-                self.address, self.in_outage = address, False
+                if self._standby is not None and self._standby[1] is not channel:
+                    self._standby[1].abort(_Unavailable("another member responded first"))
+                self.address, self.in_outage, self._standby = address, False, None
                 self._problems.pop(address, None)
                 self._accept(channel)
 
@@ -246,8 +280,6 @@ class FailoverLink(Link):
         known, epoch = self._endpoints, self.seen.epoch
         if heartbeat.problem:  # until a member has caught up, its IDs and its epoch may be outdated
             return _Unavailable(heartbeat.problem)
-        if self.is_connected and self._ready.result() is not channel:
-            return _Unavailable("another member responded first")
         if epoch is None:
             return None
         if heartbeat.epoch > epoch and heartbeat.origin == known.origin != 0:

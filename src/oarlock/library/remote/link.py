@@ -27,6 +27,7 @@ from oarlock.errors import (
     WireError,
 )
 from oarlock.host import keep_connection_from_children
+from oarlock.host.clock import suspended
 from oarlock.library.access import CLOSED
 from oarlock.library.changes import StateChange
 from oarlock.library.long_polls import time_out
@@ -34,6 +35,7 @@ from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.messages import (
     Cancel,
     NextChange,
+    Query,
     Request,
     Result,
     Submit,
@@ -42,6 +44,7 @@ from oarlock.library.remote.messages import (
     decode_response,
     frame,
 )
+from oarlock.library.remote.read_cache import ReadCache
 from oarlock.library.session import Session
 from oarlock.machine import Refused, encode_close, encode_open
 from oarlock.wire.framing import FRAME_BYTES_MAX, FrameReader
@@ -67,11 +70,13 @@ class Seen:
         index: The highest log index that a member has reported in this epoch.
         epoch: The cluster's epoch; None before the first connection.
         restores: How often the epoch has changed.
+        reads: The results of stale reads in this epoch.
     """
 
     def __init__(self) -> None:
         self.index = self.restores = 0
         self.epoch: int | None = None
+        self.reads = ReadCache()
 
 
 class Channel(asyncio.Protocol):
@@ -84,6 +89,7 @@ class Channel(asyncio.Protocol):
     Attributes:
         closed: A future that resolves when the connection ends. The future's result is the connection error,
             if any.
+        calls: How many requests are pending, apart from long polls.
         received_at: When data last arrived, on the event loop's clock.
     """
 
@@ -101,7 +107,9 @@ class Channel(asyncio.Protocol):
         self._decode = decode
         self._frames = FrameReader()
         self._transport: asyncio.Transport | None = None
-        self._number = 0
+        self._number = self.calls = 0
+        self._deadlines: dict[asyncio.Future[object], float] = {}
+        self._timer: asyncio.TimerHandle | None = None
         self._output: list[bytes] = []
         self._pending: dict[int, asyncio.Future[object]] = {}
 
@@ -135,6 +143,8 @@ class Channel(asyncio.Protocol):
             self.closed.set_result(error)
         if self._transport is not None:
             self._transport.abort()
+        if self._timer is not None:
+            self._timer.cancel()
         for future in self._pending.values():
             if not future.done():
                 future.set_result(None)
@@ -148,7 +158,11 @@ class Channel(asyncio.Protocol):
         self._write(frame(number, request, bytes_max))
         future: asyncio.Future[object] = self._loop.create_future()
         self._pending[number] = future
-        timer = self._loop.call_later(seconds, time_out, future)
+        self._deadlines[future] = deadline = self._loop.time() + seconds
+        if self._timer is None or deadline < self._timer.when():
+            self._set_timer(deadline)
+        is_call = not isinstance(request, (Wait, NextChange))
+        self.calls += is_call
         try:
             return await future
         except asyncio.CancelledError:
@@ -156,13 +170,27 @@ class Channel(asyncio.Protocol):
                 self._write(frame(number, Cancel()))
             raise
         finally:
-            timer.cancel()
-            del self._pending[number]
+            self.calls -= is_call
+            del self._pending[number], self._deadlines[future]
+
+    def _set_timer(self, when: float) -> None:
+        """Arm the one timer of all requests, most of which end long before it fires."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_at(when, self._expire, when)
+
+    def _expire(self, now: float) -> None:
+        self._timer, now = None, max(now, self._loop.time())
+        for future, deadline in self._deadlines.items():
+            if deadline <= now:
+                time_out(future)
+        if later := [each for each in self._deadlines.values() if each > now]:
+            self._set_timer(min(later))
 
     def _write(self, data: bytes) -> None:
         """Send data. Concurrent requests share a system call, because each one hands over the GIL."""
         self._output.append(data)
-        if not self._pending:
+        if not self.calls:
             self._flush()
         elif len(self._output) == 1:
             self._loop.call_soon(self._flush)
@@ -209,6 +237,9 @@ class Link(ABC):
     @abstractmethod
     def obstacle(self) -> str:
         """Return why there is no connection, for error messages."""
+
+    def _after_call(self, channel: Channel) -> None:  # noqa: B027
+        """Called after each request that has needed the leader."""
 
     def _should_leave(self, error: Exception | None) -> bool:
         """Whether to drop the connection after this error. None means that the member did not respond."""
@@ -283,10 +314,16 @@ class Link(ABC):
         while True:
             channel = await self.connected(timeout, max(deadline - self.loop.time(), 0.0))
             left = max(deadline - self.loop.time(), 0.001)
-            response = await channel.exchange(request(left), left + _GRACE_SECONDS, self.request_bytes_max)
-            if isinstance(response, Result | Failure):
+            message, reads = request(left), self.seen.reads
+            sent_at = self.loop.time() + suspended() if type(message) is Query else 0.0
+            response = await channel.exchange(message, left + _GRACE_SECONDS, self.request_bytes_max)
+            if isinstance(response, (Result, Failure)) and reads is self.seen.reads:  # in the same epoch
                 self.seen.index = max(self.seen.index, response.index)
             if isinstance(response, Result):
+                if type(message) is Query and message.max_staleness:
+                    reads.add(message.call, response, sent_at)
+                elif isinstance(message, (Submit, Query)):
+                    self._after_call(channel)
                 return response.value
             error = response.exception(self._find_class) if isinstance(response, Failure) else None
             timed_out = error is None and not channel.closed.done()
@@ -382,6 +419,7 @@ class Link(ABC):
         seen = self.seen
         if seen.epoch is not None and epoch > seen.epoch:
             _log.warning("the cluster was restored or recovered: this client's locks and jobs are lost")
+            seen.reads = ReadCache()
             seen.index, seen.restores = 0, seen.restores + 1
             self.changes.clear()
         seen.epoch = max(epoch, seen.epoch or 0)
