@@ -27,7 +27,11 @@ LAYERS = {"" if name == "oarlock" else name: set(below.split(", ")) - {"nothing"
 """Package → what it may import directly, from the tables in ARCHITECTURE.md."""
 
 PURE = tuple(name for name, _, pure in _ROWS if pure.startswith("yes"))
-IMPURE_FILES = {"rpc/http2/aio.py"}
+IMPURE_FILES = {"rpc/http2/aio.py"} | {
+    # These recognize shared objects by `id()`, and `details` loads time zones.
+    f"machine/{name}.py"
+    for name in ("details", "graph", "loans", "snapshot_verification")
+}
 PURE_FILES = (
     "rpc/grpc/framing.py",
     "rpc/grpc/metadata.py",

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from oarlock.batteries import Counter, Dict, List, Parts, Queue, Set
-from oarlock.library.consistency.checked_machine import state_sums
+from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, at
 
 

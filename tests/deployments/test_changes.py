@@ -50,13 +50,9 @@ def has(cluster: Deployment, **balances: int) -> None:
     assert all(cluster.call(name, "health") for name in "abc")
 
 
-def halts(cluster: Deployment, names: str, reason: str, query: Any = Accounts.balances) -> None:
-    for name in names:
-        cluster.until(name, lambda status: status.machine.halted)
-        assert reason in cluster.call(name, "health").reason
-        for method in ("query", "peek"):
-            with pytest.raises(Refusal, match=rf"Stopped: .* at index \d+: .*{reason}"):
-                cluster.call(name, method, query)
+def rejects(cluster: Deployment, name: str, reason: str, *call: Any) -> None:
+    with pytest.raises(Refusal, match=rf"WrongVersion: .* was not executed, because the code of {reason}"):
+        cluster.submit(name, *call)
 
 
 def refuses(cluster: Deployment, name: str, make: type, reason: str) -> None:
@@ -73,10 +69,12 @@ def test_a_new_command(tmp_path: Path) -> None:
     def undeclared(cluster: Deployment) -> None:
         open_bank(cluster)
         cluster.deploy("a", banks.NewCommand)
-        assert cluster.submit("a", banks.NewCommand.bonus, "ann") == 1100
-        halts(cluster, "bc", "no command 'bonus'")
-        assert cluster.submit("a", Bank.deposit, "ann", 1) == 1101, "halted members still vote"
-        cluster.deploy("bc", banks.NewCommand)
+        rejects(cluster, "a", ".*no command 'bonus'", banks.NewCommand.bonus, "ann")
+        assert cluster.submit("a", Bank.deposit, "ann", 1) == 101
+        cluster.deploy("b", banks.NewCommand)
+        rejects(cluster, "a", "c cannot", banks.NewCommand.bonus, "ann")
+        cluster.deploy("c", banks.NewCommand)
+        cluster.submit("c", banks.NewCommand.bonus, "ann")
         has(cluster, ann=1101)
 
     def declared(cluster: Deployment) -> None:
@@ -100,9 +98,9 @@ def test_a_new_parameter(tmp_path: Path) -> None:
         cluster.deploy("a", banks.NewParameter)
         cluster.submit("a", banks.NewParameter.deposit, "ann", 10)
         has(cluster, ann=110)
-        cluster.submit("a", banks.NewParameter.deposit, "ann", 10, 3)
-        halts(cluster, "bc", "deposit takes 2 to 2 arguments")
+        rejects(cluster, "a", ".*deposit has no 'fee'", banks.NewParameter.deposit, "ann", 10, 3)
         cluster.deploy("bc", banks.NewParameter)
+        cluster.submit("c", banks.NewParameter.deposit, "ann", 10, 3)
         has(cluster, ann=117)
 
     def declared(cluster: Deployment) -> None:
@@ -122,10 +120,7 @@ def test_a_new_parameter(tmp_path: Path) -> None:
 def test_changed_logic(tmp_path: Path) -> None:
     def undeclared(cluster: Deployment) -> None:
         open_bank(cluster)
-        if cluster.kill:
-            refuses(cluster, "a", banks.Limited, r"deposit at index \d+ has another result")
-            cluster.deploy("a", Bank)  # the way out that the message names
-        cluster.deploy("a", banks.Limited, kill=False)
+        cluster.deploy("a", banks.Limited)
         has(cluster, ann=100)
         assert cluster.submit("b", Bank.deposit, "ann", 70) == 170
         cluster.until("a", lambda status: status.difference and status.difference.settled)
@@ -153,14 +148,11 @@ def test_changed_logic(tmp_path: Path) -> None:
 def lacks_deposit(make: type, reason: str) -> Scenario:
     def undeclared(cluster: Deployment) -> None:
         open_bank(cluster)
-        if cluster.kill:
-            refuses(cluster, "a", make, rf"IncompatibleCode: .* at index \d+: .*{reason}")
-        else:
-            cluster.deploy("a", make)
-        cluster.submit("b", Bank.deposit, "ann", 5)
-        if not cluster.kill:
-            halts(cluster, "a", reason)
+        cluster.deploy("a", make)
+        has(cluster, ann=100)
+        rejects(cluster, "b", f"a .*{reason}", Bank.deposit, "ann", 5)
         cluster.deploy("a", Bank)
+        cluster.submit("a", Bank.deposit, "ann", 5)
         has(cluster, ann=105)
 
     return undeclared
@@ -176,7 +168,7 @@ def test_a_changed_type(tmp_path: Path) -> None:
         cluster.submit("a", banks.Numbered2.deposit_to, 7, 1)
         has(cluster, **{"ann": 105, "7": 1})
 
-    run(tmp_path, lacks_deposit(banks.Numbered, "argument who does not match"), declared)
+    run(tmp_path, lacks_deposit(banks.Numbered, "not of the type int"), declared)
 
 
 def test_a_rename(tmp_path: Path) -> None:
@@ -199,10 +191,7 @@ def test_a_removal(tmp_path: Path) -> None:
         switched(cluster)
         with pytest.raises(Refusal, match=r"WrongVersion: .*deposit is retired"):
             cluster.submit("a", Bank.deposit, "ann", 5)
-        if cluster.kill:
-            refuses(cluster, "a", banks.Retired2, "no command 'deposit'")
-            cluster.deploy("a", banks.Retiring2)
-        cluster.deploy("abc", banks.Retired2, kill=False)
+        cluster.deploy("abc", banks.Retired2)
         has(cluster, ann=100)
 
     run(tmp_path, lacks_deposit(Accounts, "no command 'deposit'"), declared)
@@ -212,9 +201,10 @@ def test_a_new_field(tmp_path: Path) -> None:
     def undeclared(cluster: Deployment) -> None:
         open_club(cluster)
         cluster.deploy("a", banks.NewField)
-        cluster.submit("a", banks.NewField.join, UserWithEmail("bob", "b@example.org"))
-        halts(cluster, "bc", "unknown field 'email'", Club.everything)
+        cluster.submit("a", banks.NewField.join, UserWithEmail("bob"))
+        rejects(cluster, "a", ".*no 'email'", banks.NewField.join, UserWithEmail("bob", "b@example.org"))
         cluster.deploy("bc", banks.NewField)
+        cluster.submit("c", banks.NewField.join, UserWithEmail("bob", "b@example.org"))
         bobs = [each["users"]["bob"] for each in cluster.ask_all(Club.everything)]
         assert bobs == [{"name": "bob", "email": "b@example.org"}] * 3
         refuses(cluster, "a", Club, "field.* 'email'")
@@ -232,6 +222,14 @@ def test_a_new_field(tmp_path: Path) -> None:
     run(tmp_path, undeclared, declared)
 
 
+def visits(cluster: Deployment) -> list[Any]:
+    try:
+        return [each["visits"] for each in cluster.ask_all(Club.everything)]
+    except Refusal as error:
+        assert "Busy" in str(error)  # noqa: PT017 - during a repair
+        return [None]
+
+
 def test_a_new_part(tmp_path: Path) -> None:
     def undeclared(cluster: Deployment) -> None:
         """Only the members that ran `join` with the new code have counted it."""
@@ -241,10 +239,8 @@ def test_a_new_part(tmp_path: Path) -> None:
         cluster.submit("a", Club.join, User("bob"))
         cluster.ask_all(Club.everything)
         cluster.deploy("bc", banks.NewPart)
-        if not cluster.kill:
-            cluster.until("a", lambda status: status.difference and status.difference.settled)
-        visits = {"ann": 1, "bob": 1} if cluster.kill else {}
-        assert [each["visits"] for each in cluster.ask_all(Club.everything)] == [visits] * 3
+        cluster.until("a", lambda _: visits(cluster) in ([{}] * 3, [{"bob": 1}] * 3))
+        cluster.submit("a", Club.join, User("eve"))
         cluster.call("a", "close")
         cluster.kill = True
         refuses(cluster, "a", Club, "part 'visits'")
@@ -266,10 +262,7 @@ def test_a_rollback(tmp_path: Path) -> None:
         open_bank(cluster)
         cluster.deploy("abc", banks.NewCommand)
         cluster.submit("a", banks.NewCommand.bonus, "ann")
-        if cluster.kill:
-            refuses(cluster, "a", Bank, "no command 'bonus'")
-            cluster.deploy("a", banks.NewCommand)
-        cluster.deploy("a", Bank, kill=False)
+        cluster.deploy("a", Bank)
         has(cluster, ann=1100)
 
     def declared(cluster: Deployment) -> None:

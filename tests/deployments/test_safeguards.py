@@ -17,8 +17,10 @@ import pytest
 
 import oarlock
 from oarlock.library.consistency import replica_check, watchdog
-from oarlock.library.consistency.checked_machine import CheckedMachine, state_sums
+from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import ChecksumFiles, RecordedChecksums, read_checksums
+from oarlock.library.consistency.replay_check import ReplayCheck, state_sums
+from oarlock.library.member import safeguards
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
@@ -84,6 +86,7 @@ async def test_a_replay_that_only_changes_the_state_is_refused(
 ) -> None:
     monkeypatch.setattr(replica_check, "INTERVAL", 0.02)
     monkeypatch.setattr(replica_check, "STATE_INTERVAL", 0.02)
+    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
     async with member(Quiet()) as replica:
         await replica.submit(Quiet.deposit, "ann", 100)
         index, owner = replica.status().applied_index, int(replica.status().id, 16)
@@ -109,7 +112,7 @@ def test_no_snapshot_is_taken_before_the_replay_is_verified(kind: str) -> None:
     else:
         recorded.add_results(1, before.fingerprints.between(1, 2))
     replayed = CheckedMachine(MachineAdapter(Quiet()), None)
-    replayed.expect(recorded)
+    replayed.expect(ReplayCheck(replayed.adapter, recorded))
     replayed.apply([Command(1, 1, deposit)], 1)
     with pytest.raises(oarlock.OarlockError, match="only verified at index 2"):
         replayed.capture()

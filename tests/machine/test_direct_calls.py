@@ -78,8 +78,7 @@ async def test_a_direct_call_is_refused_with_the_right_call(kind: type[Purse]) -
                 with pytest.raises(oarlock.UsageError) as caught:
                     call()
                 assert said in str(caught.value)
-            with pytest.raises(oarlock.UsageError, match="is bound to an object"):
-                await replica.submit(purse.add, 1)
+            assert await replica.submit(purse.add, 0) == 20
             assert purse.read() == 20
             assert kind().add(3) == 3  # another object of the class
     assert purse.add(1) == 21

@@ -14,15 +14,21 @@ import pytest
 
 from oarlock import StateMachine, UsageError
 from oarlock.batteries import Dict
-from oarlock.library.consistency.checked_machine import state_sums
+from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call
 from oarlock.machine.calls import DEPTH_MAX
+from oarlock.machine.state_sums import comparable
 
 
 @dataclasses.dataclass
 class User:
     name: str
     email: str = ""
+
+
+def agree(*sums: dict[str, int]) -> bool:
+    one, other = comparable(dict(enumerate(sums)), ordered=True).values()
+    return bool(one) and one == other
 
 
 def keeper(annotation: Any, initial: Any) -> Any:
@@ -71,14 +77,15 @@ def test_a_restored_state_has_the_same_checksum(annotation: Any, state: Any) -> 
     empty = state_sums(other)
     one.machine.state = state
     other.install(other.prepare(one.capture().chunks()), 1)
-    assert state_sums(one) == state_sums(other) != empty
+    assert agree(state_sums(one), state_sums(other))
+    assert not agree(state_sums(one), empty)
 
 
 def test_a_field_that_a_snapshot_omits_has_the_checksum_of_its_default() -> None:
     one, other = keeper(list[User], []), keeper(list[User], [])
     one.machine.state, other.machine.state = [User("ann")], [User("ann")]
     del other.machine.state[0].email
-    assert state_sums(one) == state_sums(other)
+    assert agree(state_sums(one), state_sums(other))
 
 
 class Tally(StateMachine):

@@ -270,7 +270,7 @@ def test_a_result_whose_own_code_fails_is_reported() -> None:
 def test_dates_in_utc_are_stored_as_before() -> None:
     _, keep = machine_of(dt.datetime)
     moment = PARTY.astimezone(dt.UTC)
-    assert encode_call(keep, (moment,), {}) == msgspec.msgpack.encode(("keep", [moment]))
+    assert msgspec.msgpack.decode(encode_call(keep, (moment,), {}))[:2] == ["keep", [moment]]
 
 
 def test_a_date_keeps_its_day_in_an_event_that_is_derived_from_another() -> None:

@@ -172,11 +172,14 @@ def holder(item: Any, version: int = 1) -> Any:
 
 
 @pytest.mark.parametrize(("old", "new"), list(zip(shapes(name=""), shapes(name="", email=""), strict=True)))
-@pytest.mark.parametrize(("version", "email", "passes"), [(1, "", False), (2, "", True), (2, "a@b", False)])
-def test_old_code_only_drops_a_declared_field_with_its_default(
+@pytest.mark.parametrize(
+    ("version", "email", "passes"), [(1, "", True), (1, "a@b", False), (2, "", True), (2, "a@b", False)]
+)
+def test_old_code_only_drops_a_field_with_its_default(
     old: Any, new: Any, version: int, email: str, passes: bool
 ) -> None:
     source = MachineAdapter(machine := holder(new, version))
+    source.extensions.enable()
     call = encode_call(type(machine).put, ({"a": [None, new(name="ann", email=email)]},), {})
     apply(source, call := source.commands.admit(call, 1))
     for attempt in (lambda: apply(MachineAdapter(holder(old)), call), lambda: copy(source, holder(old))):

@@ -8,7 +8,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict
-from oarlock.library.consistency.checked_machine import state_sums
+from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine.lock_table import LockTable
 from oarlock.server.processes import HOST
 from oarlock.storage import DataDir

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
@@ -12,6 +12,8 @@ from oarlock.errors import OarlockError
 from oarlock.machine import StateMachine, command, query
 from oarlock.machine.calls import spec_of
 from oarlock.machine.generics import GenericMachine
+from oarlock.machine.loans import Holder, current_loans
+from oarlock.machine.round_trip import ATOMS
 
 T = TypeVar("T")
 
@@ -75,10 +77,25 @@ class Battery(GenericMachine, StateMachine):
     def _exact(self, method: Callable[..., Any], *values: Any) -> list[Any]:
         """Return copies of a method's arguments, as they would be decoded from the log or a snapshot.
 
-        The copies are needed because a command of the enclosing state machine can pass any object to this
-        collection, and mutate that object later.
+        A command of the enclosing state machine can pass any object to this collection.
 
         Raises:
             UsageError: A value does not match its type, or would be altered by serialization.
         """
+        if (loans := current_loans.get()) is not None and loans.direct and loans.enabled():
+            return list(values)
         return spec_of(method, self).pack(values, {})[1]
+
+
+def lend(battery: Holder, place: Any, item: T, copy: T) -> T:
+    """Return the object to store, given an item and its copy from `_exact`: see `oarlock.machine.loans`."""
+    if item is copy or type(copy) in ATOMS or not isinstance(item, type(copy)):
+        return copy
+    loans = current_loans.get()
+    return copy if loans is None or loans.direct else cast(T, loans.lend(battery, place, item, copy))
+
+
+def note_read(battery: Holder, place: Any, item: object) -> None:
+    """Remember where an item came from, in case the command stores it in a second place."""
+    if (loans := current_loans.get()) is not None:
+        loans.read = battery, place, item

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from copy import deepcopy
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
-from oarlock.batteries.battery import Battery, Stored
+from oarlock.batteries.battery import Battery, Stored, lend, note_read
 from oarlock.machine import command, query
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.topics import topic
 
 K = TypeVar("K")
@@ -51,12 +52,11 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
     @topic("key")
     def set(self, key: K, value: V, ttl: float | None = None) -> None:
         """Set the value of a key, which expires after `ttl` seconds, or never. Raises `Full`."""
-        key, value = self._exact(Dict.set, key, value)
+        key, copy = self._exact(Dict.set, key, value)
         expire = None if ttl is None else prepare_expiry(self, ttl)
         if key not in self._items:
             self._need_room()
-        self._preserve(key)
-        self._items[key] = value
+        self.__store(key, value, copy)
         if expire is None:
             deadlines_of(self).pop(key, None)
         else:
@@ -94,11 +94,13 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
     @command
     def update(self, items: dict[K, V]) -> None:
         """Set several values atomically. Raises `Full`."""
-        [items] = self._exact(Dict.update, items)
+        given, [items] = items, self._exact(Dict.update, items)
         self._need_room(sum(key not in self._items for key in items))
-        for key in items if self._replaced_values else ():
-            self._preserve(key)
-        self._items.update(items)
+        if given is items and not self._replaced_values:
+            self._items.update(items)
+        else:
+            for key, copy in items.items():
+                self.__store(key, given.get(key, copy) if isinstance(given, dict) else copy, copy)
         if deadlines := deadlines_of(self):
             for key in items:
                 deadlines.pop(key, None)
@@ -156,6 +158,17 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         self._replaced_values = [*in_progress, (self._readers[-1], replaced)]
         return FrozenState((self._maxsize,), len(self), _FrozenItems(self._items, replaced))
 
+    def __store(self, key: K, value: V, copy: V) -> None:
+        if self._replaced_values:
+            self._preserve(key)
+            self._copied[key] = None
+        self._items[key] = lend(self, key, value, copy)
+
+    def __oarlock_swap__(self, place: Any, item: Any, new: Any) -> bool:
+        if held := self._items.get(place) is item:
+            self._items[place] = new
+        return held
+
     def _preserve(self, key: K) -> None:
         """Save the value of a key for the snapshots in progress, before it is replaced or deleted."""
         if not self._replaced_values or key not in self._items:
@@ -166,11 +179,13 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
 
     def _own(self, key: K) -> V:
         """Return a key's value for modification, copying it first if a snapshot shares it."""
-        value = self._items[key]
+        if type(value := self._items[key]) in ATOMS:
+            return value
         if self._is_shared(value) and key not in self._copied:
             self._preserve(key)
             self._items[key] = value = deepcopy(value)
             self._copied[key] = None
+        note_read(self, key, value)
         return value
 
     @topic("key")

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from copy import deepcopy
+from itertools import chain
 from typing import Any, Generic, TypeVar
 
-from oarlock.batteries.battery import Battery, Stored
+from oarlock.batteries.battery import Battery, Stored, lend, note_read
 from oarlock.machine import command, query
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 
@@ -23,7 +24,7 @@ class List(Battery, CopyOnWriteMachine, Generic[T]):
         super().__init__()
         self._items: list[T] = []
         self._copied = bytearray()
-        """For each item, whether it was copied since the latest snapshot began."""
+        """For each item, whether it was stored or copied since the latest snapshot began."""
 
     @command
     def append(self, item: T) -> None:
@@ -33,24 +34,28 @@ class List(Battery, CopyOnWriteMachine, Generic[T]):
     @command
     def extend(self, items: list[T]) -> None:
         """Append several items atomically. Raises `Full`."""
-        [items] = self._exact(List.extend, items)
-        self._need_room(len(items))
-        self._items += items
-        self._copied += bytes(len(items))
+        [copies] = self._exact(List.extend, items)
+        self._need_room(len(copies))
+        if copies is not items and isinstance(items, list | tuple):
+            pairs = enumerate(zip(items, copies, strict=True), len(self))
+            copies = [lend(self, index, *pair) for index, pair in pairs]
+        self._items += copies
+        self._copied += b"\1" * len(copies)
 
     @command
     def insert(self, index: int, item: T) -> None:
         """Insert an item before the one at `index`. Raises `Full`."""
-        index, item = self._exact(List.insert, index, item)
+        index, copy = self._exact(List.insert, index, item)
         self._need_room()
-        self._items.insert(index, item)
-        self._copied.insert(index, False)
+        self._items.insert(index, lend(self, index, item, copy))
+        self._copied.insert(index, True)
 
     @command
     def set(self, index: int, item: T) -> None:
         """Replace the item at `index`. Raises `IndexError`."""
-        index, item = self._exact(List.set, index, item)
-        self._items[index] = item
+        index, copy = self._exact(List.set, index, item)
+        self._items[index] = lend(self, index, item, copy)
+        self._copied[index] = True
 
     @command
     def pop(self, index: int = -1) -> T:
@@ -105,7 +110,17 @@ class List(Battery, CopyOnWriteMachine, Generic[T]):
         if self._is_shared(item) and not self._copied[index]:
             self._items[index] = item = deepcopy(item)
             self._copied[index] = True
+        note_read(self, index, item)
         return item
+
+    def __oarlock_swap__(self, place: Any, item: Any, new: Any) -> bool:
+        size = len(self._items)
+        near = [place - 1, place] if type(place) is int else []  # it may have moved
+        for index in chain(reversed(near), range(size - 1, -1, -1)):
+            if -size <= index < size and self._items[index] is item:
+                self._items[index] = new
+                return True
+        return False
 
     def __getitem__(self, index: int) -> T:
         item: T = self._own(index)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import heapq
 import math
 from copy import deepcopy
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from oarlock.batteries.battery import Battery
+from oarlock.batteries.battery import Battery, lend
 from oarlock.errors import UsageError
 from oarlock.machine import command, now, query
 from oarlock.machine.clock import deadline, has_passed, query_clock, running_epoch
@@ -267,20 +267,25 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         return len(self._entries)
 
     def _put(self, item: T, priority: int) -> None:
-        [item] = self._exact(Queue.put, item)
-        self._need_room()
-        self._last_id += 1
-        self._entries[self._last_id] = Entry(self._last_id, priority, item)
-        heapq.heappush(self._waiting, (priority, self._last_id))
+        Queue._put_later(self, item, priority, 0.0)
 
     def _put_later(self, item: T, priority: int, delay: float) -> None:
-        [item] = self._exact(Queue.put, item)
+        [copy] = self._exact(Queue.put, item)
         self._need_room()
-        self.__append(item, priority, 0, _due(delay))
+        self.__append(lend(self, self._last_id + 1, item, copy), priority, 0, _due(delay))
+
+    def __oarlock_swap__(self, place: Any, item: Any, new: Any) -> bool:
+        for id_ in range(place, self._last_id + 1):  # an item that is given back gets a new ID
+            if (entry := self._entries.get(id_)) is not None and entry.item is item:
+                entry.item = new
+                return True
+        return False
 
     def __append(self, item: T, priority: int, attempts: int, due: float) -> None:
         self._last_id += 1
         self._entries[self._last_id] = Entry(self._last_id, priority, item, attempts, 0, due)
+        if any(self._readers):
+            self._copied.add(self._last_id)
         if due:
             heapq.heappush(self.__delayed, (due, self._last_id))
         else:

@@ -207,7 +207,7 @@ async def _fetch_backup(file: Path, timeout: float, access: RemoteAccess) -> int
 
     from oarlock.decoders import msgpack_decoder
     from oarlock.library.backups import write_backup
-    from oarlock.library.remote.messages import ReadBackup
+    from oarlock.library.remote.messages import GetStatus, ReadBackup
     from oarlock.raft.types import Snapshot
 
     async def read(piece: int) -> bytes:
@@ -217,6 +217,9 @@ async def _fetch_backup(file: Path, timeout: float, access: RemoteAccess) -> int
     snapshot = msgpack_decoder(Snapshot).decode(await read(0))
     pieces = (asyncio.run_coroutine_threadsafe(read(piece), access.loop()).result() for piece in count(1))
     await asyncio.to_thread(write_backup, file, snapshot, takewhile(bool, pieces))
+    status = json.loads(await access.ask(GetStatus, timeout, repeat=True))
+    for text in status["machine"]["warnings"]:
+        click.echo(f"Warning: {text}", err=True)
     return snapshot.index
 
 
@@ -227,6 +230,11 @@ def _copy_backup(data_dir: Path, file: Path, timeout: float) -> int:
 
     if is_running(data_dir):
         send_request(data_dir, "snapshot", timeout)
+        try:
+            send_request(data_dir, "omissions", timeout)
+        except OarlockError as error:
+            if str(error) != "unsupported request":  # compat: 0.2
+                click.echo(f"Warning: {error}", err=True)
     else:
         log = read_log(data_dir)
         if not log.snapshot_index or any(log.commands(after=log.snapshot_index)):

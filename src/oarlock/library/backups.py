@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import tempfile
 from collections.abc import Iterable, Iterator
@@ -12,11 +13,14 @@ from pathlib import Path
 from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
 from oarlock.machine import CaptureFailed, MachineAdapter
+from oarlock.machine.snapshot import OMISSION_ADVICE
 from oarlock.raft.types import Snapshot
 from oarlock.runtime import Runtime
 from oarlock.runtime.pacing import throttled
 from oarlock.storage.files import RealFile, RealFiles
 from oarlock.storage.snapshot_file import BLOCK_BYTES, BlockReader, BlockWriter, read_footer
+
+_log = logging.getLogger("oarlock.library")
 
 
 async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path) -> int:
@@ -27,6 +31,8 @@ async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path) -> int:
             await asyncio.to_thread(write_backup, path, snapshot, _paced(capture.chunks()))
     except CaptureFailed as error:
         raise StorageError(f"{path}: cannot write the backup: {error}") from error
+    for each in getattr(capture, "omissions", ()):
+        _log.warning("%s: the backup is incomplete: %s. %s", path, each, OMISSION_ADVICE)
     return snapshot.index
 
 

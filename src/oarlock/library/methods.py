@@ -12,7 +12,7 @@ import msgspec
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_part
-from oarlock.machine.calls import MethodSignature, decode_call, spec_of
+from oarlock.machine.calls import MethodSignature, decode_call, encode_decoded, spec_of
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.extensions import BUILT_IN, LOCKS
 from oarlock.machine.generics import hints_of
@@ -74,9 +74,9 @@ class Methods:
                 "an older version of it"
             )
         prefix, machine, function, spec = method
-        arguments = spec.check(decoded.arguments)
+        arguments = spec.arguments_of(decoded)
         return PreparedQuery(
-            lambda: spec.encode_exactly(function(machine, *arguments)), prefix, spec.name, arguments
+            lambda: spec.encode_for(decoded, function(machine, *arguments)), prefix, spec.name, arguments
         )
 
     def call_from_json(
@@ -103,7 +103,9 @@ class Methods:
             except (TypeError, *DECODE_ERRORS) as error:
                 raise UsageError(f"{name}: argument {parameter} does not match: {error}") from None
         named = {parameter: values.pop(parameter) for parameter in kwargs}
-        return kind_of(function) == "command", spec.encode(prefix, tuple(values.values()), named)
+        call = decode_call(spec.encode(prefix, tuple(values.values()), named))
+        # Without the class, the caller has no use for the details of a result.
+        return kind_of(function) == "command", encode_decoded(msgspec.structs.replace(call, shape=0))
 
 
 def locate(machine: Any, prefix: str, method: Callable[..., Any]) -> tuple[Any, str, Callable[..., Any]]:

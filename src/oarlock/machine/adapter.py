@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import cached_property
 from typing import Any, TypeVar
 
 import msgspec
@@ -21,11 +23,15 @@ from oarlock.machine._compat import state_at
 from oarlock.machine.calls import Call, MethodSignature, decode_call
 from oarlock.machine.clock import CommandClock, QueryClock, query_clock
 from oarlock.machine.commands import CommandTable
+from oarlock.machine.compatibility import ClassSchema, checksum
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
+from oarlock.machine.extensions import BUILT_IN, NotEnabled
 from oarlock.machine.fingerprints import Fingerprints
+from oarlock.machine.graph import TooLarge
+from oarlock.machine.loans import Loans, current_loans
 from oarlock.machine.parts import parts_by_path
-from oarlock.machine.ports import Capture, Command
+from oarlock.machine.ports import Capture, CaptureFailed, Command
 from oarlock.machine.sessions import (
     CLOSE,
     FAILED,
@@ -37,7 +43,8 @@ from oarlock.machine.sessions import (
     Sessions,
     checksum_of,
 )
-from oarlock.machine.snapshot import DecodedSnapshot, SnapshotMethods, StateCapture
+from oarlock.machine.snapshot import DecodedSnapshot, SnapshotMethods
+from oarlock.machine.state_sums import LIVE, LIVE_VALUES_MAX, Checkable, KnownSums, columns_of
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
@@ -64,6 +71,7 @@ class MachineAdapter:
     the entry. After `IncompatibleCode`, the state is undefined until a snapshot is installed.
 
     Attributes:
+        served: The application's object: `machine`, or a low-level `Machine`.
         commands: The commands of `machine` and of its nested state machines.
         extensions: The built-in locks and the TTLs of keys.
         on_change: A callback that receives the name and arguments of each executed command. When a snapshot
@@ -76,6 +84,9 @@ class MachineAdapter:
         replaced_at: The index of the latest snapshot that replaced the state, or 0.
         changed_at: The index of the latest change, by a command or by a snapshot.
         fingerprints: The checksums of the results of recent commands.
+        no_snapshots: Why no `snapshot` and `restore` could be derived for a class that has none, or "".
+        provisional: The fields, parts and enum members of the state that the majority's code lacks.
+        surprises: How commands have behaved unlike plain Python, by command: see `Loans.settle`.
 
     Raises:
         UsageError: `machine` is not a state machine, or its parameters or state cannot be serialized.
@@ -86,6 +97,7 @@ class MachineAdapter:
             what = f"the class {machine.__name__}" if isinstance(machine, type) else repr(machine)[:100]
             raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
         self.machine = machine
+        self.served: Any = machine
         parts = parts_by_path(machine)
         self.parts: Sequence[Any] = list(parts.values())
         self.inside = False
@@ -107,6 +119,19 @@ class MachineAdapter:
         """The commands that `_apply_all` may call directly, with the decoders of their arguments."""
         self._version = ClusterVersion()
         self._methods = SnapshotMethods.of(machine)
+        self.no_snapshots = ""
+        if self._methods is None:
+            try:
+                self._methods = SnapshotMethods.derive(machine)
+            except UsageError as error:
+                self.no_snapshots = str(error)
+        self.provisional: list[str] = []
+        self.surprises: dict[str, str] = {}
+        self._loans = Loans(lambda: self.extensions.level > 1)
+        self._initial_sums: dict[str, int] = {}
+        if self._methods is None:
+            with suppress(TooLarge):
+                self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
         self._sessions = Sessions()
         self._applied_index = 0
         self.fingerprints = Fingerprints()
@@ -127,7 +152,7 @@ class MachineAdapter:
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         self.inside = True
-        before = current_version.set(self._version)
+        before, lending = current_version.set(self._version), current_loans.set(self._loans)
         try:
             with self._clock:
                 self._clock.milliseconds = self._sessions.now
@@ -135,6 +160,7 @@ class MachineAdapter:
         finally:
             self.inside = False
             self.running = None
+            current_loans.reset(lending)
             current_version.reset(before)
         self._applied_index = applied_index
         self.fingerprints.reach(applied_index)
@@ -187,12 +213,46 @@ class MachineAdapter:
 
     @property
     def can_snapshot(self) -> bool:
-        """Whether the machine's class has `snapshot` and `restore`."""
+        """Whether the machine's class has `snapshot` and `restore`, or annotations from which they derive."""
         return self._methods is not None
 
     @property
+    def is_derived(self) -> bool:
+        return self._methods is not None and self._methods.is_derived
+
+    @property
+    def snapshots_enabled(self) -> bool:
+        """Whether all members could read a snapshot. Oarlock 0.2 cannot read a derived one."""
+        return self.can_snapshot and (self.extensions.level > 1 or not self.is_derived)
+
+    def state(self) -> Any:
+        """Return the result of `snapshot`."""
+        return self._as_machine(self._require_methods().snapshot)
+
+    def classes(self) -> list[type]:
+        """Return the classes with fields that the state and the arguments may contain."""
+        stored = [] if self._methods is None else self._methods.classes()
+        return stored + [cls for each in self.commands.by_name.values() for cls in each.spec.classes]
+
+    @cached_property
+    def schema(self) -> ClassSchema:
+        specs = {name: each.spec for name, each in self.commands.by_name.items()} | self.commands.queries
+        specs = {name: each for name, each in specs.items() if not name.startswith(BUILT_IN)}
+        return ClassSchema(
+            {name: each.parameter_types for name, each in specs.items()},
+            {name: each.result_types for name, each in specs.items()},
+            {} if self._methods is None else self._methods.types(),
+            self._declared.retired,
+            [] if self._methods is None else sorted(self._methods.names()),
+        )
+
+    @cached_property
+    def schema_checksum(self) -> int:
+        return checksum(self.schema)
+
+    @property
     def has_sums(self) -> bool:
-        """Whether checksums of the state can be computed (see `capture_state`)."""
+        """Whether checksums of the state can be computed as a snapshot would restore it."""
         return self._methods is not None
 
     @property
@@ -203,13 +263,26 @@ class MachineAdapter:
     def capture(self, *, whole: bool = False) -> Capture:
         """Capture the current state: see `SnapshotMethods.capture`. Raises `CaptureFailed`."""
         methods = self._require_methods()
+        if not self.snapshots_enabled:
+            raise CaptureFailed(
+                f"Oarlock 0.2 cannot read a snapshot of {self.commands.label}, which has no `restore`: call "
+                "`upgrade()` once all members run this release"
+            ) from NotEnabled("derived snapshots")
         return self._as_machine(
-            lambda: methods.capture(self._sessions, self.version, whole=whole, extensions=self.extensions)
+            lambda: methods.capture(
+                self._sessions, self.version, self.extensions, whole=whole, provisional=self.provisional
+            )
         )
 
-    def capture_state(self) -> StateCapture | None:
+    def capture_state(self) -> Checkable | None:
         """Capture the state for checksumming, or return None if unsupported. Raises `CaptureFailed`."""
-        return None if self._methods is None else self._as_machine(self._methods.capture_state)
+        if (methods := self._methods) is not None:
+            return self._as_machine(lambda: methods.capture_state(self.extensions.level))
+        try:
+            columns = columns_of(self.machine, self._initial_sums, LIVE_VALUES_MAX)
+        except Exception:  # too large, or it holds objects that other threads change
+            return None
+        return KnownSums(lambda: {f"|{name}": each for name, each in columns.items()} | {LIVE: 1})
 
     def state_at(self, index: int) -> bytes | None:
         """Return the encoded state as of a log index, without the client sessions. Raises `CaptureFailed`.
@@ -261,6 +334,7 @@ class MachineAdapter:
         results: list[Any] = []
         shortcuts = self._shortcuts if self.on_change is None else {}
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
+        loans = self._loans
         for command in commands:
             self.running = command
             if command.time > sessions.now:
@@ -272,7 +346,11 @@ class MachineAdapter:
             try:
                 name, method, spec, decoders = shortcuts[call.name]
                 raw = call.arguments
-                usual = len(raw) == len(decoders) and not call.session and call.defaults is None
+                usual = (
+                    len(raw) == len(decoders)
+                    and not call.session
+                    and (call.defaults is None or (call.shape == spec.shape and call.details is None))
+                )
                 arguments = [*map(operator.call, decoders, raw)] if usual and call is not request else None
             except Exception:
                 arguments = None  # `_apply_one` reports the error
@@ -280,11 +358,15 @@ class MachineAdapter:
                 results.append(self._apply_one(call, command))
                 continue
             last_run[name] = self.changed_at = index = command.index
+            loans.direct = spec.is_built_in
             try:
                 result = method(*arguments)
             except (Exception, SystemExit) as error:
                 results.append(self._failure(error, name, command))
                 continue
+            finally:
+                if loans.stored:
+                    self._settle(name)
             record(index, name, result, spec.result_shape)
             if command.request is None or type(result) in spec.immutable_results:
                 results.append(result)
@@ -304,7 +386,7 @@ class MachineAdapter:
                 return self._switch(call, command)
             spec, result = self._execute(call, command)
             if command.request is call:
-                return spec.encode_exactly(result)
+                return spec.encode_for(call, result)
             # Without a local caller, nobody can mutate the result, so skip the copy.
             return result if command.request is None else spec.copy_result(result)
         except (RequestError, UsageError) as error:
@@ -330,24 +412,32 @@ class MachineAdapter:
             self._exclude(call, command)
         try:
             name, method, spec = self.commands.by_name.get(call.name) or self.commands.find(call.name)
-            arguments = spec.check(call.arguments)
-            if call.defaults is not None:
+            plain = call.details is None or self.extensions.level < 2
+            arguments = spec.check(call.arguments) if plain else spec.arguments_of(call)
+            if call.defaults is not None and call.shape != spec.shape:
                 self.commands.check_fields(call, spec, self._version.number)
         except MemoryError:
             raise
         except Exception as error:  # model validators can raise anything
             raise self._incompatible(command, str(error)) from error
         self.last_run[name] = self.changed_at = index
+        self._loans.direct = spec.is_built_in
         try:
             result = method(*arguments)
         except (Exception, SystemExit) as error:
             raise self._failure(error, name, command) from error
         finally:
+            if self._loans.stored:
+                self._settle(name)
             if self.on_change is not None:
                 self.on_change(name, arguments)
         shown = spec.comparable(result) if spec.converts_result else result
         self.fingerprints.add(index, name, shown, spec.result_shape)
         return spec, result
+
+    def _settle(self, name: str) -> None:
+        if problem := self._loans.settle():
+            self.surprises[name] = f"the command {name} {problem}"
 
     def _failure(self, error: Exception | SystemExit, name: str, command: Command) -> CommandFailed:
         """Return the result of a command that raised an exception.
@@ -359,8 +449,10 @@ class MachineAdapter:
                 f"The command {name} at index {command.index} has stopped this member. {skip_advice(command)}"
             )
             raise error
-        # Deterministic: the exception depends only on the command and the state.
-        self.fingerprints.add(command.index, name, type(error).__qualname__)
+        # The failure is deterministic. Its class does not count, because new code may raise a subclass.
+        self.fingerprints.add(
+            command.index, name, "" if self.extensions.level > 1 else type(error).__qualname__
+        )
         return failure_of(error)
 
     def _exclude(self, call: Call, command: Command) -> None:
@@ -394,7 +486,9 @@ class MachineAdapter:
         due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
         for self._version.number, method in sorted(due, key=lambda each: each[0]):
             try:
+                self._loans.direct = False
                 method()
+                self._settle(method.__name__)
             except Exception as error:
                 raise IncompatibleCode(
                     f"the upgrade {method.__qualname__} failed at index {command.index}: "
@@ -445,9 +539,9 @@ class MachineAdapter:
             return msgspec.msgpack.encode(opened) if command.request is call else opened
         id_, serial = call.session, call.serial
         known = self._sessions.enter(id_, serial, call.lowest)
-        checksum = checksum_of(call)
+        called = call.original or checksum_of(call)
         if known is not None:
-            if known.call not in (0, checksum):
+            if known.call not in (0, called):
                 raise UsageError(
                     f"session {id_}: serial number {serial} was used for another command, so this one was "
                     "not executed: use a session in one place at a time, and resume it with its next_serial"
@@ -457,12 +551,15 @@ class MachineAdapter:
             spec, result = self._execute(call, command)
             encoded = spec.encode_result(result)
         except CommandFailed as failure:
-            self._sessions.leave(id_, serial, Outcome.of_error(FAILED, failure, checksum))
+            self._sessions.leave(id_, serial, Outcome.of_error(FAILED, failure, called))
             raise
         except UsageError as error:
-            self._sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, checksum))
+            self._sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, called))
             raise
-        outcome = Outcome(VALUE, encoded, spec.exact_result(result, encoded), checksum)
+        exact = spec.exact_result(result, encoded)
+        if call.shape and command.request is not None:
+            exact = spec.encode_for(call, result, exact or encoded)
+        outcome = Outcome(VALUE, encoded, exact, called)
         self._sessions.leave(id_, serial, outcome)
         return self._result_of(call, command, outcome)
 

@@ -70,7 +70,8 @@ class BytesAdapter(MachineAdapter):
 
     def __init__(self, inner: Machine) -> None:
         super().__init__(_BytesStateMachine())
-        self.inner = inner
+        self.inner = self.served = inner
+        self.no_snapshots = ""
         self.commands.label = type(inner).__name__
         self._shortcuts.clear()  # every command has to pass `_execute`
         self._closed = False
@@ -78,6 +79,9 @@ class BytesAdapter(MachineAdapter):
     @property
     def can_snapshot(self) -> bool:
         return self.inner.can_snapshot
+
+    def capture_state(self) -> None:
+        return None
 
     def close(self) -> None:
         if not self._closed:

@@ -12,14 +12,18 @@ import operator
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import accumulate
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
+from oarlock.machine.compatibility import Node, checksum
 from oarlock.machine.declare import kind_of, options_of
+from oarlock.machine.details import Details, completed, details_of, with_details
 from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.generics import GenericMachine, hints_of
 from oarlock.machine.pydantic_models import encode_value, from_fields
@@ -31,6 +35,9 @@ DEPTH_MAX = 200
 """Maximum nesting depth of an argument, so that copying or comparing it cannot overflow the stack."""
 _NO_CONTAINERS = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
 """All byte values that cannot be the first byte of a MessagePack array or map."""
+_WITH_DETAILS = b"\xc1"
+"""A byte that MessagePack never uses. It precedes a result that has details."""
+_decode_detailed = msgpack_decoder(tuple[msgspec.Raw, Details]).decode
 _SPECS = "__oarlock_specs__"
 _ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
@@ -68,6 +75,9 @@ class MethodSignature:
         result_shape: A hash of the result's type, which is included in the checksum of each result.
         converts_result: Whether a result must be normalized before it is checksummed (see `comparable`).
         defaults: The default values of the fields in the arguments.
+        parameter_types, result_types: See `oarlock.machine.compatibility`.
+        shape: A checksum of `parameter_types`; never 0.
+        is_built_in: Whether the method is one of a battery that is not subclassed.
     """
 
     def __init__(self, function: Callable[..., Any], machine: object = None) -> None:
@@ -100,18 +110,28 @@ class MethodSignature:
         schema = Schema(result)
         self._optional = schema.optional
         self.result_shape, self.converts_result = shape_bits(schema.shape), schema.converts
-        self._schemas = [Schema(hints.get(name, Any)) for name in self._names]
-        self._has_fields = any(schema.has_fields for schema in self._schemas)
-        self.defaults: Defaults = {}
-        for schema in self._schemas:
-            for name, values in schema.defaults.items():
-                self.defaults.setdefault(name, []).extend(values)
+        self.result_types, self._result_has_details = schema.types, schema.has_details
+        self._schema = given = Schema(tuple[*(hints.get(name, Any) for name in self._names)])  # type: ignore[misc]
+        self.defaults, self.classes = given.defaults, given.classes
+        needed = [each.name for each in parameters if each.default is each.empty]
+        head = Node(
+            "array",
+            given.types[0].inner[: len(parameters)],
+            self._names,
+            required=needed,
+            closed=True,
+            label=self._logged_name,
+        )
+        self.parameter_types = given.types = [head, *given.types[1:]]
+        self.shape = checksum(given.types) or 1
+        self._is_nameless = not (schema.has_details or any(each.names for each in given.types[1:]))
+        self._has_fresh = any(each.fresh for each in given.types)
+        self.is_built_in = type(machine).__module__.startswith("oarlock.batteries.")
         objects = isinstance(machine, GenericMachine)
         comparisons = [comparison_for(hints.get(name, Any), objects=objects) for name in self._names]
         self._comparisons = [(place, compare) for place, compare in enumerate(comparisons) if compare]
         self._compare_result = comparison_for(result)
-        required = sum(1 for parameter in parameters if parameter.default is parameter.empty)
-        self._counts = tuple(range(required, len(parameters) + 1))
+        self._counts = tuple(range(len(needed), len(parameters) + 1))
         """The argument counts that the method accepts."""
         self._exact = [_atoms_in(hints.get(name, Any)) & _EXACT for name in self._names]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
@@ -130,7 +150,7 @@ class MethodSignature:
         """Encode a call without a session. Raises `UsageError` for invalid or too deeply nested arguments."""
         name = prefix + self._logged_name
         if (
-            not kwargs
+            not (kwargs or self._result_has_details)
             and len(args) == len(self._exact)
             and all(map(operator.contains, self._exact, map(type, args)))
         ):
@@ -139,20 +159,76 @@ class MethodSignature:
             except _ENCODE_ERRORS:
                 pass  # `pack` raises a better error
         try:
-            raw, _ = self.pack(args, kwargs)
+            raw, received = self.pack(args := self._positional(args, kwargs), {})
         except RecursionError:
             raw = None
         if raw is None or any(map(is_too_deep, raw)):
             raise UsageError(f"{self._qualname}: an argument is nested more than {DEPTH_MAX} levels deep")
-        # A caller may pass a dict with extra keys in place of a dataclass. Every member ignores them.
-        if self._has_fields and next(self.unknown_fields(raw), None) is None:
-            return encode_decoded(Call(name, raw, defaults={}))
-        return encode_value((name, raw))
+        if self._is_nameless and not self._schema.has_details:
+            return encode_value((name, raw))
+        if received != list(args):
+            if self._has_fresh:  # a dict in place of an object may lack such a field
+                with suppress(UsageError):
+                    raw, received = self.pack(tuple(received), {})
+            # It may also have extra keys. Every member ignores them.
+            if next(self.unknown_fields(raw), None) is not None:
+                return encode_value((name, raw))
+        details = [*map(details_of, args, received)] if self._schema.has_details else []
+        if not any(details) and self._is_nameless:
+            return encode_value((name, raw))
+        return encode_decoded(
+            Call(
+                name, raw, defaults=self.defaults, shape=self.shape, details=details if any(details) else None
+            )
+        )
 
     def unknown_fields(self, raw: Sequence[msgspec.Raw]) -> Iterator[tuple[str, Any]]:
         """Yield the name and value of each argument field that decoding would drop."""
-        for schema, value in zip(self._schemas, raw, strict=False):
-            yield from schema.unknown_fields(value)
+        return self._schema.unknown_fields(encode_value(raw))
+
+    def arguments_of(self, call: Call) -> list[Any]:
+        """Decode the arguments of a call, with their details. Raises `UsageError`."""
+        arguments = self.check(call.arguments)
+        try:
+            for place, details in zip(range(len(arguments)), call.details or (), strict=False):
+                arguments[place] = with_details(arguments[place], details, trusted=False)
+            return arguments
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
+            raise UsageError(f"{self._qualname}: {error}") from None
+
+    def adopt(self, call: Call, arguments: list[Any]) -> Call:
+        """Return the call of a client with another class, in a form that means the same to all members.
+
+        Defaults that differ each time are computed here, once.
+        """
+        defaults = call.defaults
+        if self._has_fresh:
+            with suppress(UsageError):
+                own = decode_call(self.encode("", tuple(arguments), {}))
+                return replace(call, arguments=own.arguments, details=own.details, defaults=own.defaults)
+        if defaults is None or self.defaults.keys() <= defaults.keys():
+            return call
+        return replace(call, defaults=self.defaults | defaults)
+
+    def _positional(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
+        if not kwargs and len(args) in self._counts:
+            return args
+        try:
+            bound = self.signature.bind(None, *args, **kwargs)
+        except TypeError as error:
+            raise UsageError(f"{self._qualname}: {error}") from None
+        if bound.kwargs:
+            bound.apply_defaults()  # arguments are stored by position, so there must be no gaps
+        return bound.args[1:]
+
+    def copy_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:
+        """Return the arguments that a query receives. Raises `UsageError`."""
+        _, received = self.pack(args, kwargs)
+        return (
+            completed(received, list(self._positional(args, kwargs)))
+            if self._schema.has_details
+            else received
+        )
 
     def pack(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[msgspec.Raw], list[Any]]:
         """Encode arguments. Return the encoded arguments, and the values that the method will receive.
@@ -160,12 +236,9 @@ class MethodSignature:
         Raises:
             UsageError: The method does not accept the arguments, or an argument would not round-trip.
         """
+        if kwargs or len(args) not in self._counts:
+            args = self._positional(args, kwargs)
         try:
-            if kwargs or len(args) not in self._counts:
-                bound = self.signature.bind(None, *args, **kwargs)
-                if bound.kwargs:
-                    bound.apply_defaults()  # arguments are stored by position, so there must be no gaps
-                args = bound.args[1:]
             raw = [msgspec.Raw(encode_value(value)) for value in args]
         except _ENCODE_ERRORS as error:
             raise UsageError(f"{self._qualname}: {_reason(error)}") from None
@@ -203,7 +276,21 @@ class MethodSignature:
         """Copy a result for the caller. Raises `UsageError` if the result does not match its annotation."""
         if type(result) in self.immutable_results:
             return result
-        return self.decode_result(self.encode_exactly(result))
+        copy = self.decode_result(self.encode_exactly(result))
+        return completed(copy, result) if self._result_has_details else copy
+
+    def encode_for(self, call: Call, result: Any, encoded: bytes = b"") -> bytes:
+        """Encode a result with its details, if the caller's release can read them. Raises `UsageError`.
+
+        Args:
+            encoded: The result of `encode_exactly`, if it is known.
+        """
+        encoded = encoded or self.encode_exactly(result)
+        if self._result_has_details and call.shape:
+            with suppress(UsageError):  # the caller reports it
+                if details := details_of(result, self.decode_result(encoded)):
+                    return _WITH_DETAILS + encode_value((msgspec.Raw(encoded), details))
+        return encoded
 
     def encode_exactly(self, result: Any) -> bytes:
         """Encode a result for its caller, with its time zones. Raises `UsageError`."""
@@ -243,7 +330,10 @@ class MethodSignature:
     def decode_result(self, encoded: bytes) -> Any:
         """Decode a result. Raises `UsageError` if the result does not match its annotation."""
         try:
-            return self._result.decode(encoded)
+            if encoded[:1] != _WITH_DETAILS:
+                return self._result.decode(encoded)
+            encoded, details = split_result(encoded)
+            return with_details(self._result.decode(encoded), details)
         except MemoryError:
             raise
         except Exception as error:
@@ -251,6 +341,14 @@ class MethodSignature:
 
     def _wrong_result(self, error: Exception) -> UsageError:
         return UsageError(f"{self._qualname} ran, but its result cannot be returned: {_reason(error)}")
+
+
+def split_result(encoded: bytes) -> tuple[bytes, Details | None]:
+    """Return a result's plain encoding and its details."""
+    if encoded[:1] != _WITH_DETAILS:
+        return encoded, None
+    plain, details = _decode_detailed(encoded[1:])
+    return bytes(plain), details
 
 
 def is_too_deep(raw: msgspec.Raw) -> bool:
@@ -313,6 +411,12 @@ class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
     A member may drop an unknown field only if the field has its default value. Oarlock 0.1 ignores
     `defaults`.
     """
+    shape: int = 0
+    """The caller's `MethodSignature.shape`, unless the call is plain data. 0.2 ignores all from here."""
+    details: list[Details | None] | None = None
+    """The details of each argument, which count from feature level 2."""
+    original: int = 0
+    """If a member has completed the arguments: the checksum of the client's, by which a retry is known."""
 
 
 decode_call = msgspec.msgpack.Decoder(Call).decode
@@ -321,7 +425,9 @@ decode_call = msgspec.msgpack.Decoder(Call).decode
 def encode_decoded(call: Call) -> bytes:
     """Encode a `Call` for the log."""
     fields = msgspec.structs.astuple(call)
-    return encode_value(fields[:-1] if call.defaults is None else fields)
+    return encode_value(
+        fields if call.shape or call.details or call.original else fields[: 5 if call.defaults is None else 6]
+    )
 
 
 def encode_call(
@@ -383,7 +489,7 @@ def prepare_query(
     """
     _check_kind(function, "query")
     spec = spec_of(function, machine)
-    _, arguments = spec.pack(args, kwargs)
+    arguments = spec.copy_arguments(args, kwargs)
     return lambda: spec.copy_result(function(machine, *arguments))
 
 

@@ -23,10 +23,10 @@ from oarlock.machine.calls import (
     is_too_deep,
     spec_of,
 )
+from oarlock.machine.compatibility import checksum
 from oarlock.machine.declare import StateMachine, commands_of, queries_of, upgrades_of
 from oarlock.machine.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, LOCKS, Extensions, NotEnabled
-from oarlock.machine.schema import checksum
-from oarlock.machine.sessions import MANAGEMENT
+from oarlock.machine.sessions import MANAGEMENT, checksum_of
 from oarlock.machine.versions import check_version, declared_by
 
 
@@ -59,6 +59,7 @@ class CommandTable:
         self.label = type(machine).__name__
         self.declared = declared_by(type(machine))
         self.by_name: dict[str, BoundCommand] = {}
+        self.queries: dict[str, MethodSignature] = {}
         self.upgrades: list[tuple[int, Callable[[], Any]]] = []
         self.machines: dict[str, StateMachine] = {}
         self._unusable: dict[str, str] = {}
@@ -78,7 +79,7 @@ class CommandTable:
         kind, highest = type(machine), self.declared.version
         check_version(declared_by(kind).version, f"the version of the part {kind.__name__}", highest)
         for function in queries_of(kind):
-            spec_of(function, machine)
+            self.queries[prefix + function.__name__] = spec_of(function, machine)
         for name, function in commands_of(kind).items():
             target = BoundCommand(prefix + name, MethodType(function, machine), spec_of(function, machine))
             check_version(max(target.spec.since), f"{function.__qualname__}: since", highest)
@@ -127,7 +128,7 @@ class CommandTable:
         name, _, spec = self.find(call.name)
         if any(map(is_too_deep, call.arguments)):
             raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
-        spec.check(call.arguments)
+        arguments = spec.arguments_of(call)
         if self.extensions.level < 2 and name.count(".") > 1:
             raise NotEnabled(f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply")
         if call.defaults is not None:
@@ -138,9 +139,9 @@ class CommandTable:
                 f"{version}",
                 needed,
             )
-        if call.defaults is None or version >= self.declared.version:
+        if call.shape == spec.shape or (adopted := spec.adopt(call, arguments)) is call:
             return data
-        return encode_decoded(msgspec.structs.replace(call, defaults=spec.defaults))
+        return encode_decoded(msgspec.structs.replace(adopted, original=checksum_of(call)))
 
     def check_fields(self, call: Call, spec: MethodSignature, version: int) -> None:
         """Raise `UsageError` if decoding would drop a field of an argument."""

@@ -36,21 +36,21 @@ class StateMachine:
     The state is kept in memory. A restart replays the log, so `__init__` must always create the same initial
     state.
 
-    Add the methods `snapshot` and `restore`, without decorators, so that members can take snapshots and
-    compact the log::
+    Annotate the attributes in the class body, so that members can take snapshots and compact the log::
 
-        def snapshot(self) -> dict[str, int]:      # everything that commands can change
-            return self.stock
+        class Inventory(oarlock.StateMachine):
+            stock: dict[str, int]
 
-        def restore(self, stock: dict[str, int]) -> None:
-            self.stock = stock
+            def __init__(self) -> None:
+                self.stock = {}
 
-    The result of `snapshot` is encoded immediately, so `snapshot` need not copy the state. `restore` receives
-    a fresh object of the type that its parameter is annotated with.
+    A class can also define the methods `snapshot` and `restore`, without decorators. The result of `snapshot`
+    is encoded immediately, so it need not be a copy. `restore` receives a fresh object of the type that its
+    parameter is annotated with.
 
     While a replica uses the state machine, calling a command directly raises `UsageError`.
 
-    The class statement takes three keywords, which subclasses inherit::
+    The class statement takes four keywords, which subclasses inherit::
 
         class Bank(oarlock.StateMachine, version=2, retired={"bonus": 2}): ...
 
@@ -62,6 +62,8 @@ class StateMachine:
             to the command are rejected, and later code may omit the method.
         skip: Log entries that crash every member, as identified by `oarlock inspect`. Skipped entries fail
             without being executed.
+        caches: The attributes that are not state. They are neither stored nor compared, and a snapshot that
+            replaces the state resets those that hold plain data.
     """
 
     def __init_subclass__(
@@ -70,10 +72,11 @@ class StateMachine:
         version: int | None = None,
         retired: Mapping[str, int] | None = None,
         skip: Iterable[str] | None = None,
+        caches: Iterable[str] = (),
         **options: Any,
     ) -> None:
         super().__init_subclass__(**options)
-        declare(cls, version, retired, skip)
+        declare(cls, version, retired, skip, caches)
         wrap_commands(cls, lambda function: kind_of(function) in ("command", "upgrade"))
 
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol, cast
 
 from oarlock.errors import UsageError
+from oarlock.machine.loans import current_loans, with_loans
 
 _ARGUMENTS_MAX = 200
 """Argument lists longer than this many characters are omitted from the error message."""
@@ -77,6 +78,9 @@ class GuardedCommand:
                 f"the state of this member only: use await replica.part(…).submit({label}, …)"
             )
 
+        self._outermost = (
+            function if str(function.__module__).startswith("oarlock.") else with_loans(function)
+        )
         self._refuse, self._refuse_part = refuse, refuse_part
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
@@ -93,7 +97,7 @@ class GuardedCommand:
                 return types.MethodType(self._refuse, machine)
             if any(part is machine for part in runner.parts):
                 return types.MethodType(self._refuse_part, machine)
-        return types.MethodType(self.function, machine)
+        return types.MethodType(self.function if current_loans.get() else self._outermost, machine)
 
 
 def wrap_commands(machine: type, is_command: Callable[[object], bool]) -> None:

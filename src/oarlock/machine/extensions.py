@@ -39,7 +39,8 @@ LEVEL = 2
 
 - 0: what 0.1 has.
 - 1: the built-in locks, TTLs, delays and dead letters of 0.2.
-- 2: epochs, and commands for a part of a part.
+- 2: epochs, commands for a part of a part, derived snapshots, details (`oarlock.machine.details`) and loans
+  (`oarlock.machine.loans`).
 """
 _OBSOLETE_MAX = 100
 """The expiry heap is never rebuilt while it has fewer than this many obsolete entries."""

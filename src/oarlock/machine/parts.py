@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from oarlock.errors import UsageError
@@ -102,3 +104,17 @@ def name_of_part(machine: object, part: StateMachine) -> str:
         f"this {type(part).__name__} is not a part of the {type(machine).__name__} that the replica runs, "
         f"{known}: pass an attribute of that object, which is `machine` of the replica or client"
     )
+
+
+@contextmanager
+def keeping_parts(machine: object) -> Iterator[None]:
+    """Let the parts keep their identity if `restore` replaces them: commands and handles refer to them."""
+    before = by_prefix(machine)
+    yield
+    for owner_prefix, owner in before.items():
+        for name, new in parts_of(owner).items():
+            old = before.get(f"{owner_prefix}{name}.")
+            if old is not new and type(old) is type(new) and all(new is not each for each in before.values()):
+                vars(new).update({key: each for key, each in vars(old).items() if key == "__orig_class__"})
+                object.__setattr__(old, "__dict__", vars(new))
+                vars(owner)[name] = old

@@ -1,59 +1,58 @@
-"""`Schema`: finds fields that are in stored data but missing from the annotated type.
-
-msgspec and Pydantic ignore unknown fields. If unknown fields went undetected, older code would drop the
-fields that a newer version of a class has written, and the next snapshot would make the loss permanent.
-"""
+"""`Schema`: describes an annotation by name, for `oarlock.machine.compatibility`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import enum
+from collections.abc import Iterable, Iterator
+from decimal import Decimal
 from typing import Any
 from zlib import crc32
 
 import msgspec
 from msgspec import inspect as types
 
-from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.pydantic_models import encode_value, is_model
+from oarlock.machine.compatibility import Node, Problem, Types, checksum, mismatches
+from oarlock.machine.pydantic_models import is_model
+from oarlock.machine.round_trip import ATOMS
 
 Defaults = dict[str, list[int]]
 """Maps the name of each field or nested state machine to the checksums of its default values."""
 
 _RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
-_EMPTY = (list, dict, set, frozenset, tuple)
-"""Default factories that are safe to call."""
-
-
-def checksum(value: Any) -> int:
-    """Return a value's checksum, which is unaffected by converting the value to builtin types."""
-    return crc32(encode_value(value))
-
-
-class _Record:
-    """A class with fields. Records are stored as a map, or as an array if `by_position` is set."""
-
-    def __init__(self, info: Any) -> None:
-        self.by_position = isinstance(info, types.NamedTupleType) or getattr(info, "array_like", False)
-        self.tag = getattr(info, "tag", None)
-        self.tag_field = getattr(info, "tag_field", None)
-        self.fields: dict[Any, types.Type] = {}
-        if self.tag is not None:
-            self.fields[0 if self.by_position else self.tag_field] = types.NoneType()
-
-    def stored_fields(self, plain: Any) -> Any:
-        """Return the field names and values in decoded data, or nothing if the data has another type."""
-        if not isinstance(plain, list if self.by_position else dict):
-            return ()
-        found: Any = dict(enumerate(plain)) if self.by_position else plain
-        if self.tag is not None and found.get(0 if self.by_position else self.tag_field) != self.tag:
-            return ()
-        return found.items()
+_VARYING = frozenset(
+    [
+        "__next__",
+        "choice",
+        "getpid",
+        "monotonic",
+        "next",
+        "now",
+        "randint",
+        "random",
+        "time",
+        "time_ns",
+        "today",
+        "token_bytes",
+        "token_hex",
+        "token_urlsafe",
+        "urandom",
+        "utcnow",
+        "uuid1",
+        "uuid4",
+        "uuid7",
+        "ObjectId",
+        "ULID",
+    ]
+)
+"""The names by which a default factory is known to return another value each time."""
 
 
 class Schema:
     """The structure of the values that match an annotation.
 
     Attributes:
+        types: The description that is stored and announced.
+        has_details: Whether values usually have details (`oarlock.machine.details`).
         shape: A checksum of the structure. Checksums of two values are comparable only if their schemas have
             the same `shape`.
         defaults: The default values of all fields.
@@ -67,97 +66,128 @@ class Schema:
     def __init__(self, annotation: Any) -> None:
         self.defaults: Defaults = {}
         self.optional: Defaults = {}
-        self.converts = self.has_decimals = False
+        self.converts = self.has_decimals = self.has_details = False
         self.ordered = True
-        self._records: dict[Any, _Record] = {}
-        self._info = types.type_info(annotation)
-        self.shape = crc32(self._visit(self._info).encode())
+        self.types: Types = []
+        self._records: dict[Any, int] = {}
+        self.shape = crc32(self._visit(types.type_info(annotation), Node("")).encode())
 
     @property
     def has_fields(self) -> bool:
         """Whether values may contain objects with fields."""
         return bool(self._records)
 
+    @property
+    def classes(self) -> list[type]:
+        """The classes with fields that values may contain."""
+        return [getattr(each, "__origin__", each) for each in self._records]
+
     def unknown_fields(self, encoded: bytes | msgspec.Raw) -> Iterator[tuple[str, Any]]:
         """Yield the name and plain value of each field in encoded data that decoding would drop."""
-        if not self._records:
-            return
-        try:
-            plain = msgspec.msgpack.decode(encoded)
-        except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
-            return
-        left = [(self._info, plain)]
-        while left:
-            info, value = left.pop()
-            if not isinstance(value, list | dict):
-                continue
-            record = self._records.get(getattr(info, "cls", None))
-            if record is None:
-                left += _children(info, value)
-                continue
-            for key, item in record.stored_fields(value):
-                if key in record.fields:
-                    left.append((record.fields[key], item))
-                else:
-                    yield _name(key), item
+        for each in mismatches(encoded, self.types) if self._records else ():
+            if each.problem is Problem.DROPPED:
+                yield each.field, each.value
 
-    def _visit(self, info: Any) -> str:
-        """Describe a type's structure without class names, and collect the classes with fields inside it."""
+    def _visit(self, info: Any, outer: Node) -> str:
+        """Add a type to `types`, inside `outer`. Return the text for `shape`, which never changes."""
         if isinstance(info, types.Metadata):
-            return self._visit(info.type)
+            return self._visit(info.type, outer)
+        cls: Any = getattr(info, "cls", None)
+        outer.inner.append(self._records.get(cls, len(self.types)))
+        if cls in self._records:
+            return "again"
+        self.types.append(node := _node(info))
         self.converts |= isinstance(info, types.FloatType | types.DecimalType)
         self.has_decimals |= isinstance(info, types.DecimalType)
+        self.has_details |= (
+            isinstance(info, types.DateTimeType) or is_model(cls) or hasattr(cls, "__post_init__")
+        )
         if isinstance(info, types.AnyType | types.CustomType | types.SetType | types.FrozenSetType):
             self.ordered = False
         if isinstance(info, _RECORDS):
-            fields = [
-                (each.encode_name, each.type, each.default, each.default_factory) for each in info.fields
-            ]
-            return self._visit_record(info, fields)
-        if isinstance(info, types.CustomType) and is_model(info.cls) and _has_plain_fields(info.cls):
-            return self._visit_record(info, _model_fields(info.cls))
+            return self._visit_record(info, node, info.fields)
+        if isinstance(info, types.CustomType) and is_model(cls) and _has_plain_fields(cls):
+            node.closed = cls.model_config.get("extra") == "forbid"
+            return self._visit_record(info, node, _model_fields(cls))
         inner = [getattr(info, name, None) for name in ("key_type", "value_type", "item_type")]
         inner += [*getattr(info, "item_types", ()), *getattr(info, "types", ())]
-        return f"{type(info).__name__}[{','.join(self._visit(each) for each in inner if each is not None)}]"
+        shapes = [self._visit(each, node) for each in inner if each is not None]
+        return f"{type(info).__name__}[{','.join(shapes)}]"
 
-    def _visit_record(self, info: Any, fields: list[tuple[str, types.Type, Any, Any]]) -> str:
-        if info.cls in self._records:
-            return "again"
-        record = self._records[info.cls] = _Record(info)
+    def _visit_record(self, info: Any, node: Node, fields: Iterable[types.Field]) -> str:
+        self._records[info.cls] = len(self.types) - 1
+        is_tuple = isinstance(info, types.NamedTupleType)
+        node.kind = "array" if is_tuple or getattr(info, "array_like", False) else "record"
+        node.closed |= is_tuple or getattr(info, "forbid_unknown_fields", False)
+        if (tag := getattr(info, "tag", None)) is not None:
+            node.tag, node.names, node.values = tag, [info.tag_field], [[]]
+            self._visit(types.StrType() if isinstance(tag, str) else types.IntType(), node)
         shapes = []
-        for name, kind, default, factory in fields:
-            key = len(record.fields) if record.by_position else name
-            record.fields[key] = kind
-            shapes.append(f"{key}:{self._visit(kind)}")
-            try:
-                value = checksum(factory() if factory in _EMPTY else default)
-            except (TypeError, ValueError, OverflowError):  # there is no default, or it cannot be stored
+        for field in fields:
+            name, factory = field.encode_name, field.default_factory
+            key = len(node.names) if node.kind == "array" else name
+            shapes.append(f"{key}:{self._visit(field.type, node)}")
+            node.names.append(name)
+            node.values.append(sums := _default_checksums(field))
+            node.required += [name] * field.required
+            node.fresh += [name] * _varies(factory)
+            if not sums:
                 continue
-            self.defaults.setdefault(_name(key), []).append(value)
+            self.defaults.setdefault(name if key == name else f"#{key}", []).extend(sums)
             if isinstance(info, types.DataclassType) and factory is msgspec.NODEFAULT:
-                self.optional.setdefault(name, []).append(value)
+                self.optional.setdefault(name, []).append(sums[0])
                 self.converts, self.ordered = True, False
         return f"{{{','.join(shapes)}}}"
 
 
-def _name(key: Any) -> str:
-    return key if isinstance(key, str) else f"#{key}"
+def _node(info: Any) -> Node:
+    label = getattr(getattr(info, "cls", None), "__name__", "")
+    if isinstance(info, types.EnumType):
+        members = {name: each.value for name, each in info.cls.__members__.items()}
+        if not ATOMS.issuperset(map(type, members.values())) or _is_open(info.cls):
+            return Node("any")
+        kind = "flag" if issubclass(info.cls, enum.Flag) else "enum"
+        return Node(kind, names=[*members], values=[*members.values()], label=label)
+    if isinstance(info, types.LiteralType):
+        return Node("literal", values=[getattr(each, "value", each) for each in info.values])
+    if isinstance(info, types.CustomType | types.RawType):
+        return Node("any", label=label)
+    kind = (
+        "list" if isinstance(info, types.CollectionType) else type(info).__name__.removesuffix("Type").lower()
+    )
+    return Node("map" if kind == "dict" else kind, label=label)
 
 
-def _children(info: Any, plain: list[Any] | dict[Any, Any]) -> list[tuple[types.Type, Any]]:
-    """Return the values in a container, each with its type."""
-    match info:
-        case types.Metadata():
-            return [(info.type, plain)]
-        case types.UnionType():
-            return [(each, plain) for each in info.types]
-        case types.DictType() if isinstance(plain, dict):
-            return [(info.value_type, each) for each in plain.values()]
-        case types.TupleType() if isinstance(plain, list):
-            return list(zip(info.item_types, plain, strict=False))
-        case types.CollectionType() if isinstance(plain, list):
-            return [(info.item_type, each) for each in plain]
-    return []
+def _is_open(cls: Any) -> bool:
+    """Whether an enum of texts accepts unknown values."""
+    return cls._missing_.__module__ != "enum" and all(isinstance(each.value, str) for each in cls)
+
+
+def _varies(factory: Any) -> bool:
+    """Whether a default factory depends on the time or on chance. Calling it could have side effects."""
+    factory = getattr(factory, "func", factory)
+    if isinstance(factory, type):
+        fields = getattr(factory, "__dataclass_fields__", None) or getattr(factory, "__pydantic_fields__", {})
+        if any(_varies(each.default_factory) for each in fields.values()):
+            return True
+    names = getattr(getattr(factory, "__code__", None), "co_names", ())
+    return not _VARYING.isdisjoint((getattr(factory, "__name__", ""), *names))
+
+
+def _default_checksums(field: types.Field) -> list[int]:
+    """Return the checksums of a field's default, before and after a round trip; none if it is unknown."""
+    factory, default = field.default_factory, field.default
+    code = getattr(factory, "__code__", None)
+    is_data = any(hasattr(factory, f"__{each}_fields__") for each in ("dataclass", "struct", "pydantic"))
+    try:
+        if factory in (list, dict, set, frozenset, tuple, int, float, str, Decimal) or (
+            not _varies(factory) and (is_data or (code and not code.co_names and not code.co_freevars))
+        ):
+            default = factory()
+        is_whole = type(default) is int and isinstance(field.type, types.FloatType)
+        return [checksum(default), *([checksum(float(default))] if is_whole else [])]
+    except Exception:  # there is no default, or it cannot be stored
+        return []
 
 
 def _has_plain_fields(model: Any) -> bool:
@@ -169,7 +199,7 @@ def _has_plain_fields(model: Any) -> bool:
     )
 
 
-def _model_fields(model: Any) -> list[tuple[str, types.Type, Any, Any]]:
+def _model_fields(model: Any) -> list[types.Field]:
     fields = []
     for name, field in model.model_fields.items():
         kind: types.Type = types.AnyType()
@@ -178,5 +208,7 @@ def _model_fields(model: Any) -> list[tuple[str, types.Type, Any, Any]]:
                 kind = types.type_info(field.annotation)
             except (TypeError, NameError, RecursionError):
                 pass  # only Pydantic knows this type
-        fields.append((name, kind, field.default, field.default_factory))
+        fields.append(
+            types.Field(name, name, kind, field.is_required(), field.default, field.default_factory)
+        )
     return fields

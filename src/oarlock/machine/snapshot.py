@@ -10,9 +10,12 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
 from functools import cache, partial
 from itertools import islice
+from types import SimpleNamespace
 from typing import Any
 from zlib import crc32
 
@@ -21,11 +24,24 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine import snapshot_verification
+from oarlock.machine.compatibility import SILENT, Types, checksum, may_be_silent, mismatches, names_in
 from oarlock.machine.declare import StateMachine, kind_of
+from oarlock.machine.derived import DerivedPair
+from oarlock.machine.details import Details, decode_details, details_of, with_details
 from oarlock.machine.extensions import Extensions, StoredExtensions
 from oarlock.machine.generics import hints_of
+from oarlock.machine.graph import (
+    LEAF,
+    Checksums,
+    Comparison,
+    Difference,
+    TooLarge,
+    attributes,
+    caches_of,
+    layout,
+)
 from oarlock.machine.incremental import FrozenState, freeze, is_incremental, own_attributes
-from oarlock.machine.parts import Parts, parts_of
+from oarlock.machine.parts import Parts, keeping_parts, parts_of
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.pydantic_models import encode_value, fields_of, from_fields
 from oarlock.machine.round_trip import (
@@ -35,8 +51,18 @@ from oarlock.machine.round_trip import (
     may_lose_zones,
     with_zones,
 )
-from oarlock.machine.schema import Defaults, Schema, checksum
+from oarlock.machine.schema import Defaults, Schema
 from oarlock.machine.sessions import SessionRecord, Sessions
+from oarlock.machine.state_capture import (
+    CapturedPart,
+    Drop,
+    Inspection,
+    StateCapture,
+    array_header,
+    joined,
+    map_header,
+)
+from oarlock.machine.state_sums import BYTES, StateSums, columns_of
 from oarlock.machine.unordered_checksum import in_order, unordered
 from oarlock.machine.versions import NewerVersion, VersionDeclaration, at_version, declared_by
 
@@ -46,18 +72,24 @@ VERSIONED_FORMAT = 2
 """The snapshot format for state machine versions 2 and later. Oarlock 0.1 rejects this format."""
 LEVEL_FORMATS = {1: 3, 2: 4}
 """The snapshot format of each feature level, which releases without that level reject."""
-CHUNK_BYTES = 1 << 20
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
 """Size limits of the batches in which a large collection is encoded.
 
 Encoding one batch holds the GIL for about a millisecond.
 """
 
-StateSums = dict[str, int]
-"""The checksums of a state, with a separate checksum for each nested state machine.
-
-Each key consists of a state machine's attribute name and a hash of the state's type (`Schema.shape`).
-"""
+WALKED_BYTES_MAX = 1 << 20
+"""Above this size, a state's checksum covers only its encoding: restoring a twin blocks the event loop."""
+_VALUES_MAX = 20_000_000
+_SHARED_MAX = 20_000
+"""How many objects in batteries are remembered, to find those that several items share."""
+_OMISSIONS_MAX = 5
+OMISSION_ADVICE = (
+    "Annotate it with its type, or store it in `snapshot` and `restore`. If it is not state, list it in the "
+    'class statement, as in caches=["name"]'
+)
+_ANY_VALUE = -1
+"""In `SnapshotContent.defaults`: older code may drop the field whatever its value is."""
 
 
 class SnapshotContent(msgspec.Struct, array_like=True, frozen=True):
@@ -73,10 +105,13 @@ class SnapshotContent(msgspec.Struct, array_like=True, frozen=True):
     defaults: Defaults = {}
     """Checksums of the default values of fields and nested state machines.
 
-    Older code may drop an unknown field or nested state machine that still has its default value. This
-    mapping is empty once the cluster has switched to the new state machine version.
+    Older code may drop an unknown field or nested state machine that still has its default value.
     """
     extensions: StoredExtensions | None = None
+    types: dict[str, Types] = {}
+    """See `ClassSchema.state`."""
+    details: dict[str, list[msgspec.Raw]] = {}
+    """From feature level 2: the `Details` of each part's state, or of batches of a battery's items."""
 
 
 class DecodedSnapshot(msgspec.Struct, frozen=True):
@@ -89,53 +124,13 @@ class DecodedSnapshot(msgspec.Struct, frozen=True):
     extensions: StoredExtensions | None = None
 
 
-class _CapturedPart(typing.NamedTuple):
-    """The captured state of one root or nested state machine: encoded bytes, or a copy-on-write view."""
-
-    methods: SnapshotMethods
-    state: bytes | FrozenState
-    reading: list[bool]
-
-
-class StateCapture:
-    """The state of a `StateMachine` at one log index, used to write a snapshot or to compute checksums."""
-
-    def __init__(self, pieces: Sequence[bytes | _CapturedPart]) -> None:
-        self._pieces: Sequence[bytes | _CapturedPart] | None = pieces
-
-    def chunks(self) -> Iterator[bytes]:
-        for piece in self._open():
-            for data in [piece] if isinstance(piece, bytes) else piece.methods.encoded(piece.state):
-                self._open()  # after `close`, commands may mutate the data being encoded
-                for start in range(0, len(data), CHUNK_BYTES):
-                    yield data[start : start + CHUNK_BYTES]
-
-    def add_checksums(self, sums: StateSums) -> Iterator[None]:
-        """Compute the checksums incrementally, yielding between steps. Raises `CaptureFailed`."""
-        for piece in self._open():
-            if isinstance(piece, _CapturedPart):
-                for total in piece.methods.checksums(piece.state):
-                    sums[piece.methods.key] = total
-                    yield
-
-    def close(self) -> None:
-        pieces, self._pieces = self._pieces, None
-        for piece in pieces or ():
-            if isinstance(piece, _CapturedPart):
-                piece.reading.clear()
-
-    def _open(self) -> Iterator[bytes | _CapturedPart]:
-        if self._pieces is None:
-            raise CaptureFailed("the captured state was released before it was read")
-        return iter(self._pieces)
-
-
 class SnapshotMethods:
     """Calls a state machine's `snapshot` and `restore`, and encodes and decodes the state.
 
     Args:
         path: The dotted attribute path of a nested state machine, or "" for the root state machine.
         declared: The root machine's declarations.
+        derived: Stands in for the two methods, if the class has none.
 
     Attributes:
         key: Identifies the checksum of this state: see `StateSums`.
@@ -145,15 +140,22 @@ class SnapshotMethods:
     """
 
     def __init__(
-        self, machine: StateMachine, path: str = "", declared: VersionDeclaration | None = None
+        self,
+        machine: StateMachine,
+        path: str = "",
+        declared: VersionDeclaration | None = None,
+        derived: DerivedPair | None = None,
     ) -> None:
         self._machine = machine
         self._name = type(machine).__qualname__
         self._declared = declared or declared_by(type(machine))
-        snapshot, restore = _method(machine, "snapshot", 0), _method(machine, "restore", 1)
-        self._snapshot: Callable[[], Any] = snapshot
-        self._restore: Callable[[Any], None] = restore
-        type_ = _type_of_state(machine, snapshot, restore)
+        self._path, self.is_derived = path, derived is not None
+        self._pair: Any = derived or _OwnPair
+        self.snapshot: Callable[[], Any] = partial(self._pair.snapshot, machine)
+        if derived is None:
+            type_ = _type_of_state(machine, _method(machine, "snapshot", 0), _method(machine, "restore", 1))
+        else:
+            type_ = derived.type
         try:
             self._decoder = msgpack_decoder(type_, from_fields)
         except TypeError as error:
@@ -173,8 +175,12 @@ class SnapshotMethods:
         self._incremental = is_incremental(machine)
         copied = bool(own_attributes(machine)) if self._incremental else not parts
         self._initial = snapshot_verification.clone(machine) if copied else None
+        self._initial_sums: dict[str, int] = {}
+        with suppress(TooLarge):
+            self._initial_sums = columns_of(self._initial, {}, _VALUES_MAX)
+        self._needs_details = False
         try:
-            initial = self._snapshot()
+            initial = self.snapshot()
             self._blank: bytes = self._blank_state()
             self.blank()
         except Exception as error:
@@ -184,7 +190,9 @@ class SnapshotMethods:
             ) from error
         # The keys of a dict's initial state are treated as fields.
         named = initial if isinstance(initial, dict) else {}
-        self._fields = {name: checksum(each) for name, each in named.items() if isinstance(name, str)}
+        self._fields = {
+            name: crc32(self._encode(each)) for name, each in named.items() if isinstance(name, str)
+        }
         length = len(initial) if isinstance(initial, tuple) else 0
         self.key = f"{path}:{checksum((self._schema.shape, sorted(self._fields), length)):08x}"
 
@@ -201,78 +209,163 @@ class SnapshotMethods:
             )
         return SnapshotMethods(machine) if there else None
 
+    @staticmethod
+    def derive(machine: StateMachine) -> SnapshotMethods:
+        """Derive both methods from the annotations in the class body. Raises `UsageError` with the reason."""
+        try:
+            pair = DerivedPair(machine, lambda: snapshot_verification.clone(methods._initial))
+        except (TypeError, NameError, AttributeError, SyntaxError) as error:
+            raise UsageError(str(error)) from None
+        methods: SnapshotMethods = SnapshotMethods(machine, derived=pair)
+        if methods._initial is None:
+            raise UsageError("it holds a resource that is not one of its caches")
+        return methods
+
+    def _leaves(self) -> list[SnapshotMethods]:
+        return [each for part in self._parts.values() for each in part._leaves()] if self._parts else [self]
+
     def all_keys(self) -> list[str]:
-        """Return the checksum keys of this state machine and all nested state machines."""
-        return (
-            [key for part in self._parts.values() for key in part.all_keys()] if self._parts else [self.key]
-        )
+        """Return the `key` of each part, or of this state machine if it has none."""
+        return [each.key for each in self._leaves()]
+
+    def types(self) -> dict[str, Types]:
+        """Return `ClassSchema.state`."""
+        return {each._path: each._schema.types for each in self._leaves()}
+
+    def classes(self) -> list[type]:
+        return [cls for each in self._leaves() for cls in each._schema.classes]
+
+    def names(self) -> set[tuple[str, str, str]]:
+        """Like `names_in`, but with the fixed keys of a snapshot that is a plain dictionary."""
+        return names_in(self.types()) | {
+            (each._path, "", name) for each in self._leaves() for name in each._fields
+        }
 
     # ---- Encoding
 
     def capture(
         self,
         sessions: Sessions,
-        version: int = 1,
+        version: int,
+        extensions: Extensions,
         *,
         whole: bool = False,
-        extensions: Extensions | None = None,
+        provisional: Iterable[str] = (),
     ) -> StateCapture:
         """Capture the state for a snapshot, and verify that it can be restored.
 
         Args:
-            whole: Whether to verify every attribute of the machine, not just the result of `snapshot`.
+            whole: Whether to fail if a restore would lose anything, instead of listing it in `omissions`.
+            provisional: The fields and parts that older code may drop, because the majority lacks them too.
 
         Raises:
             CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
         """
-        level = 0 if extensions is None else extensions.level
-        head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.stored(level)]
+        level = extensions.level
+        head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.records()]
         tail: list[Any] = []
         if self._declared.version > 1 or level:
-            tail = [version, self._defaults() if version < self._declared.version else {}]
-        if extensions and level:
+            defaults = self._defaults()
+            tail = [version, defaults | {name: [*defaults.get(name, ()), _ANY_VALUE] for name in provisional}]
+        if level:
             head[0] = LEVEL_FORMATS[level]
-            tail.append(msgspec.Raw(extensions.encode()))
-        first = _array_header(len(head) + 1 + len(tail)) + b"".join(map(encode_value, head))
-        if whole:
-            self._check_own_attributes()
-        drop = self._dropping(version, {})
-        pieces = self._pieces(lambda methods, encoded: methods._read_back(encoded, whole, drop))
-        return StateCapture(_joined([first, *pieces, *map(encode_value, tail)]))
+            tail += [msgspec.Raw(extensions.encode()), self.types()]
+        # A derived snapshot never loses anything, because the class would be right without one.
+        inspection = Inspection(level > 1, self._dropping(version, {}), whole or self.is_derived)
+        first = array_header(len(head) + 1 + len(tail) + inspection.detailed) + b"".join(
+            map(encode_value, head)
+        )
+        return StateCapture(joined([first, *self._pieces(inspection), *map(encode_value, tail)]), inspection)
 
-    def capture_state(self) -> StateCapture:
-        """Capture only the state, without verifying that it can be restored. Raises `CaptureFailed`."""
-        return StateCapture(self._pieces(lambda methods, encoded: None))
+    def capture_state(self, level: int) -> StateCapture:
+        """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
+        inspection = Inspection(level > 1 or self.is_derived)
+        return StateCapture(self._pieces(inspection), inspection)
 
     def encoded_state(self) -> bytes:
         """Encode only the state. Raises `CaptureFailed`."""
-        capture = self.capture_state()
-        try:
+        inspection = Inspection(False)
+        with closing(StateCapture(self._pieces(inspection), inspection)) as capture:
             return b"".join(capture.chunks())
-        finally:
-            capture.close()
 
-    def _pieces(self, check: Callable[[SnapshotMethods, bytes], None]) -> list[bytes | _CapturedPart]:
+    def _pieces(self, inspection: Inspection) -> list[bytes | CapturedPart]:
         self._checked.clear()
         if self._incremental:
-            return [_CapturedPart(self, *freeze(self._machine))]
+            own, blank = (_own_state(each) for each in (self._machine, self._initial))
+            self._omit(Comparison().differences(own, blank, self._path), inspection)
+            return [CapturedPart(self, *freeze(self._machine))]
         if not self._parts:
-            try:
-                encoded = self._with_zones(self._snapshot())
-            except Exception as error:
-                raise self._failed(error) from error
-            check(self, encoded)
-            return [_CapturedPart(self, encoded, [])]
-        pieces: list[bytes | _CapturedPart] = [_map_header(len(self._parts))]
+            return [self._encode_whole(inspection)]
+        pieces: list[bytes | CapturedPart] = [map_header(len(self._parts))]
         try:
             for name, part in self._parts.items():
-                pieces += [encode_value(name), *part._pieces(check)]
+                pieces += [encode_value(name), *part._pieces(inspection)]
         except CaptureFailed:
-            StateCapture(pieces).close()
+            StateCapture(pieces, inspection).close()
             raise
         return pieces
 
-    def encoded(self, state: bytes | FrozenState) -> Iterator[bytes]:
+    def _encode_whole(self, inspection: Inspection) -> CapturedPart:
+        try:
+            encoded = self._with_zones(state := self.snapshot())
+        except Exception as error:
+            raise self._failed(error) from error
+        for_snapshot, twin, found = inspection.drop is not None, None, list[Difference]()
+        try:
+            if for_snapshot or len(encoded) <= WALKED_BYTES_MAX:
+                twin, found = self._read_back(state, encoded, inspection)
+            if found and for_snapshot and not self.is_derived:
+                self._refuse(snapshot_verification.distortion(state, self._pair.snapshot(twin), found))
+        except CaptureFailed:
+            raise
+        except Exception as error:
+            if for_snapshot:
+                raise self._unreadable(f"{type(error).__name__}: {error}") from error
+            found = [Difference(self._path, f"the restore would fail with {type(error).__name__}: {error}")]
+        inspection.verified &= twin is not None
+        inspection.uncopyable |= self._initial is None
+        self._omit(found, inspection)
+        changed = {each.path.removeprefix(self._path).lstrip(".") for each in found}
+        local = [
+            name
+            for name, each in attributes(twin).items()
+            if name in changed and layout(type(each)).kind is LEAF
+        ]
+        return CapturedPart(self, encoded, [], twin, local)
+
+    def _read_back(self, state: Any, encoded: bytes, inspection: Inspection) -> tuple[Any, list[Difference]]:
+        """Restore a twin, and return it with its differences. Details are added if it needs them."""
+        decoded = self._decode_state(encoded, inspection.drop or _ignore)
+        if (twin := snapshot_verification.clone(self._initial)) is None:
+            if inspection.strict:
+                raise TypeError("the state machine cannot be copied for a trial restore")
+            return None, []
+        detailed = inspection.detailed and (self._needs_details or inspection.drop is None)
+        if detailed and (details := details_of(state, decoded)):
+            inspection.details[self._path] = [msgspec.Raw(encode_value(details))]
+            decoded = with_details(decoded, details)
+        self._pair.restore(twin, decoded)
+        comparison = Comparison()
+        found = comparison.differences(self._machine, twin, self._path)
+        if (found or comparison.unset_differs) and inspection.detailed and not detailed:
+            self._needs_details = True  # finding them is slow, and most states have none
+            return self._read_back(state, encoded, inspection)
+        return twin, found
+
+    def _omit(self, found: Iterable[Difference], inspection: Inspection) -> None:
+        for text in map(str, found):
+            if inspection.strict:
+                raise CaptureFailed(
+                    f"a snapshot would not restore {self._name}: {text}. {OMISSION_ADVICE}"
+                ) from ValueError(text)
+            if text not in inspection.omissions and len(inspection.omissions) < _OMISSIONS_MAX:
+                inspection.omissions.append(text)
+
+    def _refuse(self, distortion: str) -> None:
+        if distortion:
+            raise self._unreadable(distortion) from ValueError(distortion)
+
+    def encoded(self, state: bytes | FrozenState, inspection: Inspection) -> Iterator[bytes]:
         """Yield a captured state as bytes, checking that the items of a large collection round-trip.
 
         Raises `CaptureFailed`.
@@ -281,30 +374,71 @@ class SnapshotMethods:
             yield state
             return
         yield _frozen_header(state, state.size)
+        first = 0
         for items, encoded, decoded in self._slices(state):
-            if lost := snapshot_verification.difference(items, decoded):
-                raise self._unreadable(lost) from ValueError(lost)
+            if found := self._check_items(first, items, decoded, inspection):
+                self._refuse(snapshot_verification.distortion(items, decoded, found))
+                self._omit(found, inspection)
+            first += len(items)
             yield encoded
 
-    def checksums(self, state: bytes | FrozenState) -> Iterator[int]:
-        """Yield the running checksum of a captured state, computed over the data that `restore` would get."""
+    def _check_items(
+        self, first: int, items: list[Any], decoded: list[Any], inspection: Inspection
+    ) -> list[Difference]:
+        """Give decoded items their details, and return how they still differ."""
+        comparison = inspection.items
+        comparison.forget(_SHARED_MAX)
+        if not (inspection.detailed and self._needs_details):
+            seen = comparison.seen
+            found = comparison.differences(items, decoded, self._path)
+            if not (inspection.detailed and (found or comparison.unset_differs)):
+                return found
+            self._needs_details = True
+            comparison.rewind(seen)
+        inner: dict[str | int, Details] = {}
+        for place, item in enumerate(items):  # one by one, because items must not share objects
+            if details := details_of(item, decoded[place]):
+                inner[first + place], decoded[place] = details, with_details(decoded[place], details)
+        if inner and inspection.drop is not None:
+            inspection.details.setdefault(self._path, []).append(msgspec.Raw(encode_value(Details(inner))))
+        return comparison.differences(items, decoded, self._path)
+
+    def add_checksums(self, part: CapturedPart, sums: StateSums, inspection: Inspection) -> Iterator[None]:
+        """Add the checksums of what a restore would yield, in steps. Raises `CaptureFailed`."""
+        state, columns = part.state, dict[str, int]()
         try:
             if isinstance(state, bytes):
                 typed = encode_value(self._decoder.decode(state)) if self._schema.has_decimals else state
-                yield unordered(typed, self._schema.optional)
-                return
-            yield (total := checksum(state.head))
-            for _, _, decoded in self._slices(state):
-                if self._schema.ordered:
-                    total = crc32(encode_value(decoded)[len(_array_header(len(decoded))) :], total)
-                else:
-                    sums = in_order(encode_value(decoded), self._schema.optional)
-                    total = crc32(b"".join(each.to_bytes(4) for each in sums), total)
-                yield total
+                sums[self.key] = unordered(typed, self._schema.optional)
+                yield
+                if part.twin is not None:
+                    columns = columns_of(part.twin, self._initial_sums, _VALUES_MAX) | {BYTES: crc32(state)}
+            else:
+                walk, whole = Checksums(_VALUES_MAX), checksum(state.head)
+                walk.add([raw := whole])
+                for items, encoded, decoded in self._slices(state):
+                    if not inspection.detailed:
+                        whole = self._add_whole(decoded, whole)
+                    self._omit(self._check_items(0, items, decoded, inspection), inspection)
+                    walk.add(decoded)
+                    raw = crc32(encoded, raw)
+                    yield
+                if not inspection.detailed:
+                    sums[self.key] = whole
+                columns = walk.by_column() | {BYTES: raw}
+        except TooLarge:
+            pass
         except CaptureFailed:
             raise
         except Exception as error:
             raise self._failed(error) from error
+        sums |= {f"{self._path}|{name}": each for name, each in columns.items() if name not in part.local}
+
+    def _add_whole(self, decoded: list[Any], total: int) -> int:  # compat: 0.2
+        if self._schema.ordered:
+            return crc32(encode_value(decoded)[len(array_header(len(decoded))) :], total)
+        sums = in_order(encode_value(decoded), self._schema.optional)
+        return crc32(b"".join(each.to_bytes(4) for each in sums), total)
 
     def _slices(self, state: FrozenState) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
         """Yield a captured collection's items in batches, each with its encoding and a decoded copy."""
@@ -331,6 +465,8 @@ class SnapshotMethods:
 
     def _fields_of(self, value: Any) -> Any:
         """Return the fields of a model. Raises `ValueError` if the fields do not round-trip."""
+        if type(value) is deque and self.is_derived:
+            return list(value)
         fields, kind = fields_of(value), type(value)
         # Check one instance per class, for speed: the cause is usually a field type such as `SecretStr`.
         if kind not in self._checked:
@@ -338,37 +474,6 @@ class SnapshotMethods:
                 raise ValueError(lost)
             self._checked.add(kind)
         return fields
-
-    def _check_own_attributes(self) -> None:
-        """Raise `CaptureFailed` if a subclass of a built-in collection has state that snapshots omit."""
-        for part in self._parts.values():
-            part._check_own_attributes()
-        if self._incremental and (names := own_attributes(self._machine)):
-            name = names[0]
-            if self._initial is not None:
-                name = snapshot_verification.omitted_attribute(self._machine, self._initial, only=names)
-            if name:
-                lost = f"the attribute {name} would have another value"
-                raise self._unreadable(lost) from ValueError(lost)
-
-    def _read_back(self, encoded: bytes, whole: bool, drop: Callable[[str, Any], None]) -> None:
-        """Raise `CaptureFailed` unless restoring `encoded` reproduces the current state."""
-        try:
-            state = self._decode_state(encoded, drop)
-            twin: Any = None if self._initial is None else snapshot_verification.clone(self._initial)
-            if twin is None:
-                if whole:
-                    raise TypeError("the state machine cannot be copied for a trial restore")
-                return
-            twin.restore(state)
-            lost = snapshot_verification.difference(self._snapshot(), twin.snapshot())
-            lost = lost or snapshot_verification.changed_attribute(self._machine, twin)
-            if not lost and whole and (name := snapshot_verification.omitted_attribute(self._machine, twin)):
-                lost = f"the attribute {name} would have another value"
-        except Exception as error:
-            raise self._unreadable(f"{type(error).__name__}: {error}") from error
-        if lost:
-            raise self._unreadable(lost) from ValueError(lost)
 
     def _defaults(self) -> Defaults:
         found = {name: [each] for name, each in self._fields.items()}
@@ -393,14 +498,15 @@ class SnapshotMethods:
     def _blank_state(self) -> bytes:
         """Encode the initial state, before any command has run."""
         if not self._parts:
-            return self._with_zones(self._snapshot())
+            return self._with_zones(self.snapshot())
         return encode_value({name: msgspec.Raw(part._blank) for name, part in self._parts.items()})
 
     # ---- Decoding
 
     def blank(self) -> DecodedSnapshot:
         """Return the initial state."""
-        return DecodedSnapshot(Sessions(), self._decode_state(self._blank, lambda name, value: None))
+        state = self._decode_state(self._blank, _ignore)
+        return DecodedSnapshot(Sessions(), {} if self.is_derived else state)
 
     def decode(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         """Decode a snapshot. Raises `IncompatibleCode` if the snapshot does not match the class."""
@@ -411,7 +517,9 @@ class SnapshotMethods:
             stored = self._stored.decode(data)
             check_header(stored, self._name, self._declared)
             with at_version(stored.version):
-                state = self._decode_state(stored.state, self._dropping(stored.version, stored.defaults))
+                state = self._decode_state(
+                    stored.state, self._dropping(stored.version, stored.defaults), stored
+                )
         except DECODE_ERRORS as error:
             raise IncompatibleCode(
                 f"the snapshot does not match {self._name}.restore: {error}. Run the code that wrote it, or "
@@ -425,8 +533,11 @@ class SnapshotMethods:
         state = restored.state
         given = dict(state) if self._fields and not self._parts and isinstance(state, dict) else {}
         try:
-            self._restore(state)
-            kept = self._snapshot() if given else None
+            for each in self._leaves():
+                snapshot_verification.reset_caches(each._machine, each._initial)
+            with keeping_parts(self._machine):
+                self._pair.restore(self._machine, state)
+            kept = self.snapshot() if given else None
         except Exception as error:
             raise StorageError(f"{self._name}.restore failed: {type(error).__name__}: {error}") from error
         # If new keys appeared as well, `restore` has migrated an old state on purpose.
@@ -435,11 +546,12 @@ class SnapshotMethods:
             for name in [name for name in given if name not in kept]:
                 drop(str(name), given[name])
 
-    def _dropping(self, version: int, defaults: Defaults) -> Callable[[str, Any], None]:
+    def _dropping(self, version: int, defaults: Defaults) -> Drop:
         """Return a function that raises `IncompatibleCode` if dropping an unknown field would lose data."""
 
         def drop(name: str, value: Any) -> None:
-            if checksum(value) not in defaults.get(name, ()) and not self._declared.is_retired(name, version):
+            harmless = not {checksum(value), _ANY_VALUE}.isdisjoint(defaults.get(name, ()))
+            if not harmless and not self._declared.is_retired(name, version):
                 raise IncompatibleCode(
                     f"the snapshot has the field or part {name!r:.100}, which {self._name} does not have. "
                     "Run code that has it, or declare it as retired to delete it permanently"
@@ -447,10 +559,14 @@ class SnapshotMethods:
 
         return drop
 
-    def _decode_state(self, encoded: bytes | msgspec.Raw, drop: Callable[[str, Any], None]) -> Any:
+    def _decode_state(
+        self, encoded: bytes | msgspec.Raw, drop: Drop, content: SnapshotContent | None = None
+    ) -> Any:
         if not self._parts:
+            if content is not None:
+                self._check_meaning(encoded, content.types.get(self._path))
             state = self._decoder.decode(encoded)
-            if self._schema.has_fields and not self._is_complete(state, encoded):
+            if self._schema.has_fields and drop is not _ignore and not self._is_complete(state, encoded):
                 derived = cache(partial(self._derived_fields, encoded))
                 for name, value in self._schema.unknown_fields(encoded):
                     try:
@@ -458,15 +574,28 @@ class SnapshotMethods:
                     except IncompatibleCode:
                         if (name, unordered(encode_value(value))) not in derived():
                             raise
+            for details in map(decode_details, content.details.get(self._path, ()) if content else ()):
+                if not self._incremental:
+                    return with_details(state, details)
+                items = msgspec.structs.astuple(state)[-1]
+                for place, each in (details.inner or {}).items():
+                    items[place] = with_details(items[place], each)
             return state
         stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
         for name in [name for name in stored if name not in self._parts]:
             drop(name, stored[name])
         return {
-            name: part._decode_state(stored[name], drop)
+            name: part._decode_state(stored[name], drop, content) if name in stored else part.blank().state
             for name, part in self._parts.items()
-            if name in stored
+            if name in stored or type(self._machine).restore is Parts.restore  # type: ignore[attr-defined]
         }
+
+    def _check_meaning(self, encoded: bytes | msgspec.Raw, written: Types | None) -> None:
+        """Raise `IncompatibleCode` if this code would decode a state, but not as it was meant."""
+        if written is not None and may_be_silent(self._schema.types, written):
+            for each in mismatches(encoded, self._schema.types, written):
+                if each.problem in SILENT:
+                    raise IncompatibleCode(f"this code cannot read the snapshot: {each.text}")
 
     def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
         """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
@@ -474,8 +603,8 @@ class SnapshotMethods:
         if twin is None:
             return set()
         try:
-            twin.restore(self._decoder.decode(encoded))
-            again = encode_value(twin.snapshot())
+            self._pair.restore(twin, self._decoder.decode(encoded))
+            again = encode_value(self._pair.snapshot(twin))
         except Exception:  # the caller reports the field
             return set()
         return {(name, unordered(encode_value(value))) for name, value in self._schema.unknown_fields(again)}
@@ -491,8 +620,27 @@ class SnapshotMethods:
         total = crc32(_frozen_header(FrozenState(tuple(head), 0, ()), len(items)))
         for start in range(0, len(items), _SLICE_ITEMS_MAX):  # in slices, to save memory
             some = items[start : start + _SLICE_ITEMS_MAX]
-            total = crc32(encode_value(some)[len(_array_header(len(some))) :], total)
+            total = crc32(encode_value(some)[len(array_header(len(some))) :], total)
         return total == crc32(encoded)
+
+
+class _OwnPair:
+    """Calls the methods that a class defines. See `DerivedPair`."""
+
+    snapshot = staticmethod(lambda machine: machine.snapshot())
+    restore = staticmethod(lambda machine, state: machine.restore(state))
+
+
+def _ignore(name: str, value: Any) -> None:
+    pass
+
+
+def _own_state(battery: Any) -> SimpleNamespace:
+    """Return the attributes that a subclass adds to a battery, without its caches."""
+    names = () if battery is None else own_attributes(battery)
+    return SimpleNamespace(
+        **{name: vars(battery)[name] for name in names if name not in caches_of(type(battery))}
+    )
 
 
 def check_header(stored: SnapshotContent, name: str, declared: VersionDeclaration) -> None:
@@ -507,34 +655,9 @@ def check_header(stored: SnapshotContent, name: str, declared: VersionDeclaratio
         )
 
 
-def _joined(pieces: Iterable[bytes | _CapturedPart]) -> list[bytes | _CapturedPart]:
-    """Concatenate the leading pieces that are already encoded, so that chunks have their full size."""
-    left = [
-        each.state if isinstance(each, _CapturedPart) and isinstance(each.state, bytes) else each
-        for each in pieces
-    ]
-    count = next((place for place, each in enumerate(left) if isinstance(each, _CapturedPart)), len(left))
-    return [b"".join(typing.cast("list[bytes]", left[:count])), *left[count:]]
-
-
 def _frozen_header(state: FrozenState, size: int) -> bytes:
     """Encode the start of a captured collection's state, up to its first item."""
-    return _array_header(len(state.head) + 1) + b"".join(map(encode_value, state.head)) + _array_header(size)
-
-
-def _array_header(size: int) -> bytes:
-    return _header(size, 0x90, 0xDC)
-
-
-def _map_header(size: int) -> bytes:
-    return _header(size, 0x80, 0xDE)
-
-
-def _header(size: int, short: int, long: int) -> bytes:
-    """Encode a MessagePack container header."""
-    if size < 16:
-        return bytes([short + size])
-    return bytes([long]) + size.to_bytes(2) if size < 1 << 16 else bytes([long + 1]) + size.to_bytes(4)
+    return array_header(len(state.head) + 1) + b"".join(map(encode_value, state.head)) + array_header(size)
 
 
 def _has(machine: StateMachine, name: str) -> bool:

@@ -1,128 +1,73 @@
 """Verifies that a snapshot can restore the state, before the log is compacted up to that snapshot.
 
-The check restores the snapshot into a fresh copy of the state machine, and compares the copy with the
-original. Decoding the snapshot would not be enough, because only `restore` knows how the decoded value is
-used.
+The check restores the snapshot into a *twin*, a copy of the initial state machine, and compares the twin with
+the original (`oarlock.machine.graph`). Decoding the snapshot would not be enough, because only `restore`
+knows how the decoded value is used.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container
-from copy import copy, deepcopy
-from itertools import islice
+from collections.abc import Iterable
+from contextlib import suppress
+from copy import deepcopy
+from itertools import count
 from typing import Any
 
-from oarlock.machine.declare import StateMachine
+from oarlock.machine.derived import count_arguments
+from oarlock.machine.graph import OBJECT, Comparison, Difference, caches_of, layout
 from oarlock.machine.pydantic_models import encode_value
 from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.unordered_checksum import unordered
 
-_SAMPLE = 8
-"""Number of items whose types are compared when two containers compare equal."""
 
-
-def clone(machine: StateMachine) -> StateMachine | None:
+def clone(machine: Any) -> Any:
     """Return an independent copy of a state machine, or None if it holds a resource, such as a file."""
-    if any(hasattr(each, "__del__") for each in (machine, *_attributes(machine).values())):
-        return None
+    caches, copies = caches_of(type(machine)), dict[int, Any]()
     try:
-        # Locks cannot be copied, but sharing them is safe: `restore` cannot corrupt them.
-        locks = {
-            name: each for name, each in _attributes(machine).items() if type(each).__module__ == "_thread"
-        }
-        if not locks:
-            return deepcopy(machine)
-        rest = copy(machine)
-        for name in locks:
-            del vars(rest)[name]
-        spare = deepcopy(rest)
-        vars(spare).update(locks)
-        return spare
+        for name, each in getattr(machine, "__dict__", {}).items():
+            # Locks cannot be copied, but sharing them is safe: `restore` cannot corrupt them.
+            if type(each).__module__ == "_thread" or (name in caches and not _is_data(each)):
+                copies[id(each)] = each
+            elif type(each) is count:
+                copies[id(each)] = count(*count_arguments(each))
+            elif hasattr(each, "__del__"):
+                return None
+        return None if hasattr(machine, "__del__") else deepcopy(machine, copies)
     except Exception:
         return None
 
 
-def difference(given: Any, restored: Any) -> str:
-    """Describe how a restored value differs from the stored one, or return "".
+def _is_data(value: Any) -> bool:
+    return type(value) in ATOMS or layout(type(value)).kind not in (OBJECT, "leaf")
 
-    List order is ignored, because a list may be built from a set. Numeric types are also ignored, so 1 equals
-    1.0.
+
+def reset_caches(machine: Any, initial: Any) -> None:
+    """Give the caches their initial values, because they describe a state that is being replaced."""
+    own, blank = getattr(machine, "__dict__", {}), getattr(initial, "__dict__", None)
+    for name in sorted(caches_of(type(machine))) if blank is not None else ():
+        if name not in vars(initial):
+            own.pop(name, None)
+        elif _is_data(vars(initial)[name]):
+            own[name] = deepcopy(vars(initial)[name])
+
+
+def distortion(stored: Any, restored: Any, found: Iterable[Difference]) -> str:
+    """Describe how a round trip would change what a snapshot holds, or return "".
+
+    An omission may only concern a cache, but a distortion always concerns the state.
+
+    Args:
+        stored, restored: The results of `snapshot` before and after the round trip.
+        found: The differences between the state machine and its twin.
     """
-    if _equal(given, restored):
-        return _changed_class(given, restored, equal=True)
-    if changed := _changed_class(given, restored, equal=False):
-        return changed
-    # NaN is not equal to itself, and neither are objects without `__eq__`.
-    same = unordered(encode_value(given)) == unordered(encode_value(restored))
+    for each in found:
+        if each.classes and all(issubclass(cls, dict) for cls in each.classes):
+            return str(each)
+    with suppress(TypeError, ValueError):  # arrays compare element-wise
+        if stored == restored or type(stored) in (str, bytes):  # text may have the order of a set
+            return ""
+    for each in Comparison().differences(stored, restored):
+        if each.classes and each.classes[0] not in ATOMS:
+            return f"{each.what}: annotate it as {each.classes[0].__name__}"
+    same = unordered(encode_value(stored)) == unordered(encode_value(restored))
     return "" if same else "it has other values"
-
-
-def changed_attribute(machine: StateMachine, restored: StateMachine) -> str:
-    """Describe a restored attribute that equals the original but behaves differently, or return ""."""
-    others = _attributes(restored)
-    for name, value in _attributes(machine).items():
-        changed = name in others and _changed_class(value, others[name], equal=True)
-        if changed and _equal(value, others[name]):
-            return f"in the attribute {name}, {changed}"
-    return ""
-
-
-def omitted_attribute(
-    machine: StateMachine, restored: StateMachine, only: Container[str] | None = None
-) -> str:
-    """Return the name of an attribute that `restore` did not restore, or ""."""
-    others = _attributes(restored)
-    for name, value in _attributes(machine).items():
-        if only is not None and name not in only:
-            continue
-        other: Any = others.get(name)
-        if isinstance(value, StateMachine) and hasattr(value, "snapshot") and type(other) is type(value):
-            value, other = value.snapshot(), other.snapshot()
-        comparable = any("__eq__" in vars(base) for base in type(value).__mro__[:-1]) and not callable(value)
-        if comparable and not _equal(value, other):
-            try:
-                if not difference(value, other):
-                    continue
-            except TypeError:
-                pass  # it cannot be encoded
-            return name
-    return ""
-
-
-def _attributes(machine: object) -> dict[str, Any]:
-    return {name: each for name, each in getattr(machine, "__dict__", {}).items() if name[:2] != "__"}
-
-
-def _equal(one: Any, other: Any) -> bool:
-    try:
-        return bool(one == other)
-    except (TypeError, ValueError):  # arrays compare element-wise
-        return False
-
-
-def _changed_class(given: Any, restored: Any, *, equal: bool) -> str:
-    """Describe how the type of a restored value has changed, or return "".
-
-    If the restored value equals the original, the only change reported is from one dict class to another.
-    """
-    left, budget = [(given, restored)], 1000 if equal else -1
-    while left and budget:
-        budget -= 1
-        one, other = left.pop()
-        if type(one) in ATOMS or type(one) is not type(other):
-            matters = isinstance(one, dict) and isinstance(other, dict) if equal else type(one) not in ATOMS
-            if matters:
-                name = type(one).__name__
-                return f"{name} would become {type(other).__name__}" + (
-                    "" if equal else f": annotate it as {name}"
-                )
-            continue
-        pairs: Any = ()
-        if isinstance(one, dict):
-            pairs = ((each, other[key]) for key, each in one.items() if key in other)
-        elif isinstance(one, list | tuple):
-            pairs = zip(one, other, strict=False)
-        elif names := getattr(one, "__struct_fields__", None) or getattr(one, "__dataclass_fields__", None):
-            left += [(getattr(one, name, None), getattr(other, name, None)) for name in names]
-        left += islice(pairs, _SAMPLE if equal else None)
-    return ""

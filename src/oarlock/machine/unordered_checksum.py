@@ -14,7 +14,8 @@ from zlib import crc32
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.schema import Defaults, checksum
+from oarlock.machine.compatibility import checksum
+from oarlock.machine.schema import Defaults
 
 _SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
 """Values above this size are decoded incrementally, so that other threads can acquire the GIL."""

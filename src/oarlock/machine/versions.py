@@ -33,6 +33,7 @@ class VersionDeclaration(msgspec.Struct, frozen=True):
     version: int = 1
     retired: dict[str, int] = {}
     skip: frozenset[str] = frozenset()
+    caches: frozenset[str] = frozenset()
 
     def is_retired(self, name: str, version: int) -> bool:
         """Whether a command, field or nested state machine is retired (removed) as of a version.
@@ -44,12 +45,16 @@ class VersionDeclaration(msgspec.Struct, frozen=True):
 
 
 def declared_by(machine: type) -> VersionDeclaration:
-    """Return the `version`, `retired` and `skip` settings of a state machine's class."""
+    """Return the keywords of a state machine's class statement."""
     return getattr(machine, _DECLARED, VersionDeclaration())
 
 
 def declare(
-    machine: type, version: int | None, retired: Mapping[str, int] | None, skip: Iterable[str] | None
+    machine: type,
+    version: int | None,
+    retired: Mapping[str, int] | None,
+    skip: Iterable[str] | None,
+    caches: Iterable[str],
 ) -> None:
     """Check and store the keywords of a class statement. Raises `UsageError`."""
     inherited, label = declared_by(machine), machine.__qualname__
@@ -65,7 +70,16 @@ def declare(
                 f"{label}: skip={mark!r}: name the entry as `oarlock inspect` or the member's log does, with "
                 'its index and checksum, for example "1234:0a1b2c3d"'
             )
-    found = VersionDeclaration(version, {**inherited.retired, **(retired or {})}, inherited.skip.union(marks))
+    names = [caches] if isinstance(caches, str) else list(caches)
+    if not all(isinstance(name, str) and name.isidentifier() for name in names):
+        raise UsageError(f'{label}: give the caches as names of attributes, as in caches=["_totals"]')
+    names += [f"_{machine.__name__.lstrip('_')}{name}" for name in names if name.startswith("__")]
+    found = VersionDeclaration(
+        version,
+        {**inherited.retired, **(retired or {})},
+        inherited.skip.union(marks),
+        inherited.caches.union(names),
+    )
     setattr(machine, _DECLARED, found)
 
 

@@ -359,6 +359,8 @@ def _machines(view: _ClusterView) -> Iterator[Finding]:
         elif machine.snapshot_problem:
             text = f"{name} cannot write a snapshot: {machine.snapshot_problem}"
             yield warning(text, "fix the cause: the log grows until a snapshot succeeds", status.id)
+        for text in machine.warnings:
+            yield warning(f"on {name}, {text}", "correct the class", status.id)
         if machine.quarantined:
             text = f"{name} keeps diverged states in quarantine: {', '.join(machine.quarantined)}"
             yield info(text, "they are backups: remove them if you do not need them", status.id)

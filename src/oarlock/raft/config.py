@@ -62,6 +62,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     log_bytes_kept: int = 8 * 1024 * 1024
     """Size of the applied entries kept in memory. The log is trimmed when it exceeds this limit or
     `log_entries_kept` by 25 %."""
+    keep_uncovered: bool = False
+    """Whether entries stay in memory until a snapshot covers them, because writing one may fail."""
     log_bytes_max: int = 128 * 1024 * 1024
     """Maximum size of the log that a leader retains in memory for responsive followers that lag behind.
 

@@ -193,6 +193,9 @@ def trim(raft: Raft) -> None:
     if few and log.bytes <= bytes_kept + bytes_kept // 4:
         return
     limit = min(raft.applied_index, log.stored_index)
+    if raft.config.keep_uncovered:
+        newest = raft.snapshots.newest
+        limit = min(limit, 0 if newest is None else newest.snapshot.index)
     if raft.leading is not None and log.bytes <= _bytes_max(raft):
         limit = min(limit, _needed_after(raft))
     index = log.surplus(limit, kept, bytes_kept)

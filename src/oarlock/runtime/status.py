@@ -213,6 +213,8 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The error that prevented capturing the state for the latest snapshot, or ""."""
     quarantined: tuple[str, ...] = ()
     """Backups of this member's earlier states that diverged from the majority."""
+    warnings: tuple[str, ...] = ()
+    """How the replicated object may differ from a plain one, such as an attribute that snapshots omit."""
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -21,8 +21,10 @@ from zlib import crc32
 
 import msgspec
 
+from oarlock.decoders import msgpack_decoder
+from oarlock.library.consistency.code_identity import Code
 from oarlock.machine.fingerprints import SUM_BYTES
-from oarlock.machine.snapshot import StateSums
+from oarlock.machine.state_sums import StateSums
 
 _log = logging.getLogger("oarlock.library")
 
@@ -32,7 +34,8 @@ _NAME = re.compile(r"[0-9a-f]{16}\.sums")
 _HEADER = struct.Struct("<BQI")
 """A record's header: kind, index and data size. The data follows, then a CRC-32 of header and data."""
 _CRC_BYTES = 4
-_OWNER, _RESULTS, _STATE = 1, 2, 3
+_decode_code = msgpack_decoder(Code).decode
+_OWNER, _RESULTS, _STATE, _CODE = 1, 2, 3, 4
 """Kinds of records. A file starts with an owner record, which has the member ID in the index field."""
 
 
@@ -43,12 +46,14 @@ class RecordedChecksums:
         results: The first index and the checksums of each contiguous range of the log, in order.
         states: The checksums of the state, by index.
         last: The last index with a result.
+        code: The code of the latest run, which has verified the earlier ones; None for Oarlock 0.2.
     """
 
     def __init__(self) -> None:
         self.results: deque[tuple[int, bytearray]] = deque()
         self.states: dict[int, StateSums] = {}
         self.last = 0
+        self.code: Code | None = None
 
     def add_results(self, first: int, sums: bytes) -> None:
         if self.results and first == self.last + 1:
@@ -65,11 +70,14 @@ def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
         records = _records(path.read_bytes())
         if next(records, None) != (_OWNER, owner, b""):
             continue
+        found.code = None
         for kind, index, data in records:
             if kind == _RESULTS and index > found.last:
                 found.add_results(index, data)
             elif kind == _STATE:
                 found.states[index] = msgspec.msgpack.decode(data, type=StateSums)
+            elif kind == _CODE:
+                found.code = _decode_code(data)
     return found
 
 
@@ -81,9 +89,11 @@ class ChecksumFiles:
         last: The last index whose result is already stored.
     """
 
-    def __init__(self, directory: Path, owner: int, last: int) -> None:
+    def __init__(self, directory: Path, owner: int, last: int, code: Code | None = None) -> None:
+        self._head = _record(_OWNER, owner, b"") + (
+            _record(_CODE, 0, msgspec.msgpack.encode(code)) if code else b""
+        )
         self._directory = directory
-        self._owner = owner
         self._last = last
         self._file: int | None = None
         self._size = 0
@@ -125,9 +135,9 @@ class ChecksumFiles:
 
     def _append(self, record: bytes) -> None:
         try:
-            if self._file is None or self._size > _FILE_BYTES:
+            if self._file is None or self._size > _FILE_BYTES + len(self._head):
                 self._file = self._begin_file()
-                record = _record(_OWNER, self._owner, b"") + record
+                record = self._head + record
             if os.write(self._file, record) < len(record):
                 raise OSError("the disk is full")
         except OSError as error:

@@ -73,10 +73,8 @@ class Repair:
         """Stop applying entries, and replace the state with a snapshot from a member in `sources`."""
         runtime = self._runtime
         why = f"this member's state differs from the majority's: {why}"
-        if not self._machine.can_snapshot:
-            advice = (
-                "Without `snapshot` and `restore`, it cannot be repaired: correct the code on all members"
-            )
+        if not self._machine.snapshots_enabled:
+            advice = "Without snapshots, it cannot be repaired: correct the code on all members"
             runtime.halt(OarlockError(f"{why}. {advice}"))
             return
         runtime.halt(OarlockError(f"{why}. Fetching the majority's state"))
@@ -92,7 +90,7 @@ class Repair:
         for source in cycle(sources):
             if runtime.halted is None:
                 break
-            await self._fetch_from(source)
+            await self.fetch_from(source, runtime.applied_index)
         runtime.raft.set_unverified(False)
 
     async def _quarantine(self) -> None:
@@ -105,14 +103,14 @@ class Repair:
         await back_up(self._runtime, self._machine, path)
         _log.warning("quarantined this member's state in %s", path)
 
-    async def _fetch_from(self, source: NodeId) -> None:
-        """Request a snapshot from a member, and install the first one that is offered in time."""
+    async def fetch_from(self, source: NodeId, after: int) -> None:
+        """Request a snapshot above an index from a member, and install the first that is offered."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
-        send(runtime, SnapshotRequest(runtime.applied_index), [source])
+        send(runtime, SnapshotRequest(after), [source])
         deadline = clock() + _RETRY_SECONDS
         while runtime.halted is not None and (clock() < deadline or runtime.fetching):
             for sender, stored in self._offers.items():
-                if runtime.replace_state(sender, stored):
+                if stored.snapshot.index > after and runtime.replace_state(sender, stored):
                     _log.warning("fetching the state of %s", member_name(runtime.raft, sender))
                     self._offers.clear()
                     break
@@ -125,7 +123,7 @@ class Repair:
             await self._requested.wait()
             self._requested.clear()
             wanted, self._wanted = self._wanted, {}
-            if not wanted or runtime.raft.unverified:
+            if not wanted or runtime.raft.unverified or runtime.halted is not None:
                 continue
             after, stored = max(wanted.values()), runtime.raft.snapshots.intact
             with suppress(OarlockError):  # the requester retries

@@ -12,8 +12,9 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, DataDirError, IncompatibleCode
 from oarlock.library.backups import ReadOnlyFiles, read_backup
-from oarlock.library.consistency.checked_machine import CheckedMachine, ReplayDiffers
+from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import DIRECTORY, RecordedChecksums, read_checksums
+from oarlock.library.consistency.replay_check import ReplayCheck, ReplayDiffers
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.machine.calls import decode_call
@@ -142,7 +143,7 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
     ranges = [range(first, first + len(sums) // SUM_BYTES) for first, sums in recorded.results]
     compared = sum(any(command.index in each for each in ranges) for command in commands)
     checked = CheckedMachine(adapter, None)
-    checked.expect(recorded)
+    checked.expect(ReplayCheck(adapter, recorded))
     try:
         checked.apply(commands, commands[-1].index if commands else adapter.applied_index)
     except ReplayDiffers as error:
@@ -152,7 +153,7 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
     if adapter.version < adapter.code_version:
         adapter.apply([Command(index, 0, encode_switch(adapter.code_version))], index)
     try:
-        if adapter.can_snapshot:
+        if adapter.snapshots_enabled:
             with closing(adapter.capture()) as capture:
                 sum(map(len, capture.chunks()))
     except CaptureFailed as error:

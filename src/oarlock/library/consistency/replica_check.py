@@ -11,8 +11,7 @@ member's state checksum differs from the majority's, the member fetches the majo
 that member wait until its state is verified. If no checksum has a majority, all members report the mismatch
 and continue.
 
-Members may run different code, but only checksums of the same annotated type are compared. If a new version
-adds a field to a state machine, that state machine is compared again once a majority runs the new version.
+Members may run different code. They compare the attributes that both have (`oarlock.machine.state_sums`).
 """
 
 from __future__ import annotations
@@ -22,20 +21,21 @@ import logging
 import time
 from array import array
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 import msgspec
 
 from oarlock.host.clock import monotonic
-from oarlock.library.consistency.checked_machine import NAMES_MAX, CheckedMachine
+from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.extension_checksums import extension_sums, mark_disabled
 from oarlock.library.consistency.repair import Repair
+from oarlock.library.consistency.replay_check import NAMES_MAX, state_sums
 from oarlock.library.in_thread import in_thread
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import CaptureFailed
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, conflict, first_conflict
-from oarlock.machine.snapshot import StateCapture, StateSums
+from oarlock.machine.state_sums import LIVE, Checkable, StateSums, comparable, describe, part_of
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.divergence import Verdict, agreed_value, judge
@@ -52,6 +52,8 @@ STATE_INTERVAL = 2.0
 _STATE_SHARE = 100
 """Checksums of the state take at most 1/_STATE_SHARE of a member's time, unless results differ."""
 _URGENT_SHARE = 5
+_SMALL_SECONDS = 0.05
+"""A state is small if its checksums take no more CPU time than this."""
 _DISPUTE_INTERVALS = 4
 """Number of check intervals for which a member waits for missing checksums after a result mismatch."""
 _KEPT = 8
@@ -96,9 +98,13 @@ class ReplicaCheck:
     Attributes:
         trusted: Cleared when one of this member's results differs from the majority's, until the state has
             been verified.
+        restorable: The index of the latest change whose state is small, and would be restored exactly.
     """
 
-    def __init__(self, runtime: Runtime, machine: CheckedMachine, repair: Repair) -> None:
+    def __init__(
+        self, runtime: Runtime, machine: CheckedMachine, repair: Repair, pythons: Callable[[], str]
+    ) -> None:
+        self._pythons = pythons
         self._runtime = runtime
         self._checked = machine
         self._machine = machine.adapter
@@ -115,13 +121,16 @@ class ReplicaCheck:
         """The latest index at which all running members had the same state."""
         self._wanted = 0
         """The index at which the state is to be captured, or 0."""
-        self._captured: asyncio.Queue[tuple[int, int, StateCapture, StateSums]] = asyncio.Queue()
+        self._captured: asyncio.Queue[tuple[int, int, Checkable, StateSums]] = asyncio.Queue()
         self._summing = False
+        self._summed_change = self._publish_at = 0
+        """The latest change in the state that is being summed, and the index for which it was requested."""
         self._sums: tuple[int, StateSums] | None = None
         """The latest state checksums, with the index of the last state change that they include."""
         self._cost = 0.0
         """CPU seconds that the latest state checksums took."""
-        self._requested_at = self._clock()
+        self._requested_at = self._summed_at = self._clock()
+        self.restorable = 0
         self._urgent = False
         self._unverified: tuple[int, float, list[NodeId]] | None = None
         """After a result mismatch: its index, the deadline for verifying the state, and the majority."""
@@ -217,7 +226,7 @@ class ReplicaCheck:
         if verdict is Verdict.WRONG and self._unverified is None:
             seconds = (
                 _DISPUTE_INTERVALS * (STATE_INTERVAL + _URGENT_SHARE * self._cost)
-                if self._machine.has_sums
+                if self._machine.has_sums or self._sums is not None
                 else -1
             )
             self._unverified = index, self._clock() + seconds, self._majority(values)
@@ -229,14 +238,33 @@ class ReplicaCheck:
     def _request_if_due(self) -> None:
         runtime = self._runtime
         pause = _URGENT_SHARE * self._cost if self._urgent else max(STATE_INTERVAL, _STATE_SHARE * self._cost)
-        if self._summing or not self._machine.has_sums:
+        if self._summing:
             return
         if runtime.leader_id == runtime.node_id and self._clock() >= self._requested_at + pause:
             # When this request arrives, no member can have applied beyond the leader's last index.
             self._send(ChecksumRequest(runtime.raft.log.last_index))
             self._capture_at(runtime.raft.log.last_index)
-        elif not self._urgent and self._clock() >= self._requested_at + 2 * pause:
-            self._capture_at(self._machine.applied_index)  # for a replay, even without a request
+        elif (
+            not self._urgent
+            and self._is_unrecorded
+            and self._clock() >= self._summed_at + 2 * _STATE_SHARE * self._cost
+        ):
+            self._capture(self._machine.applied_index, requested=False)
+
+    @property
+    def _is_unrecorded(self) -> bool:
+        return self._sums is None or self._sums[0] != self._machine.changed_at
+
+    def record_last(self) -> None:
+        """Record the checksums of a small state when the member stops, in case no snapshot follows."""
+        if (
+            self._is_unrecorded
+            and self._cost <= _SMALL_SECONDS
+            and not self._summing
+            and self._checked.is_verified
+        ):
+            with suppress(CaptureFailed):
+                self._checked.record(self._machine.applied_index, state_sums(self._machine))
 
     def _capture_at(self, index: int) -> None:
         self._requested_at, self._urgent = self._clock(), False
@@ -246,14 +274,18 @@ class ReplicaCheck:
             self._wanted = index
             self._checked.at(index, lambda: self._capture(index))
 
-    def _capture(self, index: int) -> None:
+    def _capture(self, index: int, *, requested: bool = True) -> None:
+        """Begin to compute the checksums. Those that the leader has not requested are only for a replay."""
         changed_at = self._machine.changed_at
-        if changed_at > index or self._summing or self._runtime.halted is not None:
+        if self._summing and self._summed_change == changed_at <= index:
+            self._publish_at = index
+        if changed_at > index or self._summing or not self._checked.is_verified:
             return
         if self._sums is not None and self._sums[0] == changed_at:
             self._publish(StateChecksums(index, self._sums[1]))
             return
-        began = time.thread_time()
+        began, self._summed_at = time.thread_time(), self._clock()
+        self._summed_change, self._publish_at = changed_at, index if requested else 0
         with suppress(CaptureFailed):  # the next snapshot reports it
             if (capture := self._machine.capture_state()) is not None:
                 self._summing = True
@@ -271,11 +303,15 @@ class ReplicaCheck:
                 self._summing = False
                 capture.close()
             self._sums = changed_at, sums
-            if self._checked.files is not None and self._runtime.halted is None:
-                self._checked.files.add_state(index, sums)
-            self._publish(StateChecksums(index, sums))
+            self._checked.record(index, sums)
+            if capture.verified or capture.omissions:
+                self._checked.note(capture.omissions)
+            if capture.verified and self._cost <= _SMALL_SECONDS:
+                self.restorable = changed_at
+            if self._publish_at:
+                self._publish(StateChecksums(self._publish_at, sums))
 
-    def _sum(self, capture: StateCapture) -> StateSums:
+    def _sum(self, capture: Checkable) -> StateSums:
         """Return the checksums of a captured state, in a worker thread."""
         sums: StateSums = {}
         began, steps = time.thread_time(), capture.add_checksums(sums)
@@ -299,11 +335,17 @@ class ReplicaCheck:
         again = member in self._states.get(index, ())
         stated = self._states[index] = {**self._states.get(index, {}), member: state.sums}
         self._states = dict(sorted(self._states.items())[-_KEPT:])
-        stated = mark_disabled(stated)
+        stated = comparable(mark_disabled(stated), ordered=False)
         own = stated.get(runtime.node_id)
         if own is None or index < self._machine.replaced_at or runtime.halted is not None:
             return
-        verdicts, alike = set(), all(sums == own for sums in stated.values())
+        live = any(LIVE in sums for sums in self._states.get(index, {}).values())
+        if live and (runtime.difference is None or runtime.difference.settled):
+            return  # these include caches, and so can only clear a member whose results have differed
+        differing = [
+            key for key in own if any(sums.get(key, own[key]) != own[key] for sums in stated.values())
+        ]
+        verdicts, alike = set(), not differing
         if not alike:
             self._compare_results(waiting=False)
         parts = [{each: sums[key] for each, sums in stated.items() if key in sums} for key in own]
@@ -321,13 +363,17 @@ class ReplicaCheck:
             verdicts.add(verdict)
             undecided = verdict is Verdict.DISPUTED and self._awaits_others(stated) and not again
             if len(set(values.values())) > 1 and not undecided:
-                self._report(self._suspects(index), index, values, state=True)
+                self._report(self._suspects(index), index, values, keys=differing)
             if verdict is Verdict.WRONG:
                 self._wrong = sources
                 self._mark(wrong=True)
                 self.trusted.clear()
                 self._awake.set()
-        if verdicts == {Verdict.RIGHT} and not self._wrong:
+        if (
+            verdicts - {Verdict.UNCONFIRMED} == {Verdict.RIGHT}
+            and self._is_confirmed(stated)
+            and not self._wrong
+        ):
             if alike and not self._awaits_others(stated):
                 self._equal_at = max(self._equal_at, index)
             if self._unverified is not None and self._unverified[0] <= index:
@@ -336,6 +382,17 @@ class ReplicaCheck:
             found = runtime.difference
             if found is not None and found.index <= index and alike and {*runtime.others} <= stated.keys():
                 self._mark(settled=True)
+
+    def _is_confirmed(self, stated: Mapping[NodeId, StateSums]) -> bool:
+        """Whether a majority has a checksum in common with this member for each part that both have."""
+        own = stated[self._runtime.node_id]
+
+        def covers(sums: StateSums) -> bool:
+            return {*map(part_of, own)} & {*map(part_of, sums)} == {*map(part_of, own.keys() & sums.keys())}
+
+        return bool(
+            agreed_value(self._runtime.configuration, {each: covers(stated[each]) for each in stated})
+        )
 
     def _suspects(self, index: int) -> str:
         """Name the commands applied since the members' states last matched; "" if some are unknown."""
@@ -362,9 +419,11 @@ class ReplicaCheck:
         if self._runtime.difference is not None:
             self._runtime.difference = msgspec.structs.replace(self._runtime.difference, **fields)
 
-    def _report(self, command: str, index: int, values: Mapping[NodeId, int], *, state: bool = False) -> None:
+    def _report(
+        self, command: str, index: int, values: Mapping[NodeId, int], *, keys: Sequence[str] = ()
+    ) -> None:
         """Log a mismatch and publish it in the status, unless an earlier mismatch caused it."""
-        groups: dict[int, list[str]] = {}
+        state, groups = bool(keys), dict[int, list[str]]()
         for member, value in values.items():
             groups.setdefault(value, []).append(member_name(self._runtime.raft, member))
         members = sorted(
@@ -380,9 +439,10 @@ class ReplicaCheck:
         if command in self._known or len(self._known) == _REPORTS_MAX:
             return
         self._known.add(command)
+        where = ", ".join([*filter(None, dict.fromkeys(map(describe, keys)))][:NAMES_MAX])
         _log.error(
             "the replicas of %s differ: %s. Commands must be deterministic: a command must not depend "
             "on the time, on random numbers, on the order of sets or on its machine, and its code may only "
-            "change with oarlock.machine_version()",
-            *(self._machine.commands.label, found.text),
+            "change with oarlock.machine_version()%s",
+            *(self._machine.commands.label, found.text + (where and f", in {where}"), self._pythons()),
         )

@@ -10,6 +10,7 @@ from typing import Any
 
 from oarlock.errors import RequestError, RequestTimeout, Stopped, WrongVersion
 from oarlock.library.access import Decode
+from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.member.features import Features, Restored
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
@@ -31,6 +32,7 @@ class Frontend:
 
     Args:
         trusted: Cleared while the state must not be read, because it is being verified.
+        peers: None if all members are known to run the same class.
     """
 
     def __init__(
@@ -40,7 +42,9 @@ class Frontend:
         rollout: Rollout,
         trusted: asyncio.Event,
         restored: Restored | None = None,
+        peers: PeerCode | None = None,
     ) -> None:
+        self._peers = peers
         self.runtime = runtime
         self.machine = machine
         self.reads = Reads(runtime, machine, trusted)
@@ -77,6 +81,8 @@ class Frontend:
         try:
             async with asyncio.timeout_at(deadline):
                 await self._prepared.wait()
+                if self._peers is not None:
+                    await self._peers.wait(timeout)
         except TimeoutError:
             raise RequestTimeout(timeout, False, "the cluster is still starting") from None
 
@@ -88,6 +94,10 @@ class Frontend:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:
                 return self._submit_later(data, decode, timeout)
+        if (peers := self._peers) is not None and not peers.uniform:
+            if not peers.known:
+                return self._submit_later(data, decode, timeout)
+            peers.check(decode_call(data))
         if self.waits.workers:
             self.waits.anticipate(decode_call(data))
         if (
@@ -105,6 +115,9 @@ class Frontend:
     async def send(self, call: Call, data: bytes, timeout: float) -> bytes:
         """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
         deadline = self._loop.time() + timeout
+        if (peers := self._peers) is not None and not peers.known:
+            await peers.wait(timeout)
+            timeout = max(deadline - self._loop.time(), 0.001)
         while True:
             try:
                 entry = self.machine.commands.admit_decoded(call, data, self.machine.version)
@@ -118,9 +131,10 @@ class Frontend:
                     raise
                 await self._await_version(rejection, timeout)
             else:
-                return await self.proposer.submit(
-                    call if entry is data else decode_call(entry), entry, timeout
-                )
+                call = call if entry is data else decode_call(entry)
+                if peers is not None:
+                    peers.check(call)
+                return await self.proposer.submit(call, entry, timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
 
     async def _await_version(self, rejection: WrongVersion, timeout: float) -> None:

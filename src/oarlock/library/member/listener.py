@@ -303,6 +303,7 @@ class RemoteService(Service):
                 epoch.number,
                 epoch.origin,
                 self._urls.get(runtime.leader_id, ""),
+                self.frontend.machine.schema_checksum,
             ),
         )
 

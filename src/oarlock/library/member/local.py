@@ -115,6 +115,7 @@ class LocalAccess(MemberAccess):
                 self._safeguards.rollout,
                 self._safeguards.check.trusted,
                 _restored(data_dir, runtime),
+                self._safeguards.peers,
             )
             self.frontend.features.had_data = had_data
             await self._safeguards.start(parts, self._admin_handlers())
@@ -249,7 +250,10 @@ class LocalAccess(MemberAccess):
         await self.frontend.reads.barrier(min(timeout, self._assembly.limits.request_timeout))
         self.frontend.reads.check_readable()
         if not self._machine.can_snapshot:
-            raise UsageError(f"{self.commands.label} needs the methods `snapshot` and `restore` for this")
+            raise UsageError(
+                f"{self.commands.label} needs annotated attributes, or the methods `snapshot` and `restore`, "
+                f"for this: {self._machine.no_snapshots}"
+            )
         if backup is not None:
             check_target(backup)
         writing = self._safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup)

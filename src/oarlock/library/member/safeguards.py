@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from functools import partial
@@ -10,16 +11,30 @@ from pathlib import Path
 
 from oarlock.errors import IncompatibleCode, RequestError, Stopped, StorageError
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
+from oarlock.library.consistency.replay_check import ReplayDiffers
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.admin_requests import serve_requests
+from oarlock.machine.extensions import BUILT_IN
+from oarlock.machine.versions import NewerVersion
+from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.status import MachineStatus
 
+_log = logging.getLogger("oarlock.library")
+
 _MAINTENANCE_SECONDS = 2.0
+PAUSE_SECONDS = 0.5
+"""A small state gets a snapshot once it has been unchanged for this long."""
+PEER_SECONDS = 3.0
+"""How long a starting member with changed code waits for a leader, or for a peer whose state it can take."""
+_FETCH_SECONDS = 30.0
+"""How long it then waits for that peer to offer a snapshot."""
+_POLL_SECONDS = 0.05
 
 
 class Safeguards:
@@ -27,6 +42,7 @@ class Safeguards:
 
     Attributes:
         rollout: Tracks the versions of all members.
+        peers: Knows the classes of all members.
         check: Compares this member with the others.
     """
 
@@ -39,7 +55,8 @@ class Safeguards:
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
         self.rollout = Rollout(runtime, machine.adapter, automatic=auto_upgrade)
-        self.check = ReplicaCheck(runtime, machine, self._repair)
+        self.peers = PeerCode(runtime, machine.adapter, machine.code, self.rollout.levels)
+        self.check = ReplicaCheck(runtime, machine, self._repair, self.peers.pythons)
         machine.halted = lambda: runtime.halted
         runtime.machine_status = self._status
 
@@ -57,18 +74,90 @@ class Safeguards:
         """
         runtime = self._runtime
         parts.callback(Watchdog(self._machine.adapter).close)
-        committed = runtime.commit_index
+        if why := self._machine.adapter.no_snapshots:
+            _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
+        self.spawn(parts, self.peers.run)
+        self.spawn(parts, self._take_peer_states)
         with suppress(Stopped):  # `failed` or `removed` says why
-            await runtime.until(lambda: runtime.applied_index >= committed or runtime.halted is not None)
+            await self._replay()
         if isinstance(runtime.halted, IncompatibleCode):
             raise runtime.halted
         tasks = [self.rollout.run, self.check.run, self._repair.serve]
         if self._data_dir is not None:
-            tasks += [self._maintain, partial(serve_requests, self._data_dir, admin_handlers)]
+            tasks += [
+                self._maintain,
+                self._snapshot_in_pauses,
+                partial(serve_requests, self._data_dir, {**admin_handlers, "omissions": self._omissions}),
+            ]
         for task in [*tasks, self._catch_up]:
             self.spawn(parts, task)
         runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
-        parts.callback(setattr, self._machine, "closing", True)
+        parts.callback(self._prepare_close)
+
+    async def _replay(self) -> None:
+        """Apply what is known to be committed. If that fails, wait for a running peer's state."""
+        runtime, clock = self._runtime, asyncio.get_running_loop().time
+
+        def applied(index: int) -> Awaitable[None]:
+            return runtime.until(lambda: runtime.applied_index >= index or runtime.halted is not None)
+
+        await applied(runtime.commit_index)
+        if runtime.applied_index:
+            self._machine.open()
+        if self._machine.replay.is_changed:  # the verdict may need a leader, to commit the last entries again
+            with suppress(TimeoutError):
+                await asyncio.wait_for(applied(self._machine.replay.last), PEER_SECONDS)
+        began = clock()
+        while self._needs_state() and not (self.peers.all_halted() or runtime.failed.done()):
+            if not runtime.fetching and clock() > began + (
+                _FETCH_SECONDS if self._sources() else PEER_SECONDS
+            ):
+                return
+            await asyncio.sleep(_POLL_SECONDS)
+
+    def _needs_state(self) -> bool:
+        halted, possible = self._runtime.halted, self._machine.adapter.snapshots_enabled
+        return possible and isinstance(halted, IncompatibleCode) and not isinstance(halted, NewerVersion)
+
+    def _sources(self) -> list[NodeId]:
+        return self.peers.sources(replaying=isinstance(self._runtime.halted, ReplayDiffers))
+
+    async def _take_peer_states(self) -> None:
+        """Continue from a peer's snapshot whenever this code cannot apply or verify an entry."""
+        runtime = self._runtime
+        while True:
+            await asyncio.sleep(_POLL_SECONDS if runtime.halted else 4 * _POLL_SECONDS)
+            after = max(runtime.commit_index, self._machine.replay.last)
+            while self._needs_state() and (sources := self._sources()):
+                for source in sources:
+                    if self._needs_state():
+                        await self._repair.fetch_from(source, after)
+
+    def _may_snapshot(self) -> bool:
+        """Whether an optional snapshot is useful. One that the majority cannot read hinders a rollback."""
+        return self._machine.adapter.snapshots_enabled and not self._machine.adapter.provisional
+
+    async def _snapshot_in_pauses(self) -> None:
+        """Write a snapshot of a small state when writes pause, so that a killed member replays little."""
+        runtime, adapter, seen = self._runtime, self._machine.adapter, 0
+        while True:
+            await asyncio.sleep(PAUSE_SECONDS)
+            newest, before, seen = runtime.raft.snapshots.newest, seen, adapter.changed_at
+            covered = 0 if newest is None else newest.snapshot.index
+            changed = any(
+                index > covered and not name.startswith(BUILT_IN) for name, index in adapter.last_run.items()
+            )
+            sound = self._machine.is_verified and self.check.trusted.is_set() and self.peers.known
+            if changed and sound and seen == before == self.check.restorable and self._may_snapshot():
+                self.check.restorable = 0  # one attempt is enough
+                with suppress(StorageError, Stopped):  # already reported
+                    await runtime.write_snapshot()
+
+    def _prepare_close(self) -> None:
+        self._machine.closing = True
+        self._runtime.snapshot_at_close &= self._may_snapshot()
+        if self._data_dir is not None and not self._runtime.failed.done():
+            self.check.record_last()
 
     def spawn(self, parts: AsyncExitStack, task: Callable[[], Awaitable[None]]) -> None:
         """Run a background task until the exit stack is closed. If the task fails, the member stops."""
@@ -89,6 +178,12 @@ class Safeguards:
                 raise StorageError(f"cannot write a snapshot: {problem}") from None
             raise
 
+    async def _omissions(self) -> int:
+        """Raise `StorageError` with what snapshots omit, for the command line."""
+        if self._machine.omissions:
+            raise StorageError(f"the backup is incomplete: {'; '.join(self._machine.omissions)}")
+        return 0
+
     async def _catch_up(self) -> None:
         """Mark the member as caught up, even if a repair interrupted its initial catch-up."""
         while not self._runtime.status().caught_up:
@@ -101,6 +196,7 @@ class Safeguards:
         while True:
             newest = self._runtime.raft.snapshots.newest
             covered = 0 if newest is None else newest.snapshot.index
+            self._machine.note(self._machine.omissions)
             await in_thread(self._maintain_files, covered)
             await asyncio.sleep(_MAINTENANCE_SECONDS)
 
@@ -123,6 +219,7 @@ class Safeguards:
             halted=str(self._runtime.halted or ""),
             snapshot_problem=self._machine.snapshot_problem,
             quarantined=self._quarantined,
+            warnings=(*self._machine.findings(), *filter(None, [self._machine.replay.problem])),
         )
 
 

@@ -27,6 +27,7 @@ from oarlock.library.remote.messages import (
     Cancel,
     ChangeMembership,
     EncodeCall,
+    GetSchema,
     GetStatus,
     NextChange,
     Query,
@@ -305,6 +306,8 @@ class Connection(asyncio.Protocol):
             case WaitForLeader():
                 await frontend.wait_for_leader(timeout)
                 return b""
+            case GetSchema():
+                return encode(frontend.machine.schema)
             case EncodeCall(name, args, kwargs):
                 return encode(frontend.reads.methods.call_from_json(name, args, kwargs))
             case GetStatus():

@@ -49,7 +49,7 @@ class RemoteAccess(LinkAccess[FailoverLink]):
 
     async def redirect(self, endpoints: Endpoints) -> None:
         """Forget the cluster, and use another one from the next request on. Call this on `loop`."""
-        link, self._link, self._seen, self.endpoints = self.link, None, Seen(), endpoints
+        link, self._link, self._seen, self.endpoints = self.link, None, Seen(self._adapter.schema), endpoints
         if link is not None:
             await link.close()
 

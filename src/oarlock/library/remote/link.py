@@ -10,7 +10,7 @@ import asyncio
 import logging
 import os
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -34,6 +34,7 @@ from oarlock.library.long_polls import time_out
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.messages import (
     Cancel,
+    GetSchema,
     NextChange,
     Query,
     Request,
@@ -42,11 +43,14 @@ from oarlock.library.remote.messages import (
     Wait,
     decode_change,
     decode_response,
+    decode_schema,
     frame,
 )
 from oarlock.library.remote.read_cache import ReadCache
+from oarlock.library.remote.schema_guard import SchemaGuard
 from oarlock.library.session import Session
 from oarlock.machine import Refused, encode_close, encode_open
+from oarlock.machine.compatibility import ClassSchema
 from oarlock.wire.framing import FRAME_BYTES_MAX, FrameReader
 
 _log = logging.getLogger("oarlock.library")
@@ -71,9 +75,11 @@ class Seen:
         epoch: The cluster's epoch; None before the first connection.
         restores: How often the epoch has changed.
         reads: The results of stale reads in this epoch.
+        guard: Knows the fields that the client's class has had to drop.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, schema: ClassSchema) -> None:
+        self.guard = SchemaGuard(schema)
         self.index = self.restores = 0
         self.epoch: int | None = None
         self.reads = ReadCache()
@@ -102,6 +108,9 @@ class Channel(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self.closed: asyncio.Future[Exception | None] = self._loop.create_future()
         self.received_at = self._loop.time()
+        self.schema_checksum = 0
+        self.schema: ClassSchema | None = None
+        """The schema of the member's class, if it differs from the client's."""
         self._greeting = greeting
         self._on_notice = on_notice
         self._decode = decode
@@ -129,6 +138,7 @@ class Channel(asyncio.Protocol):
             if self.closed.done():
                 return
             if number == 0:
+                self.schema_checksum = getattr(message, "schema", self.schema_checksum)
                 self._on_notice(self, message)
             elif (future := self._pending.get(number)) is not None and not future.done():
                 future.set_result(message)
@@ -316,7 +326,7 @@ class Link(ABC):
             left = max(deadline - self.loop.time(), 0.001)
             message, reads = request(left), self.seen.reads
             sent_at = self.loop.time() + suspended() if type(message) is Query else 0.0
-            response = await channel.exchange(message, left + _GRACE_SECONDS, self.request_bytes_max)
+            response = await self._exchange(channel, message, left + _GRACE_SECONDS)
             if isinstance(response, (Result, Failure)) and reads is self.seen.reads:  # in the same epoch
                 self.seen.index = max(self.seen.index, response.index)
             if isinstance(response, Result):
@@ -335,6 +345,28 @@ class Link(ABC):
                 raise RequestTimeout(timeout, outcome_unknown=not repeat)
             if not repeat:
                 raise OutcomeUnknown("the connection to the member ended before it responded")
+
+    def _exchange(self, channel: Channel, request: Request, seconds: float) -> Awaitable[object]:
+        if channel.schema_checksum not in (0, self.seen.guard.checksum) and isinstance(
+            request, Submit | Query | Wait
+        ):
+            return self._exchange_guarded(channel, request, seconds)
+        return channel.exchange(request, seconds, self.request_bytes_max)
+
+    async def _exchange_guarded(
+        self, channel: Channel, request: Submit | Query | Wait, seconds: float
+    ) -> object:
+        """Exchange a call with a member that has another class. Raises what `SchemaGuard` raises."""
+        if channel.schema is None:
+            response = await channel.exchange(GetSchema(seconds), seconds, self.request_bytes_max)
+            if not isinstance(response, Result):
+                return response
+            channel.schema = decode_schema(response.value)
+        self.seen.guard.check_call(request.call, channel.schema, writes=isinstance(request, Submit))
+        response = await channel.exchange(request, seconds, self.request_bytes_max)
+        if isinstance(response, Result):
+            self.seen.guard.check_result(request.call, response.value, channel.schema)
+        return response
 
     # ---- Commands
 

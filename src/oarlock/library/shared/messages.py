@@ -74,6 +74,8 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     """The protocol version. Oarlock 0.1 speaks version 0, which has no `Wait` request."""
     epoch: int | None = None
     """None until the member has one."""
+    schema: int = 0
+    """See `Heartbeat.schema`."""
 
 
 decode_response: Callable[[bytes], object] = msgpack_decoder(Result | Failure | StatusUpdate).decode  # type: ignore[arg-type]

@@ -144,7 +144,14 @@ class SharedService(Service):
     def _broadcast_update(self) -> StatusUpdate:
         view = cast(ClusterView, self._access.view())  # the member has started
         removed = self._access.removed.result() if self._access.removed.done() else ""
-        update = StatusUpdate(view, self._access.status(0.0), removed, VERSION, self._epoch)
+        update = StatusUpdate(
+            view,
+            self._access.status(0.0),
+            removed,
+            VERSION,
+            self._epoch,
+            self.frontend.machine.schema_checksum,
+        )
         self._update, self._updated_at = update, self._loop.time()
         self.broadcast(frame(0, update))
         return update

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import enum
 import hashlib
-from collections.abc import Mapping, Sequence, Set
 from typing import Any
 
-import msgspec
+from oarlock.machine.graph import LEAF, MAP, OBJECT, SET, attributes, layout, token
 
 _DEPTH_MAX = 30
 _TEXT_MAX = 160
@@ -29,30 +28,16 @@ def canonical(value: Any, depth: int = 0) -> Canonical:
         return "…"
     if isinstance(value, enum.Enum):
         return f"{kind.__name__}.{value.name}"
-    if isinstance(value, msgspec.Struct):
-        return {name: canonical(getattr(value, name), depth + 1) for name in value.__struct_fields__}
-    if isinstance(value, Mapping):
+    walked = layout(kind).kind
+    if walked is LEAF:
+        return text if (text := str(token(value))).startswith("<") else repr(value)
+    if walked is OBJECT:
+        return {name: canonical(each, depth + 1) for name, each in sorted(attributes(value).items())}
+    if walked is MAP:
         items = [(_key(key), canonical(each, depth + 1)) for key, each in value.items()]
         return dict(sorted(items, key=lambda item: item[0]))
-    if isinstance(value, Set):
-        return sorted((canonical(each, depth + 1) for each in value), key=repr)
-    if isinstance(value, Sequence) and not isinstance(value, str | bytes | bytearray | memoryview):
-        return [canonical(each, depth + 1) for each in value]
-    return _of_object(value, depth)
-
-
-def _of_object(value: Any, depth: int) -> Canonical:
-    attributes = getattr(value, "__dict__", None)
-    if not attributes and "__repr__" in _names(type(value)):
-        return repr(value)  # dates and other kinds of numbers
-    if attributes is None or callable(value):
-        return f"<{type(value).__name__}>"
-    return {name: canonical(attributes[name], depth + 1) for name in sorted(attributes)}
-
-
-def _names(kind: type) -> set[str]:
-    """Return the attribute names that a class defines or inherits, except those from `object`."""
-    return {name for base in kind.__mro__[:-1] for name in vars(base)}
+    listed = [canonical(each, depth + 1) for each in value]
+    return sorted(listed, key=repr) if walked is SET else listed
 
 
 def _key(key: Any) -> str:

@@ -160,7 +160,7 @@ class ReplicaUnderTest:
         overlap = self._limit()
         with self.environment.entered():
             if overlap is None and not self.can_snapshot and not isinstance(self.adapter, BytesAdapter):
-                return canonical(vars(self.machine))
+                return canonical(self.machine)
             try:
                 if overlap is None:
                     return canonical(self._snapshot())
@@ -174,7 +174,7 @@ class ReplicaUnderTest:
         For a low-level `Machine`, return the results of its parameterless queries instead.
         """
         if not isinstance(self.adapter, BytesAdapter):
-            return self.adapter.ask(self.machine.snapshot)
+            return self.adapter.state()
         queries = [
             each for each in queries_of(type(self.machine)) if len(inspect.signature(each).parameters) == 1
         ]

@@ -38,6 +38,7 @@ class CommonState:
         self._old_version, self._has_switch = old.code_version, new.code_version > old.code_version
         self._parts = {key.rpartition(":")[0] for key in {*old.state_keys} & {*new.state_keys}}
         self._attributes = vars(old.machine).keys() & vars(new.machine).keys()
+        self._derived = old.is_derived or new.is_derived
         theirs = new.commands.by_name
         self._reshaped = {
             name
@@ -54,7 +55,7 @@ class CommonState:
 
     def state(self, adapter: MachineAdapter) -> Canonical:
         machine: Any = adapter.machine
-        if not adapter.can_snapshot:
+        if not adapter.can_snapshot or self._derived:
             return canonical({name: each for name, each in vars(machine).items() if name in self._attributes})
         parts: dict[str, Any] = {"": machine, **parts_of(machine)}
         return canonical({name: part.snapshot() for name, part in parts.items() if name in self._parts})

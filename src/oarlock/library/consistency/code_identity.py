@@ -1,0 +1,168 @@
+"""`Code`: identifies the code of a state machine, so that a replay knows which commands have changed."""
+
+from __future__ import annotations
+
+import dis
+import platform
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from oarlock.library.source_code import code_of, source_files
+from oarlock.machine import MachineAdapter
+from oarlock.machine.compatibility import Types
+from oarlock.machine.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
+
+_CONSTANT_VALUES_MAX = 10_000
+_FOREIGN = {"oarlock", "msgspec", "pydantic", *sys.stdlib_module_names} - {"__main__"}
+
+
+class Code(msgspec.Struct, frozen=True):
+    """The code with which a member runs."""
+
+    python: str
+    whole: int
+    """Changes with any source file that the state machine uses, and with any of `commands`."""
+    sources: int
+    """Changes only with the source files, unlike a constant that holds a setting or the process ID."""
+    version: int
+    commands: dict[str, int]
+    """For each command, a checksum of its bytecode and of the functions and constants that it names."""
+    parameters: dict[str, Types]
+
+    def changed(self, earlier: Code, names: Iterable[str]) -> list[str]:
+        """Return those commands that are known to have changed without a declared version."""
+        if (self.python, self.version) != (earlier.python, earlier.version):
+            return []  # another Python has other bytecode
+        return [name for name in names if self.commands.get(name) != earlier.commands.get(name)]
+
+
+def identify(adapter: MachineAdapter) -> Code:
+    """Describe the code of a state machine that is still in its initial state."""
+    machines = [adapter.served, *adapter.parts]
+    reach = _Reach([*map(type, machines), *adapter.classes()])
+    commands = {
+        name: reach.checksum(each.method.__func__, each.method.__self__)  # type: ignore[attr-defined]
+        for name, each in adapter.commands.by_name.items()
+    }
+    if adapter.served is not adapter.machine:
+        commands["apply"] = reach.checksum(adapter.served.apply, None)
+    others = [type(each).__init__ for each in machines] + [each for _, each in adapter.commands.upgrades]
+    python = f"{platform.python_implementation()} {'.'.join(platform.python_version_tuple()[:2])}"
+    whole = (
+        sources := code_of(source_files(adapter)),
+        commands,
+        [reach.checksum(each, None) for each in others],
+        adapter.schema_checksum,
+        sorted(adapter.commands.declared.skip),
+    )
+    parameters = {name: each for name, each in adapter.schema.parameters.items() if name in commands}
+    total = crc32(msgspec.msgpack.encode(whole))
+    has_file = hasattr(sys.modules.get(type(adapter.served).__module__), "__file__")
+    named = crc32(f"{sources} {type(adapter.served).__qualname__} {adapter.schema_checksum}".encode())
+    return Code(python, total, named if has_file else total, adapter.code_version, commands, parameters)
+
+
+class _Reach:
+    """Follows the names in a function to everything of the program's own that they may refer to."""
+
+    def __init__(self, classes: list[type]) -> None:
+        self._packages = {_package(each.__module__) for each in classes}
+        self._classes = [each for each in dict.fromkeys(classes) if self._is_own(each.__module__)]
+        self._read: dict[CodeType, tuple[str, list[str]]] = {}
+
+    def _is_own(self, module: str) -> bool:
+        installed = "site-packages" in (getattr(sys.modules.get(module), "__file__", None) or "")
+        return _package(module) not in _FOREIGN and (not installed or _package(module) in self._packages)
+
+    def checksum(self, function: Any, machine: object) -> int:
+        texts, names, seen = set[str](), {"__post_init__", "model_post_init"}, dict[int, Any]()
+        scopes: list[Any] = [vars(base) for each in self._classes for base in self._bases(each)]
+        scopes.append({name: each for name, each in attributes(machine).items() if _is_leaf(each)})
+        left, looked_up = [("", function)], set[tuple[int, str]]()
+        while left:
+            name, value = left.pop()
+            value = _unwrapped(value)
+            if not isinstance(value, FunctionType | type | ModuleType):
+                texts.add(_constant(name, value))
+            elif seen.setdefault(id(value), marker := [value]) is marker:
+                left += self._follow(value, texts, names, scopes)
+            if not left:
+                new = {(place, each) for place, scope in enumerate(scopes) for each in names if each in scope}
+                left = [(each, scopes[place][each]) for place, each in new - looked_up]
+                looked_up = new
+        return crc32(ascii(sorted(texts - {""})).encode())
+
+    def _bases(self, cls: type) -> list[type]:
+        return [base for base in cls.__mro__ if self._is_own(base.__module__)]
+
+    def _follow(self, value: Any, texts: set[str], names: set[str], scopes: list[Any]) -> Iterator[Any]:
+        module = str(value.__name__ if isinstance(value, ModuleType) else value.__module__)
+        if not self._is_own(module):
+            if _package(module) not in _FOREIGN:
+                texts.add(str(getattr(sys.modules.get(_package(module)), "__dict__", {}).get("__version__")))
+        elif isinstance(value, ModuleType):
+            scopes.append(vars(value))
+        elif isinstance(value, type):
+            scopes += map(vars, self._bases(value))
+            if not hasattr(value, "__dataclass_fields__"):  # whose `__init__` changes with every new field
+                yield "", vars(value).get("__init__", object)
+        else:
+            text, used = self._instructions(code := value.__code__)
+            texts.add(text)
+            names.update(used)
+            yield from ((name, value.__globals__[name]) for name in used if name in value.__globals__)
+            yield "DEFAULTS", (value.__defaults__, value.__kwdefaults__)
+            for name, cell in zip(code.co_freevars, value.__closure__ or (), strict=True):
+                with suppress(ValueError):  # not assigned yet
+                    yield name, object if name == "__class__" else cell.cell_contents
+
+    def _instructions(self, code: CodeType) -> tuple[str, list[str]]:
+        """Return a function's bytecode without its docstring and local names, and the names that it uses."""
+        if code not in self._read:
+            steps, names = [], list(code.co_names)
+            for each in dis.get_instructions(code):
+                argument = each.arg if each.opcode in dis.haslocal else each.argval
+                if isinstance(argument, CodeType):
+                    argument, inner = self._instructions(argument)
+                    names += inner
+                steps.append(
+                    (each.opname, sorted(map(repr, argument)) if type(argument) is frozenset else argument)
+                )
+            self._read[code] = str(crc32(ascii(steps).encode())), names
+        return self._read[code]
+
+
+def _package(module: str) -> str:
+    return module.partition(".")[0]
+
+
+def _is_leaf(value: Any) -> bool:
+    return layout(type(value)).kind is LEAF
+
+
+def _unwrapped(value: Any) -> Any:
+    """Return the function behind a method, a property, a command or a cache."""
+    if _package(type(value).__module__) in ("builtins", "functools", "oarlock") and not isinstance(
+        value, FunctionType | type | ModuleType
+    ):
+        for name in ("__func__", "fget", "func", "__wrapped__"):
+            if (inner := getattr(value, name, None)) is not None:
+                return inner
+    return value
+
+
+def _constant(name: str, value: Any) -> str:
+    """Describe a value that is a leaf, or data with the name of a constant; return "" for anything else."""
+    if _is_leaf(value):
+        return f"{name}={token(value)!r}"
+    if name.isupper() and (layout(type(value)).kind is not OBJECT or hasattr(value, "__dataclass_fields__")):
+        with suppress(TooLarge):
+            (walk := Checksums(_CONSTANT_VALUES_MAX)).add([value])
+            return f"{name}={sorted(each for each in walk.by_column().items() if '#' not in each[0])}"
+    return ""

@@ -1,0 +1,202 @@
+"""`PeerCode`: tells members about each other's classes, so that none proposes what others cannot apply."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+
+import msgspec
+
+from oarlock.errors import RequestTimeout, WrongVersion
+from oarlock.library.consistency.code_identity import Code
+from oarlock.library.peer_messages import send, subscribe
+from oarlock.machine import MachineAdapter
+from oarlock.machine.calls import Call
+from oarlock.machine.compatibility import ClassSchema, Problem, checksum, mismatches
+from oarlock.machine.pydantic_models import encode_value
+from oarlock.raft import NodeId
+from oarlock.runtime import Runtime
+from oarlock.runtime.divergence import agreed_value
+from oarlock.runtime.leader_changes import member_name
+
+_TICK_SECONDS = 0.1
+_ANNOUNCE_TICKS = 10
+
+
+class CodeReport(msgspec.Struct, frozen=True, tag="code"):
+    """The out-of-band message in which a member announces its class."""
+
+    checksum: int
+    """Identifies the sender's schema."""
+    knows: int
+    """The checksum of the receiver's schema, as far as the sender knows."""
+    code: int
+    python: str
+    halted: bool
+    schema: ClassSchema | None = None
+    """Only in reply to a member that does not know it."""
+
+
+class PeerCode:
+    """What one member knows about the code of the others. A member that is down counts as it was last seen.
+
+    Args:
+        levels: Returns the members' feature levels. Oarlock 0.2 announces no schema, and is assumed to have
+            this member's.
+
+    Attributes:
+        known: Whether the classes of a majority are known, and the other members have had time to answer.
+        uniform: Whether, in addition, all have the same commands, so that `check` need not be called.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        machine: MachineAdapter,
+        code: Code,
+        levels: Callable[[], Mapping[NodeId, int]],
+    ) -> None:
+        self._runtime, self._machine, self._code, self._levels = runtime, machine, code, levels
+        self._reports: dict[NodeId, CodeReport] = {}
+        self._schemas: dict[NodeId, ClassSchema] = {}
+        self._differing: set[str] = set()
+        self._ticks_with_quorum = 0
+        self.known = self.uniform = False
+        subscribe(runtime, CodeReport, self._receive)
+        self._update()
+
+    async def run(self) -> None:
+        """Announce this member's class. Runs until cancelled."""
+        runtime, said, ticks = self._runtime, None, 0
+        while True:
+            news = runtime.halted is None, runtime.raft.configuration_index, self._levels()
+            if news != said or not self.known:
+                self._ticks_with_quorum += self._is_quorum(self._schemas)
+                self._update()
+            for member in runtime.others:
+                if news != said or not ticks or member not in self._schemas:
+                    self._announce(member)
+            said, ticks = news, (ticks + 1) % _ANNOUNCE_TICKS
+            await asyncio.sleep(_TICK_SECONDS)
+
+    def _announce(self, to: NodeId, schema: ClassSchema | None = None) -> None:
+        knows = self._reports[to].checksum if to in self._reports else 0
+        code, halted = self._code, self._runtime.halted is not None
+        report = CodeReport(self._machine.schema_checksum, knows, code.whole, code.python, halted, schema)
+        send(self._runtime, report, [to])
+
+    def _receive(self, sender: NodeId, report: CodeReport) -> None:
+        machine, before = self._machine, self._reports.get(sender)
+        schema = machine.schema if report.checksum == machine.schema_checksum else report.schema
+        if before is not None and before.checksum == report.checksum:
+            self._reports[sender] = report
+        elif schema is not None:
+            self._reports[sender], self._schemas[sender] = report, schema
+            self._update()
+        if report.knows != machine.schema_checksum or self._reports.get(sender) is not report:
+            self._announce(sender, None if schema is machine.schema else machine.schema)
+
+    def _update(self) -> None:
+        runtime, own, levels = self._runtime, self._machine.schema, self._levels()
+        self._reports = {member: each for member, each in self._reports.items() if member in levels}
+        self._schemas = {member: self._schemas[member] for member in self._reports}
+        for member, level in levels.items():
+            if member == runtime.node_id or level == 1:  # compat: 0.2
+                self._schemas.setdefault(member, own)
+        others = [each for each in self._schemas.values() if each is not own]
+        self._differing = {
+            name
+            for name, types in own.parameters.items()
+            for each in others
+            if each.parameters.get(name) != types
+        }
+        silent = [each for each in runtime.others if each not in self._schemas]
+        patience = _ANNOUNCE_TICKS if any(map(runtime.is_connected, silent)) else 2 * bool(silent)
+        self.known |= self._is_quorum(self._schemas) and self._ticks_with_quorum >= patience
+        self.uniform = self.known and not self._differing
+        names = {
+            member: {*each.names} for member, each in self._schemas.items() if each is not own and each.state
+        }
+        self._machine.provisional = [
+            name[-1]
+            for name in own.names
+            if self._is_quorum(each for each in names if name not in names[each])
+        ]
+
+    def _is_quorum(self, members: Iterable[NodeId]) -> bool:
+        configuration = self._runtime.configuration
+        return bool(configuration.voters and agreed_value(configuration, dict.fromkeys(members, True)))
+
+    def _is_running(self, member: NodeId) -> bool:
+        report = self._reports.get(member)
+        return self._runtime.is_connected(member) and not (report is not None and report.halted)
+
+    async def wait(self, timeout: float) -> None:
+        """Wait until `known`. Raises `RequestTimeout` or `Stopped`."""
+        try:
+            async with asyncio.timeout(timeout):
+                await self._runtime.until(lambda: self.known)
+        except TimeoutError:
+            raise RequestTimeout(timeout, False, "a majority of the members has not started") from None
+
+    def check(self, call: Call) -> None:
+        """Raise `WrongVersion` if a running member, or the majority, could not apply a call."""
+        if call.name not in self._differing:
+            return
+        objections = {
+            member: text
+            for member, schema in self._schemas.items()
+            if (text := self._objection(call, schema))
+        }
+        enough = self._is_quorum(self._schemas.keys() - objections.keys())
+        if members := [each for each in objections if not enough or self._is_running(each)]:
+            names = ", ".join(sorted(member_name(self._runtime.raft, each) for each in members))
+            raise WrongVersion(
+                f"this call of {call.name} was not executed, because the code of {names} cannot apply it: "
+                f"{objections[members[0]]}. Complete the deployment, or roll it back"
+            )
+
+    def _objection(self, call: Call, schema: ClassSchema) -> str:
+        machine, defaults = self._machine, call.defaults or {}
+        if (theirs := schema.parameters.get(call.name)) is None:
+            return f"it has no command {call.name!r}"
+        for each in mismatches(encode_value(call.arguments), theirs, machine.schema.parameters[call.name]):
+            retired = schema.retired.get(each.field, machine.version + 1) <= machine.version
+            if each.problem is not Problem.DROPPED or not (
+                retired or checksum(each.value) in defaults.get(each.field, ())
+            ):
+                return each.text
+        return ""
+
+    def sources(self, *, replaying: bool) -> list[NodeId]:
+        """Return the members whose state this halted member may take.
+
+        Args:
+            replaying: Whether this member's new code is the cause. If not, the cause may be a peer's new
+                code, whose snapshot could stop this member, so a peer with other code needs a majority.
+        """
+        names = {*self._machine.schema.names}
+        running = [each for each in self._runtime.others if each in self._schemas and self._is_running(each)]
+        alike = [
+            each for each in running if each in self._reports and self._reports[each].code == self._code.whole
+        ]
+        if not (replaying or self._is_quorum(running)):
+            return alike
+        readable = [
+            each
+            for each in running
+            if each not in alike and self._schemas[each].state and names.issuperset(self._schemas[each].names)
+        ]
+        return readable + alike  # the previous code has acknowledged the entries in question
+
+    def all_halted(self) -> bool:
+        return all(each in self._reports and self._reports[each].halted for each in self._runtime.others)
+
+    def pythons(self) -> str:
+        """Return a sentence that names the members' versions of Python if they differ, or ""."""
+        runtime = self._runtime
+        found = {runtime.node_id: self._code.python} | {
+            each: said.python for each, said in self._reports.items()
+        }
+        listed = ", ".join(sorted(f"{member_name(runtime.raft, each)} runs {found[each]}" for each in found))
+        return f". The versions of Python differ, too: {listed}" if len({*found.values()}) > 1 else ""

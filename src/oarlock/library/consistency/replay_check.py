@@ -1,0 +1,240 @@
+"""`ReplayCheck`: decides whether a replay has reproduced what was acknowledged.
+
+A member replays the log since its last snapshot with its current code. If the code has changed, old commands
+may have another effect, and acknowledged writes would silently be lost on every member. The evidence is what
+the previous run has recorded: a checksum of each result, checksums of the state, and its `Code`.
+
+| evidence | changed code | unchanged code |
+|---|---|---|
+| the state differs | refused | reported |
+| a result differs, but a later state is equal | accepted | accepted |
+| a result differs | refused | reported |
+| no complete checksum of the state follows a changed command | refused | |
+
+Unchanged code is never refused, because no other code would do better.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from contextlib import closing
+
+from oarlock.errors import DECODE_ERRORS, IncompatibleCode
+from oarlock.host.clock import monotonic
+from oarlock.library.consistency.checksum_files import RecordedChecksums
+from oarlock.library.consistency.code_identity import Code
+from oarlock.library.consistency.extension_checksums import extension_sums
+from oarlock.machine import CaptureFailed, Command, MachineAdapter
+from oarlock.machine.calls import decode_call
+from oarlock.machine.compatibility import SILENT, checksum, may_be_silent, mismatches
+from oarlock.machine.extensions import ENABLE
+from oarlock.machine.fingerprints import SUM_BYTES, first_conflict
+from oarlock.machine.pydantic_models import encode_value
+from oarlock.machine.state_sums import LIVE, LOSSY, StateSums, comparable, describe
+
+_log = logging.getLogger("oarlock.library")
+
+_STATES_MAX = 16
+"""Maximum number of state checksums verified during replay. More checksums narrow down a mismatch better."""
+_STATE_SECONDS = 1.0
+"""Time budget for verifying state checksums during replay. The last checksum is always verified."""
+NAMES_MAX = 5
+"""Maximum number of commands or attributes that the report of a mismatch lists."""
+
+
+class ReplayDiffers(IncompatibleCode):
+    """Replaying a command had, or may have had, a different effect than its original execution.
+
+    Attributes:
+        difference: A description of the command and its index, without the advice in the error message.
+        index: The index of that command; 0 if only the state differs.
+    """
+
+    def __init__(self, difference: str, advice: str = "", index: int = 0) -> None:
+        self.difference, self.index = difference, index
+        super().__init__(f"{difference}. {advice}" if advice else difference)
+
+
+class ReplayCheck:
+    """Verifies the entries that are applied from now on. Its methods raise `ReplayDiffers`.
+
+    Args:
+        code: The running code. None is for a trial of new code: every difference is refused.
+        directory: Where the checksums are, for messages.
+
+    Attributes:
+        last: The index of the last recorded result or state, at which `reached` gives the verdict.
+        stops: The indexes at which `reached` has to be called.
+        problem: What is wrong with a replay that was accepted nevertheless, or "".
+    """
+
+    def __init__(
+        self,
+        adapter: MachineAdapter,
+        recorded: RecordedChecksums,
+        code: Code | None = None,
+        directory: str = "",
+    ) -> None:
+        self._adapter, self._results, self._directory = adapter, recorded.results, directory
+        self._code, self._earlier = code, recorded.code
+        self.is_unchanged = bool(code and recorded.code and code.whole == recorded.code.whole)
+        self.is_changed = recorded.code is not None and not self.is_unchanged
+        self._is_edited = bool(code and recorded.code and code.sources != recorded.code.sources)
+        indexes = sorted(index for index in recorded.states if index > adapter.applied_index)
+        self._states = {
+            index: recorded.states[index] for index in indexes[:: -(len(indexes) // _STATES_MAX + 1)]
+        }
+        self.last = max([recorded.last, *indexes])
+        self.stops = [index for index in sorted({*self._states, self.last}) if index > adapter.applied_index]
+        self.problem = ""
+        self._seconds = 0.0
+        self._lossy = any(LOSSY in each or LIVE in each for each in self._states.values())
+        """Whether a clean stop of the previous code would not have written a snapshot."""
+        ours, theirs = adapter.schema.parameters, recorded.code.parameters if recorded.code else {}
+        self._reshaped = {
+            name: (ours[name], each, checksum(each))
+            for name, each in theirs.items()
+            if name in ours and may_be_silent(ours[name], each)
+        }
+        self.restart()
+
+    def restart(self) -> None:
+        """Note that the current state is right."""
+        self._equal_at = self._adapter.applied_index
+        self._other_result: tuple[str, int] | None = None
+
+    def check_meaning(self, commands: Sequence[Command]) -> None:
+        """Refuse the calls of the previous code that this code would decode differently."""
+        for command in commands if self._reshaped else ():
+            try:
+                call = decode_call(command.data)
+                ours, theirs, shape = self._reshaped[call.name]
+            except (KeyError, *DECODE_ERRORS):
+                continue
+            if command.index <= self.last or (call.shape == shape and not call.original):
+                for each in mismatches(encode_value(call.arguments), ours, theirs):
+                    if each.problem in SILENT:
+                        text = f"this code would misread the command {call.name} at index {command.index}"
+                        raise ReplayDiffers(f"{text}: {each.text}", index=command.index)
+
+    def check_results(self, first: int, sums: bytes) -> None:
+        recorded, end = self._results, first + len(sums) // SUM_BYTES
+        while recorded and recorded[0][0] < end:
+            start, expected = recorded[0]
+            low = max(first, start)
+            theirs = bytes(expected[SUM_BYTES * (low - start) : SUM_BYTES * (end - start)])
+            place = first_conflict(sums[SUM_BYTES * (low - first) :][: len(theirs)], theirs)
+            if place is not None and self._other_result is None:
+                index = low + place
+                name = "".join(self._adapter.fingerprints.names(index, index)) or "in a session"
+                text = (
+                    f"the command {name} at index {index} has another result than when it was first applied"
+                )
+                self._other_result = text, index
+                if self._code is None:
+                    self._differs(text, index)
+            if start + len(expected) // SUM_BYTES > end:
+                break
+            recorded.popleft()
+
+    def reached(self) -> None:
+        index = self._adapter.applied_index
+        expected = self._states.pop(index, None)
+        if expected is not None and (self._seconds <= _STATE_SECONDS or not self._states):
+            self._check_state(expected)
+        if index < self.last:
+            return
+        if self._other_result is not None:
+            self._differs(*self._other_result)
+        elif changed := self._changed():
+            text = (
+                f"the code of {', '.join(changed[:NAMES_MAX])} has changed, and no checksum shows that the "
+                f"entries from index {self._equal_at + 1} to {index} still have the same effect"
+            )
+            if (
+                self._is_edited
+                and self._adapter.snapshots_enabled
+                and self._adapter.has_sums
+                and not self._lossy
+            ):
+                self._differs(text)
+            self._report(text)  # a refusal would have no way out
+
+    def _ran(self) -> list[str]:
+        """Return the commands that have run since the state was last known to be right."""
+        return [
+            name
+            for name, index in self._adapter.last_run.items()
+            if index > self._equal_at and name != ENABLE
+        ]
+
+    def _changed(self) -> list[str]:
+        return self._code.changed(self._earlier, self._ran()) if self._code and self._earlier else []
+
+    def _check_state(self, recorded: StateSums) -> None:
+        began, index = monotonic(), self._adapter.applied_index
+        try:
+            sums = state_sums(self._adapter)
+        except CaptureFailed:
+            return  # the next snapshot reports it
+        self._seconds += monotonic() - began
+        before, now = comparable({0: recorded, 1: sums}, ordered=bool(self._changed())).values()
+        if keys := [key for key, value in before.items() if now.get(key, value) != value]:
+            if LIVE in recorded and not self._changed():
+                return  # a query may have filled a cache
+            where = ", ".join([*filter(None, dict.fromkeys(map(describe, keys)))][:NAMES_MAX])
+            names = ", ".join(self._ran()[:NAMES_MAX])
+            text = (
+                f"the commands from index {self._equal_at + 1} to {index} ({names}) leave another state than "
+                f"when they were first applied{where and f', in {where}'}"
+            )
+            self._differs(*(self._other_result or (text, 0)))
+        elif before.keys() == now.keys() or (self._earlier is None and before.keys() <= now.keys()):
+            if self._other_result is None or LOSSY not in recorded:
+                self.restart()
+        elif not self._changed():
+            self.restart()
+
+    def _differs(self, text: str, index: int = 0) -> None:
+        if not self.is_unchanged:
+            raise ReplayDiffers(text, self._advice(), index)
+        self._report(f"{text}, although the code is unchanged: it is not deterministic")
+
+    def _report(self, problem: str) -> None:
+        if not self.problem:
+            self.problem = problem
+            _log.error("the replay of the log is not verified: %s", problem)
+
+    def _advice(self) -> str:
+        if self._code is None:
+            return ""
+        cause = "The code has changed, or is not deterministic"
+        if self._earlier is not None and self._earlier.python != self._code.python:
+            cause += f"; it ran on {self._earlier.python}, and now runs on {self._code.python}"
+        first = "start the previous code and stop it cleanly, which writes a snapshot"
+        if not self._adapter.can_snapshot:
+            first = "annotate the attributes in the body of the previous class, run it, and stop it cleanly"
+        elif not self._adapter.snapshots_enabled:
+            first = "start the previous code, call `upgrade()`, and stop it cleanly, which writes a snapshot"
+        elif self._lossy or self._earlier is None:
+            first = (
+                "start the previous code, correct what its snapshots omit unless that is a cache, call "
+                "`snapshot()`, and stop it"
+            )
+        return (
+            f"{cause}. To keep what was acknowledged, {first}, and then deploy again; or let old entries "
+            "run as they did, with oarlock.machine_version(). To accept the new outcome instead, remove "
+            f"{self._directory}"
+        )
+
+
+def state_sums(machine: MachineAdapter) -> StateSums:
+    """Compute the checksums of the current state. This call blocks. Raises `CaptureFailed`."""
+    sums: StateSums = {}
+    if (capture := machine.capture_state()) is not None:
+        sums = extension_sums(machine)
+        with closing(capture):
+            for _ in capture.add_checksums(sums):
+                pass
+    return sums
