@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shutil
 import sqlite3
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
+from functools import reduce
 from pathlib import Path
 from typing import Any
+from zlib import crc32
 
 import oarlock
 from oarlock.machine import Command
@@ -26,6 +29,8 @@ NOT_DETERMINISTIC |= {"current_date", "current_time", "current_timestamp", "sqli
 FORBIDDEN = {sqlite3.SQLITE_ATTACH, sqlite3.SQLITE_PRAGMA, sqlite3.SQLITE_TRANSACTION}
 FORBIDDEN |= {sqlite3.SQLITE_CREATE_TEMP_TABLE, sqlite3.SQLITE_CREATE_TEMP_TRIGGER, sqlite3.SQLITE_SAVEPOINT}
 LOCAL_FAILURES = {sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_CANTOPEN}
+DEFAULTS = """select t.name, c.name, c.dflt_value from sqlite_master t, pragma_table_info(t.name) c
+    where t.type = 'table' and c.dflt_value is not null"""
 READING = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 
 
@@ -75,7 +80,7 @@ class Database:
         directory: Holds the working copy, which is rebuilt at every start. Defaults to a temporary directory.
     """
 
-    can_snapshot = True
+    can_snapshot = batches = True
 
     def __init__(self, directory: Path | None = None) -> None:
         self.temporary = None if directory else tempfile.TemporaryDirectory()
@@ -95,9 +100,8 @@ class Database:
         """Return the rows of the last statement, or the exception that rolled the transaction back."""
         with self.database as database:
             database.execute("begin")
-            database.set_authorizer(authorize)
             try:
-                return [database.execute(sql, values).fetchall() for sql, *values in json.loads(data)][-1]
+                return [self.execute(sql, values) for sql, *values in json.loads(data)][-1]
             except (sqlite3.Error, ValueError, TypeError, LookupError, OverflowError) as error:
                 if getattr(error, "sqlite_errorcode", 0) & 0xFF in LOCAL_FAILURES:
                     raise  # other members may succeed, so this one must stop
@@ -106,6 +110,19 @@ class Database:
                 return error
             finally:
                 database.set_authorizer(None)
+
+    def execute(self, sql: str, values: list[Any]) -> list[Any]:
+        database = self.database
+        schema = database.execute("pragma schema_version").fetchone()
+        database.set_authorizer(authorize)
+        rows = database.execute(sql, values).fetchall()
+        database.set_authorizer(None)
+        if schema != database.execute("pragma schema_version").fetchone():
+            # SQLite does not ask the authorizer about the functions in a column's default.
+            for table, column, default in database.execute(DEFAULTS).fetchall():
+                if NOT_DETERMINISTIC.intersection(re.findall(r"'[^']*'|\w+", default.lower())):
+                    raise ValueError(f"the default of {table}.{column} is not deterministic: pass the value")
+        return rows
 
     @oarlock.query
     def select(self, sql: str, values: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
@@ -121,6 +138,10 @@ class Database:
 
     def capture(self) -> Copy:
         return Copy(self.path)
+
+    def checksum(self, capture: Copy) -> int:
+        """Let the members compare their rows. The files may differ even if the rows are equal."""
+        return reduce(lambda total, line: crc32(line.encode(), total), capture.reader.iterdump(), 0)
 
     def prepare(self, chunks: Iterable[bytes]) -> Path:
         with tempfile.NamedTemporaryFile(dir=self.directory, delete=False) as file:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import sys
+import threading
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -12,7 +14,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.machine import Command
+from oarlock.machine import CaptureFailed, Command, TakesLong
 from oarlock.machine.bytes_adapter import ChunkSource
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sim import storm
@@ -109,3 +111,78 @@ async def test_a_session_runs_a_command_once_across_a_restart(tmp_path: Path, sn
             assert await replica.resume_session(session.id, 1).submit(b"abc") == 3
             assert await replica.submit(b"d") == 4
     assert disk[1] == b"abcd"
+
+
+@pytest.mark.parametrize("default", ["current_timestamp", "(hex(randomblob(4)))", "(DateTime('now'))"])
+def test_a_default_that_is_not_deterministic_is_refused(default: str) -> None:
+    with closing(database := Database()):
+        error = database.run(transaction([f"create table t (a, b default {default})"]))
+        assert "t.b is not deterministic" in str(error)
+        assert database.run(transaction(["create table t (a default 'random', b default 5)"])) == []
+
+
+class Drifting(Database):
+    def execute(self, sql: str, values: list[Any]) -> list[Any]:
+        return super().execute(sql, [2 if each == 1 else each for each in values])
+
+
+@pytest.mark.processes
+def test_a_machine_whose_state_differs_is_repaired(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=True) as cluster:
+        cluster.start("ab", Database)
+        cluster.start("c", Drifting)
+        cluster.submit("a", transaction(CREATE, (CHANGE, "oar", 1)))
+        cluster.until("c", lambda status: status.difference and status.difference.settled)
+        assert cluster.ask_all(Database.select, "select count from stock") == [[(1,)]] * 3
+
+
+class Slow(Journal):
+    """Its commands wait in a worker thread until the event loop lets them finish."""
+
+    batches = True
+
+    def __init__(self) -> None:
+        super().__init__([0, b""])
+        self.sizes: list[int] = []
+        self.began, self.finish = threading.Event(), threading.Event()
+
+    def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        def work() -> list[Any]:
+            assert threading.current_thread() is not threading.main_thread()
+            self.sizes.append(len(commands))
+            self.began.set()
+            assert self.finish.wait(PATIENCE)
+            return Journal.apply(self, commands, applied_index)
+
+        raise TakesLong(lambda in_thread: in_thread(work))
+
+    @oarlock.query
+    def text(self) -> bytes:
+        return self.disk[1]
+
+
+async def test_a_machine_has_long_commands_batches_remote_clients_and_locks(tmp_path: Path) -> None:
+    with closing(PortReservation()) as ports:
+        peer, url = (f"http://{HOST}:{ports.take()}" for _ in range(2))
+        options: Any = {"name": "a", "data_dir": tmp_path, "initial_cluster": {"a": peer}, "serve": url}
+        tokens = []
+        for length in (0, 4):
+            async with (
+                oarlock.Replica(machine := Slow(), request_timeout=PATIENCE, **options) as replica,
+                oarlock.connect(Slow, url, request_timeout=PATIENCE) as client,
+            ):
+                await replica.wait_for_leader()
+                calls = asyncio.gather(*(replica.submit(each) for each in (b"a", b"b", b"c")))
+                await asyncio.to_thread(machine.began.wait, PATIENCE)
+                with pytest.raises(CaptureFailed, match="long command"):
+                    replica._adapter.capture()
+                machine.finish.set()
+                assert await calls == [length + 1, length + 2, length + 3]
+                watch = client.watch(Slow.text)
+                assert (await anext(watch)).endswith(b"abc")
+                assert await client.submit(b"d") == length + 4
+                assert (await anext(watch)).endswith(b"abcd")
+                assert machine.sizes == [3, 1]
+                async with client.lock("report") as lock:
+                    tokens.append(lock.token)
+        assert tokens == [1, 2]

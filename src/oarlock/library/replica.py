@@ -351,12 +351,10 @@ class Replica(ClusterHandle[M]):
 
 
 def _access(machine: MachineAdapter, assembly: Assembly, shared: bool) -> MemberAccess:
-    if assembly.serving is not None and isinstance(machine, BytesAdapter):
-        raise UsageError("serve needs a StateMachine, whose methods clients can call, not a Machine")
     if not shared:
         return LocalAccess(machine, assembly)
     if isinstance(machine, BytesAdapter):
-        raise UsageError("a shared Replica needs a StateMachine: run a Machine in one process")
+        raise UsageError("a shared Replica needs a StateMachine: run a Machine in one process, with serve=…")
     from oarlock.library.shared.access import SharedAccess  # on first use, because it needs Unix
 
     return SharedAccess(machine, assembly)

@@ -226,8 +226,6 @@ class Requests(Generic[M]):
             async for left in replica.watch(Inventory.left, "oar"):
                 show(left)
         """
-        if not isinstance(self.machine, StateMachine):
-            raise UsageError("watch needs a StateMachine: for a Machine, use `changes` and `query`")
         machine, prefix, method = locate(self.machine, self._prefix, query)
         return Watch(self._access, encode_query(machine, method, args, kwargs, prefix=prefix))
 
@@ -295,8 +293,6 @@ class Requests(Generic[M]):
             raise RequestTimeout(0.0, False, why)
 
     def _built_in_locks(self) -> Requests[Any]:
-        if not isinstance(self.machine, StateMachine):
-            raise UsageError("locks need a StateMachine: the snapshots of a Machine cannot store them")
         return self._with(self._access.commands.extensions.locks, LOCKS)
 
     def _with(self, machine: Any, prefix: str) -> Requests[Any]:

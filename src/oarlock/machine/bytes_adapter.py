@@ -1,32 +1,58 @@
-"""`BytesAdapter`: adds client sessions and result checksums to a user's `Machine`.
+"""`BytesAdapter`: adds client sessions, locks and checksums to a user's `Machine`.
 
-Client sessions are stored in memory and in snapshots, not in the user's state machine. On every start, the
+Sessions and locks are stored in memory and in snapshots, not in the user's state machine. On every start, the
 adapter therefore resets the machine to the latest snapshot and replays the log. As a result, the machine
 never has to fsync its own files.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import chain
+from functools import partial
+from inspect import signature
+from itertools import chain, groupby
 from typing import Any, cast
 
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine.adapter import MachineAdapter, failure_of
-from oarlock.machine.calls import Call, MethodSignature, encode_call
-from oarlock.machine.declare import StateMachine, command
-from oarlock.machine.ports import Capture, Command, Machine, TakesLong
+from oarlock.machine.calls import Call, MethodSignature, decode_call, encode_call
+from oarlock.machine.declare import StateMachine, command, kind_of
+from oarlock.machine.extensions import BUILT_IN, StoredExtensions
+from oarlock.machine.ports import (
+    Capture,
+    CaptureFailed,
+    Command,
+    InThread,
+    Machine,
+    Steps,
+    TakesLong,
+    run_steps,
+)
 from oarlock.machine.sessions import SessionRecord, Sessions
 from oarlock.machine.snapshot import DecodedSnapshot
+from oarlock.machine.state_sums import Checkable, KnownSums, StateSums
 
-_MAGIC = b"\xc1\x01"
-"""The snapshot prefix: a byte that MessagePack never uses, followed by the format number."""
+_MAGIC, _EXTENDED_MAGIC = b"\xc1\x01", b"\xc1\x02"
+"""The snapshot prefix: a byte that MessagePack never uses, followed by the format number.
+
+Format 2 is for feature level 2, and has the extensions as well.
+"""
 _SIZE_BYTES = 4
+_decode_bytes = msgspec.msgpack.Decoder(bytes).decode
 _METHODS = ("applied_index", "apply", "can_snapshot", "capture", "prepare", "install", "close")
-_decode_head = msgspec.msgpack.Decoder(tuple[int, list[SessionRecord]]).decode
+
+
+class _Head(msgspec.Struct, array_like=True):
+    now: int
+    sessions: list[SessionRecord]
+    extensions: StoredExtensions | None = None
+
+
+_decode_head = msgspec.msgpack.Decoder(_Head).decode
 
 
 class _BytesStateMachine(StateMachine):
@@ -52,6 +78,15 @@ def adapter_for(machine: StateMachine | Machine) -> MachineAdapter:
     return BytesAdapter(cast(Machine, machine)) if is_machine else MachineAdapter(cast(StateMachine, machine))
 
 
+def client_adapter(machine: Any) -> BytesAdapter | None:
+    """Return a client's adapter if given a `Machine` or its class, whose constructor is not run."""
+    cls = machine if isinstance(machine, type) else type(machine)
+    is_machine = not issubclass(cls, StateMachine) and all(
+        hasattr(cls, each) for each in ("apply", "install")
+    )
+    return BytesAdapter(object.__new__(cls)) if is_machine else None
+
+
 def encode_bytes(machine: object, data: bytes, *more: object) -> bytes:
     """Encode a command of a `Machine` for the log. Raises `UsageError`."""
     if isinstance(machine, StateMachine):
@@ -62,7 +97,7 @@ def encode_bytes(machine: object, data: bytes, *more: object) -> bytes:
 
 
 class BytesAdapter(MachineAdapter):
-    """Applies log entries one at a time by calling `apply` on a user's `Machine`.
+    """Applies log entries by calling `apply` on a user's `Machine`.
 
     Attributes:
         inner: The user's machine.
@@ -74,14 +109,46 @@ class BytesAdapter(MachineAdapter):
         self.no_snapshots = ""
         self.commands.label = type(inner).__name__
         self._shortcuts.clear()  # every command has to pass `_execute`
+        self.commands.lowest_level = 0
         self._closed = False
+        self._checksum: Callable[[Capture], int] | None = getattr(inner, "checksum", None)
+        if (
+            not callable(self._checksum)
+            or kind_of(self._checksum)
+            or [*signature(self._checksum).parameters] != ["capture"]
+        ):
+            self._checksum = None  # the class has its own use for this name
+        self._results: dict[int, Any] = {}
+        """The results that `inner` has returned and that are not dispatched yet, by index."""
+        self._batch: list[Command] = []
+        """The commands that `inner` gets when the first of them is dispatched."""
+        self._busy = False
 
     @property
     def can_snapshot(self) -> bool:
         return self.inner.can_snapshot
 
-    def capture_state(self) -> None:
-        return None
+    @property
+    def has_sums(self) -> bool:
+        return self._checksum is not None and self.can_snapshot
+
+    def capture_state(self) -> Checkable | None:
+        if (checksum := self._checksum) is None or not self.can_snapshot:
+            return None
+        capture = self._capture_inner()
+
+        def compute() -> StateSums:
+            try:
+                return {":machine": checksum(capture) % 2**63}
+            except Exception as error:
+                raise CaptureFailed(f"{self.commands.label}.checksum failed: {error!r}") from error
+
+        return KnownSums(compute, capture.close)
+
+    def _capture_inner(self) -> Capture:
+        if self._busy:
+            raise CaptureFailed("a long command is running")
+        return self.inner.capture()
 
     def close(self) -> None:
         if not self._closed:
@@ -89,9 +156,12 @@ class BytesAdapter(MachineAdapter):
             self.inner.close()
 
     def capture(self, *, whole: bool = False) -> Capture:
-        head = msgspec.msgpack.encode((self._sessions.now, self._sessions.stored(0)))
-        capture = self.inner.capture()
-        first = _MAGIC + len(head).to_bytes(_SIZE_BYTES) + head
+        more = [msgspec.Raw(self.extensions.encode())] if self.extensions.level else []
+        head = msgspec.msgpack.encode(
+            (self._sessions.now, self._sessions.stored(self.extensions.level), *more)
+        )
+        capture = self._capture_inner()
+        first = (_EXTENDED_MAGIC if more else _MAGIC) + len(head).to_bytes(_SIZE_BYTES) + head
         return ChunkSource(lambda: chain([first], capture.chunks()), capture.close)
 
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
@@ -100,56 +170,119 @@ class BytesAdapter(MachineAdapter):
         for chunk in left:
             data += chunk
             end = start + int.from_bytes(data[len(_MAGIC) : start])
-            if len(data) >= end or not _MAGIC.startswith(data[: len(_MAGIC)]):
+            if len(data) >= end or not _MAGIC.startswith(data[:1]):
                 break
         try:
-            if not data.startswith(_MAGIC):
+            if not data.startswith((_MAGIC, _EXTENDED_MAGIC)):
                 raise ValueError("it was written by a StateMachine or by a newer Oarlock")
-            now, records = _decode_head(data[start:end])
+            head = _decode_head(data[start:end])
         except DECODE_ERRORS as error:
             raise IncompatibleCode(f"the snapshot is not a {self.commands.label} snapshot: {error}") from None
         state = self.inner.prepare(filter(None, chain([bytes(data[end:])], left)))
-        return DecodedSnapshot(Sessions.from_records(now, records), state)
+        return DecodedSnapshot(
+            Sessions.from_records(head.now, head.sessions), state, extensions=head.extensions
+        )
 
     def reset(self) -> None:
         self._replace(DecodedSnapshot(Sessions(), None), 0)  # `inner` is rewound before the first entry
 
     def _restore(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         self.inner.install(prepared.state, applied_index)
+        self._busy = False
+
+    def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        return run_steps(self._steps(commands, applied_index))
+
+    def _steps(self, commands: Sequence[Command], applied_index: int) -> Steps:
+        results: list[Any] = []
+        self._busy = True
+        for group, batch in self._groups(commands):
+            self._batch = batch
+            try:
+                results += super().apply(group, self.applied_index)
+            except TakesLong as long:  # dispatching a command again has no effect until it is executed
+                self._keep((yield TakesLong(partial(self._beside, long))))
+                results += super().apply(group, self.applied_index)
+        self._busy = False
+        return results + super().apply((), applied_index)
+
+    def _groups(self, commands: Sequence[Command]) -> Iterator[tuple[list[Command], list[Command]]]:
+        """Yield entries that are dispatched together, each group with its batch for `inner` if that is known.
+
+        A command in a session is alone, because whether it is executed depends on the outcomes before it.
+        """
+        batches = getattr(self.inner, "batches", False) is True
+        pairs = [(each, _unwrapped(each) if batches else None) for each in commands]
+        for is_plain, group in groupby(pairs, lambda pair: pair[1] is not None):
+            entries, batch = zip(*group, strict=True)
+            yield from [([*entries], [*batch])] if is_plain else (([each], []) for each in entries)
 
     def _execute(self, call: Call, command: Command) -> tuple[MethodSignature, Any]:
+        if call.name.startswith(BUILT_IN):
+            return super()._execute(call, command)
         try:
             name, _, spec = self.commands.find(call.name)
             [data] = spec.check(call.arguments)
         except UsageError as error:
             raise self._incompatible(command, str(error)) from None
-        index = self.last_run[name] = self.changed_at = command.index
-        try:
-            [result] = self._apply_inner(Command(index, command.term, data, None, command.time))
-        except IncompatibleCode:
-            raise
-        except Exception as error:
-            # Never propagate `DiskFull`: the runtime would reapply the whole batch.
-            raise StorageError(
-                f"{self.commands.label}.apply failed at index {index}: {type(error).__name__}: {error}"
-            ) from error
-        if isinstance(result, Exception):
+        if (index := command.index) not in self._results:
+            self._batch = self._batch or [Command(index, command.term, data, None, command.time)]
+            with self._as_failure():
+                self._keep(self.inner.apply(self._batch, self._batch[-1].index))
+        self.last_run[name] = self.changed_at = index
+        if self.on_change is not None:
+            self.on_change(name, (data,))
+        if isinstance(result := self._results.pop(index), Exception):
             self.fingerprints.add(index, name, type(result).__qualname__)
             raise failure_of(result) from result
         self.fingerprints.add(index, name, result, spec.result_shape)
         return spec, result
 
-    def _apply_inner(self, command: Command) -> list[Any]:
+    def _keep(self, results: list[Any]) -> None:
+        self._results = {each.index: result for each, result in zip(self._batch, results, strict=True)}
+
+    async def _beside(self, long: TakesLong, in_thread: InThread) -> list[Any]:
+        with self._as_failure():
+            while True:
+                try:
+                    return await long.beside(in_thread)
+                except TakesLong as again:
+                    long = again
+
+    @contextmanager
+    def _as_failure(self) -> Iterator[None]:
         try:
-            return self.inner.apply([command], command.index)
-        except TakesLong as long:
-            # Session handling cannot be suspended mid-batch, so run the work on this thread.
-            steps = long.beside(_run_inline).__await__()
-        try:
-            next(steps)
-        except StopIteration as done:
-            return cast("list[Any]", done.value)
-        raise UsageError("the function passed to TakesLong may only await its argument")
+            yield
+        except (IncompatibleCode, TakesLong):
+            raise
+        except Exception as error:
+            # Never propagate `DiskFull`: the runtime would reapply the whole batch.
+            where = f"{self.commands.label}.apply failed at index {self._batch[0].index}"
+            raise StorageError(f"{where}: {type(error).__name__}: {error}") from error
+
+
+def _unwrapped(command: Command) -> Command | None:
+    """Return an entry as a `Machine` gets it, or None if it is not one of its commands or has a session."""
+    try:
+        call = decode_call(command.data)
+        [data] = map(_decode_bytes, call.arguments)
+    except DECODE_ERRORS:
+        return None
+    is_plain = call.name == "apply" and not call.session
+    return Command(command.index, command.term, data, None, command.time) if is_plain else None
+
+
+def apply_inline(machine: Machine, commands: Sequence[Command], applied_index: int) -> list[Any]:
+    """Apply commands on this thread even if they take long, for tools that have no event loop."""
+    try:
+        return machine.apply(commands, applied_index)
+    except TakesLong as long:
+        steps = long.beside(_run_inline).__await__()
+    try:
+        next(steps)
+    except StopIteration as done:
+        return cast("list[Any]", done.value)
+    raise UsageError("the function passed to TakesLong may only await its argument")
 
 
 async def _run_inline(function: Callable[..., Any], *arguments: Any) -> Any:

@@ -49,6 +49,7 @@ class CommandTable:
         by_name: The commands, under their current and former names.
         machines: The state machine, its parts and the built-in ones, by the prefix of their commands.
         extensions: The built-in lock and TTL state, whose commands are also in the table.
+        lowest_level: The feature level at which Oarlock 0.2 can apply the log: 0 for a `Machine`.
         upgrades: The state migration methods, each with its target version.
 
     Raises:
@@ -60,6 +61,7 @@ class CommandTable:
         self.declared = declared_by(type(machine))
         self.by_name: dict[str, BoundCommand] = {}
         self.queries: dict[str, MethodSignature] = {}
+        self.lowest_level = 1
         self.upgrades: list[tuple[int, Callable[[], Any]]] = []
         self.machines: dict[str, StateMachine] = {}
         self._unusable: dict[str, str] = {}
@@ -131,6 +133,8 @@ class CommandTable:
         arguments = spec.arguments_of(call)
         if self.extensions.level < 2 and name.count(".") > 1:
             raise NotEnabled(f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply")
+        if not (self.extensions.level or self.lowest_level) and name.startswith(BUILT_IN):
+            raise NotEnabled("in Oarlock 0.2, a Machine has no locks")
         if call.defaults is not None:
             self.check_fields(call, spec, version)
         if (needed := spec.since[len(call.arguments)]) > version:

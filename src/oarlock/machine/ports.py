@@ -6,8 +6,9 @@ implements the interface for a `StateMachine`, whose commands are Python methods
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Any, Protocol
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, Protocol, cast
 
 import msgspec
 
@@ -35,6 +36,26 @@ class TakesLong(Exception):
     def __init__(self, beside: Callable[[InThread], Awaitable[list[Any]]]) -> None:
         super().__init__()
         self.beside = beside
+
+
+Steps = Generator[TakesLong, list[Any], list[Any]]
+"""Applies a batch in several steps. It yields the `TakesLong` of a step, and is sent that step's results."""
+
+
+def run_steps(steps: Steps) -> list[Any]:
+    """Return the results of a batch. If a step takes long, raise a `TakesLong` that completes the batch."""
+
+    async def beside(long: TakesLong, in_thread: InThread) -> list[Any]:
+        try:
+            while True:
+                long = steps.send(await long.beside(in_thread))
+        except StopIteration as done:
+            return cast("list[Any]", done.value)
+
+    try:
+        raise TakesLong(partial(beside, next(steps)))
+    except StopIteration as done:
+        return cast("list[Any]", done.value)
 
 
 class Command(msgspec.Struct, frozen=True, gc=False):
@@ -79,6 +100,9 @@ class Machine(Protocol):
     every member. If a command fails, `apply` returns the exception as the command's result. Apart from
     `TakesLong`, `apply` raises only if the member cannot continue, for example because of a full disk or a
     bug.
+
+    In a `Replica`, two more members are optional. With ``batches = True``, `apply` gets several commands at
+    a time. ``checksum(capture) -> int`` runs in a worker thread, and lets the members compare their states.
     """
 
     @property

@@ -262,7 +262,7 @@ class SnapshotMethods:
             CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
         """
         level = extensions.level
-        head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.records()]
+        head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.stored(level)]
         tail: list[Any] = []
         if self._declared.version > 1 or level:
             defaults = self._defaults()

@@ -12,14 +12,14 @@ from oarlock.errors import RequestError
 from oarlock.library.named.structures import Structures
 from oarlock.library.remote import client as remote
 from oarlock.library.remote.client import Target
-from oarlock.machine import StateMachine
+from oarlock.machine import Machine, StateMachine
 from oarlock.sync.background import wait
 from oarlock.sync.handle import ClusterHandle
 from oarlock.sync.named import ByName
 from oarlock.sync.recipes import INSTEAD
 from oarlock.tls import Certificates
 
-M = TypeVar("M", bound=StateMachine)
+M = TypeVar("M", bound=StateMachine | Machine)
 
 
 class RemoteClient(ClusterHandle[M]):

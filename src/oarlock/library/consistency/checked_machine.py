@@ -23,6 +23,7 @@ from oarlock.library.consistency.replay_check import ReplayCheck
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.bytes_adapter import BytesAdapter, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED
+from oarlock.machine.ports import Steps, TakesLong, run_steps
 from oarlock.machine.snapshot import OMISSION_ADVICE
 from oarlock.machine.state_sums import StateSums
 from oarlock.raft.types import Configuration, Snapshot
@@ -118,13 +119,25 @@ class CheckedMachine:
         if not self._opened:
             self.open()
         self.replay.check_meaning(commands)
-        if not self._stops and applied_index - self.adapter.applied_index < REMEMBERED:
-            return self._apply(commands, applied_index)
+        first = self.adapter.applied_index + 1
+        if self._stops or applied_index - first >= REMEMBERED or type(self.adapter) is BytesAdapter:
+            return run_steps(self._steps(commands, applied_index))
+        results = self.adapter.apply(commands, applied_index)
+        self._check(first, applied_index)
+        return results
+
+    def _steps(self, commands: Sequence[Command], applied_index: int) -> Steps:
         results: list[Any] = []
         while self.applied_index < applied_index:
             index = min(applied_index, self.applied_index + REMEMBERED, *self._stops)
             count = bisect_right(commands, index, key=lambda command: command.index)
-            results += self._apply(commands[:count], index)
+            first = self.applied_index + 1
+            try:
+                results += self.adapter.apply(commands[:count], index)
+            except TakesLong as long:
+                results += yield long
+                self._stops = {each: calls for each, calls in self._stops.items() if each >= index}
+            self._check(first, index)
             commands = commands[count:]
             for call in self._stops.pop(index, ()):
                 call()
@@ -203,13 +216,9 @@ class CheckedMachine:
         self.files = ChecksumFiles(directory, owner, recorded.last, self.code)
         self.expect(ReplayCheck(self.adapter, recorded, self.code, str(directory)))
 
-    def _apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        adapter = self.adapter
-        first = adapter.applied_index + 1
-        results = adapter.apply(commands, applied_index)
-        if sums := adapter.fingerprints.between(first, applied_index):
+    def _check(self, first: int, last: int) -> None:
+        if sums := self.adapter.fingerprints.between(first, last):
             if first <= self.replay.last:
                 self.replay.check_results(first, sums)
             if self.files is not None:
                 self.files.add_results(first, sums)
-        return results

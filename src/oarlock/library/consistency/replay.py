@@ -16,7 +16,7 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import DIRECTORY, RecordedChecksums, read_checksums
 from oarlock.library.consistency.replay_check import ReplayCheck, ReplayDiffers
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
-from oarlock.machine.bytes_adapter import adapter_for
+from oarlock.machine.bytes_adapter import adapter_for, apply_inline
 from oarlock.machine.calls import decode_call
 from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.machine.versions import encode_switch, mark_of
@@ -145,7 +145,7 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
     checked = CheckedMachine(adapter, None)
     checked.expect(ReplayCheck(adapter, recorded))
     try:
-        checked.apply(commands, commands[-1].index if commands else adapter.applied_index)
+        apply_inline(checked, commands, commands[-1].index if commands else adapter.applied_index)
     except ReplayDiffers as error:
         offending = [describe(each) for each in commands if each.index == error.index]
         raise IncompatibleCode(": ".join([error.difference, *offending])) from None

@@ -297,7 +297,10 @@ class ReplicaCheck:
             index, changed_at, capture, built_in = await self._captured.get()
             try:
                 sums = await in_thread(self._sum, capture) | built_in
-            except CaptureFailed:
+            except CaptureFailed as error:
+                if str(error) not in self._known and len(self._known) < _REPORTS_MAX:
+                    self._known.add(str(error))
+                    _log.warning("cannot compare this member's state: %s", error)
                 continue
             finally:
                 self._summing = False

@@ -14,7 +14,6 @@ from typing import NamedTuple
 import msgspec
 
 from oarlock.machine import MachineAdapter
-from oarlock.machine.bytes_adapter import BytesAdapter
 from oarlock.machine.extensions import BEGIN_EPOCH, ENABLE, LEVEL, LOCKS, encode_enable
 from oarlock.machine.versions import SWITCH
 from oarlock.runtime import Runtime
@@ -55,13 +54,13 @@ class Features:
         self._restored = restored
         self.had_data = False
         """Whether this member has started with a log, which 0.2 may have written."""
-        self._supported = not isinstance(machine, BytesAdapter)  # whose snapshots store neither
+        self._prepared = False
         self._clock = asyncio.get_running_loop().time
 
     @property
     def logged(self) -> bool:
         """Whether this member has applied all that has to precede the first command."""
-        return not self._supported or (self._machine.extensions.level > 0 and self._restored is None)
+        return (self._prepared or self._machine.extensions.level > 0) and self._restored is None
 
     async def prepare(self) -> None:
         """Return once commands may be proposed. After a `RequestError`, call this method again."""
@@ -74,21 +73,26 @@ class Features:
                 ENABLE,
                 SWITCH,
             }
-            level = LEVEL if is_new and extensions.level < LEVEL and await self._none_is_older() else 1
+            level = (
+                LEVEL
+                if is_new and extensions.level < LEVEL and await self._none_is_older()
+                else machine.commands.lowest_level
+            )
             if extensions.level < level:
                 await runtime.submit(encode_enable(level))
+            self._prepared = True
             return
         if extensions.epoch.cluster_id != runtime.cluster_id:
             await self._begin_epoch(restored)
         restored.forget()
-        self._restored = None
+        self._restored, self._prepared = None, True
         await asyncio.sleep(_NOTICE_SECONDS)
 
     async def enable(self, timeout: float, *, by_operator: bool = False) -> str:
         """Raise the level to this release's, if all members have it. Return the obstacle, or ""."""
         await self._runtime.barrier(timeout)
         deadline = self._clock() + min(timeout, _ANNOUNCE_SECONDS)
-        while self._supported and self._machine.extensions.level < LEVEL:
+        while self._machine.extensions.level < LEVEL:
             if not (obstacle := self._obstacle(by_operator)):
                 await self._runtime.submit(encode_enable(LEVEL), None, timeout)
             elif self._clock() + _POLL_SECONDS >= deadline:
@@ -121,6 +125,8 @@ class Features:
         known, microseconds = await self._none_is_older(), int(restored.wall_clock() * 1e6)
         if known:
             await runtime.submit(encode((BEGIN_EPOCH, (runtime.cluster_id, restored.source, microseconds))))
+            return
+        if not self._machine.commands.lowest_level:
             return
         _log.warning(
             "a member of this restored cluster runs Oarlock 0.2, so the fencing tokens of queues and Locks "

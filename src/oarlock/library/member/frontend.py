@@ -57,7 +57,9 @@ class Frontend:
         self._prepared = asyncio.Event()
         commands = machine.commands
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
-        self._nested = any(prefix.count(".") > 1 for prefix in commands.machines)
+        self._leveled = not commands.lowest_level or any(
+            prefix.count(".") > 1 for prefix in commands.machines
+        )
 
     async def prepare(self) -> None:
         """Hold commands back until the cluster has its feature level and epoch."""
@@ -89,7 +91,7 @@ class Frontend:
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
         machine, proposer = self.machine, self.proposer
-        if self._versioned or (self._nested and machine.extensions.level < LEVEL):
+        if self._versioned or (self._leveled and machine.extensions.level < LEVEL):
             try:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:

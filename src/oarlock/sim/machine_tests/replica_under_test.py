@@ -18,7 +18,7 @@ import msgspec
 
 from oarlock.errors import CommandFailed, OarlockError
 from oarlock.machine import Capture, CaptureFailed, Command, StateMachine, run_query
-from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
+from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for, apply_inline
 from oarlock.machine.declare import queries_of
 from oarlock.machine.extensions import LEVEL
 from oarlock.machine.round_trip import changed_type
@@ -135,7 +135,7 @@ class ReplicaUnderTest:
         requested = msgspec.structs.replace(command, request=True)
         try:
             with self.environment.entered():
-                (result,) = self.adapter.apply([requested], command.index)
+                (result,) = apply_inline(self.adapter, [requested], command.index)
         except (MemoryError, RecursionError, SystemExit) as error:
             advice = "Members run out of memory or stack at different points: limit what a command may do."
             if isinstance(error, SystemExit):
