@@ -24,7 +24,8 @@ from tests.test_docs import ROOT
 
 pytestmark = pytest.mark.processes
 
-MEMBER, CLIENT, ADMIN = (Path(f"etc/{name}.toml") for name in ("oarlock-replica", "client", "admin"))
+STATE = Path("var/lib/oarlock-replica")
+MEMBER, CLIENT, ADMIN = (STATE / f"{name}.toml" for name in ("member", "client", "admin"))
 
 
 class Host:
@@ -32,7 +33,7 @@ class Host:
         self._ports, self._capsys = ports, capsys
 
     def init(self, more: str = "") -> None:
-        self.cli(f"replica init etc oarlock-replica={HOST} {more}")
+        self.cli(f"replica init {STATE} member={HOST} {more}")
         self.ports = {usual: self._ports.take() for usual in (7001, 7002, 7101, 7102, 7201)}
         for path in (MEMBER, CLIENT, ADMIN):
             for usual, port in self.ports.items():
@@ -85,11 +86,11 @@ def test_queues_and_lock_holders_are_shown(host: Host) -> None:
             raise KeyError
         with cluster.lock("report"), mail.take():
             holder = f"{socket.gethostname()}/{os.getpid()}"
-            assert f"report | {holder}/" in host.cli(f"replica locks --config {CLIENT}")
-            [row] = json.loads(host.cli(f"replica list --config {CLIENT} -w json"))
+            assert f"report | {holder}/" in host.cli(f"replica locks --timeout 60 --config {CLIENT}")
+            [row] = json.loads(host.cli(f"replica list --timeout 60 --config {CLIENT} -w json"))
             with open_page(f"http://{HOST}:{host.ports[7201]}/metrics", PATIENCE, None) as page:
                 metrics = dict(line.rsplit(" ", 1) for line in page.read().decode().splitlines())
-        assert "report" not in host.cli(f"replica locks --config {CLIENT}")
+        assert "report" not in host.cli(f"replica locks --timeout 60 --config {CLIENT}")
     for name, count in {"waiting": 2, "in_progress": 1, "dead_letters": 1}.items():
         assert row[name] == float(metrics[f'oarlock_queue_{name}{{queue="mail"}}']) == count
     assert float(metrics['oarlock_queue_oldest_seconds{queue="mail"}']) > 0
@@ -107,7 +108,7 @@ def test_the_doctor_needs_no_quorum_and_warns_until_certificates_are_renewed(hos
         insist(warns)
         assert "expires in 10.0 days" in host.cli(f"doctor --config {ADMIN} --timeout 60", 1)
         assert "admin.toml" in host.cli(f"replica status --config {CLIENT} --timeout 60", 2)
-        host.cli("replica renew etc")
+        host.cli(f"replica renew {STATE}")
         status = host.cli(f"replica status --config {ADMIN} --timeout 60", 1)
         assert "bootstrapping" in status
         assert "expires" not in status
@@ -125,11 +126,11 @@ def test_a_client_is_no_peer_and_its_token_can_be_rotated(host: Host) -> None:
             tls.recv(1)
         old = read_file(CLIENT, ClientFile).token
         edit(MEMBER, old, old[::-1])
-        assert "token is wrong" in host.cli(f"replica list --config {CLIENT}", 2)
+        assert "token is wrong" in host.cli(f"replica list --timeout 60 --config {CLIENT}", 2)
         edit(CLIENT, old, old[::-1])
-        host.cli(f"replica list --config {CLIENT}")
+        host.cli(f"replica list --timeout 60 --config {CLIENT}")
         assert "admin.toml" in host.cli(f"replica add b={HOST} --config {CLIENT}", 2)
-        assert not Path("etc/b.toml").exists()
+        assert not (STATE / "b.toml").exists()
 
 
 def test_a_backup_of_many_pieces_is_fetched_and_restored(host: Host) -> None:
@@ -139,8 +140,8 @@ def test_a_backup_of_many_pieces_is_fetched_and_restored(host: Host) -> None:
         for key, value in values.items():
             cluster.dict("blobs", bytes).set(key, value)
         host.cli(f"replica backup saved --config {ADMIN}")
-    Path("var").rename("old")
-    host.cli(f"replica restore saved var/lib/oarlock-replica --config {MEMBER}")
+    (STATE / "member.data").rename("old")
+    host.cli(f"replica restore saved --config {MEMBER}")
     with host.serving(), oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as cluster:
         assert {key: cluster.dict("blobs", bytes).get(key) for key in values} == values
 

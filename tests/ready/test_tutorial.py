@@ -39,11 +39,11 @@ def install_wheel(directory: Path) -> Path:
 @pytest.mark.processes
 @pytest.mark.timeout(900)
 def test_the_tutorial_loses_nothing_on_separate_hosts(tmp_path: Path) -> None:
-    bridge = (*NAMESPACES, "ip", "link", "add", "lan", "type", "bridge")
+    bridge = (*NAMESPACES, "--mount", "ip", "link", "add", "lan", "type", "bridge")
     if not shutil.which("unshare") or subprocess.run(bridge, capture_output=True).returncode:
         pytest.skip("takes iproute2, and the right to make network namespaces")
     environment = {"PATH": f"{install_wheel(tmp_path)}:{os.environ['PATH']}", "LANG": "C.UTF-8"}
-    command = (*NAMESPACES, "python", "-u", Path(__file__).with_name("tutorial.py"))
+    command = (*NAMESPACES, "--mount", "python", "-u", Path(__file__).with_name("tutorial.py"))
     (home := tmp_path / "home").mkdir()
     with subprocess.Popen(command, cwd=home, env=environment, start_new_session=True) as reader:
         try:

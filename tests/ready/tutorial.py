@@ -1,7 +1,7 @@
 """Follows docs/start.md with one network namespace and one directory per host.
 
-Run it in an empty directory with ``unshare --map-root-user --net``, so that it reaches no other network. It
-uses the `oarlock` and `python` on the PATH. Only `scp` is replaced, by a copy between directories.
+Run it in an empty directory with ``unshare --map-root-user --net --mount``, so that it reaches no other
+network. It uses the `oarlock` and `python` on the PATH. Only `scp` is replaced, by a local copy.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def wait_until(condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + PATIENCE
     while not condition():
         assert time.monotonic() < deadline
-        time.sleep(0.1)
+        time.sleep(0.05)
 
 
 def logged(word: str) -> list[str]:
@@ -67,8 +67,14 @@ def logged(word: str) -> list[str]:
     return re.findall(rf"^{word} (\S+)\n", text, re.MULTILINE)
 
 
-def create_host(name: str) -> None:
+def create_disk(name: str) -> None:
+    """Use memory where that is allowed: the tutorial's timeouts must not depend on a busy disk."""
     Path(name).mkdir()
+    run(f"mount -t tmpfs disk {name}", ok=None)
+
+
+def create_host(name: str) -> None:
+    create_disk(name)
     namespaces[name] = pid = spawn("unshare --net sleep 900", name).pid
     wait_until(lambda: os.readlink(f"/proc/{pid}/ns/net") != os.readlink("/proc/self/ns/net"))
     run(f"ip link add name to-{name} up master lan type veth peer name eth0 netns {pid}")
@@ -92,8 +98,7 @@ def wipe(names: str) -> None:
     for name in names:
         members[name].kill()
         members[name].wait()
-        shutil.rmtree(name)
-        Path(name).mkdir()
+        run(f"find {name} -mindepth 1 -delete")
 
 
 def wait_for_voters(names: str) -> str:
@@ -132,6 +137,7 @@ def stop(processes: list[subprocess.Popen[bytes]]) -> list[int]:
 
 
 def one_member() -> None:
+    create_disk("oarlock.data")
     member = spawn(step("oarlock replica serve"), "laptop")
     wait_until(lambda: "accepts clients" in Path("laptop.log").read_text())
     run(step("python producer.py ann"))

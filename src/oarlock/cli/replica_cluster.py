@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -12,7 +12,7 @@ from oarlock.cli.failure import Failure, explained
 from oarlock.cli.flags import command
 from oarlock.cli.options import Decorator, json_option
 from oarlock.cli.runners import run_async
-from oarlock.errors import IncompatibleCode, OarlockError, UsageError
+from oarlock.errors import IncompatibleCode, OarlockError, OutcomeUnknown, RequestTimeout, UsageError
 
 if TYPE_CHECKING:
     from oarlock.library.remote.client import RemoteAccess
@@ -50,7 +50,10 @@ def with_cluster(endpoints: Endpoints, timeout: float, use: Callable[[RemoteAcce
         async with RemoteClient(access, machine, timeout):
             return await use(access)
 
-    return asyncio.run(main())
+    try:
+        return asyncio.run(main())
+    except (RequestTimeout, OutcomeUnknown) as error:
+        raise Failure(f"{error}; run `oarlock replica status` to find the reason") from None
 
 
 @command("init")
@@ -89,7 +92,12 @@ def _explain_start(path: Path, host: str) -> None:
 @click.option("--config", type=FILE, help="The member's file from `oarlock replica init`.")
 @click.option("--data-dir", type=DIRECTORY, help="[NAME.data beside the file, or ./oarlock.data]")
 @click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]), default="info")
-def _serve(machine: str | None, config: Path | None, data_dir: Path | None, log_level: str) -> int:
+@click.option(
+    "--unsafe-skip-bootstrap-check", is_flag=True, help="See Replica. May lose acknowledged writes."
+)
+def _serve(
+    machine: str | None, config: Path | None, data_dir: Path | None, log_level: str, **more: Any
+) -> int:
     """Run a member, until SIGTERM or Ctrl-C.
 
     The member has locks and named structures, or locks and the state machine MODULE:CLASS. Without --config,
@@ -102,7 +110,7 @@ def _serve(machine: str | None, config: Path | None, data_dir: Path | None, log_
     from oarlock.server.transient_errors import is_transient
 
     try:
-        return run(config, machine, data_dir, log_level.upper())
+        return run(config, machine, data_dir, log_level.upper(), **more)
     except OarlockError as error:
         if isinstance(error, IncompatibleCode):
             error.add_note("check that MODULE:CLASS is the same as in earlier starts, and on all members")

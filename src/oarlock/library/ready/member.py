@@ -42,8 +42,8 @@ _WITHOUT_FILE = {
 _RESTART_SECONDS = 0.5
 
 
-def run(config: Path | None, machine: str | None, data_dir: Path | None, log_level: str) -> int:
-    """Run a member until it stops: see `run_process`. `machine` and `data_dir` override the file."""
+def run(config: Path | None, machine: str | None, data_dir: Path | None, log_level: str, **more: Any) -> int:
+    """Run a member until it stops: see `run_process`. The other arguments override the file."""
     arguments: dict[str, Any] = dict(_WITHOUT_FILE)
     if config is not None:
         file, path = read_file(config, MemberFile), os.path.abspath(config)
@@ -53,7 +53,7 @@ def run(config: Path | None, machine: str | None, data_dir: Path | None, log_lev
         arguments["token_file"] = arguments["admin_token_file"] = ConfigPath(path)
         machine, data_dir = machine or file.machine, data_dir or config.parent / file.data_dir
     arguments["data_dir"] = os.path.abspath(data_dir or arguments["data_dir"])
-    member = ReadyMember(_load(machine) if machine else Structures, arguments)
+    member = ReadyMember(_load(machine) if machine else Structures, arguments | more)
     rejoin = f"delete {arguments['data_dir']} and run `oarlock replica add`"
     return run_process(supervise(member, arguments["name"], rejoin, _log), log_level)
 
@@ -93,7 +93,13 @@ class ReadyMember:
         self._expires: float | None = None
 
     async def start(self) -> None:
-        self._member = member = Replica(self._create(), **self._arguments)
+        try:
+            machine = self._create()
+        except TypeError as error:
+            raise UsageError(f"name a class or a function that takes no arguments: {error}") from None
+        if not await asyncio.to_thread(os.path.exists, self._arguments["data_dir"]):
+            _log.info("%(data_dir)s does not exist, so this member starts without data", self._arguments)
+        self._member = member = Replica(machine, **self._arguments)
         access = cast(LocalAccess, member._access)
         access.more_metrics = partial(state_metrics, access)
         starting, stopping = asyncio.create_task(member.start()), asyncio.create_task(self._stopping.wait())
