@@ -146,9 +146,15 @@ def test_the_reference_names_everything_that_the_library_provides() -> None:
         assert re.search(rf"\b{word}\b", text), f"not in docs/reference: {word}"
 
 
+def test_the_first_program_in_the_readme_works(oarlock_member: Any, capsys: Any) -> None:
+    exec(blocks(ROOT / "README.md", "python")[0], {})
+    assert capsys.readouterr().out == "1\nsending to ann@example.org\n"
+    assert oarlock_member.client.queue("mail").size() == 0
+
+
 def save_counter(directory: Path) -> str:
     """Save the README's program as `counter.py`, and return it."""
-    program, _ = blocks(ROOT / "README.md", "python")
+    _, program, _ = blocks(ROOT / "README.md", "python")
     (directory / "counter.py").write_text(program)
     return program
 
@@ -197,7 +203,7 @@ def test_the_shell_example_in_the_tls_guide_works(tmp_path: Path) -> None:
 
 def test_the_example_tests_in_the_readme_and_the_guide_pass(tmp_path: Path) -> None:
     save_counter(tmp_path)
-    _, readme = blocks(ROOT / "README.md", "python")
+    *_, readme = blocks(ROOT / "README.md", "python")
     guide = blocks(ROOT / "docs/guide/test-your-state-machine.md", "python")[0]
     for name, test, quick in (
         ("test_counter.py", readme, readme.replace("seeds=20", f"seeds=[{seed_or(1)}]")),
