@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 from random import Random
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -99,7 +101,8 @@ def test_a_worker_gets_models_and_survives_an_item_of_another_type(oarlock_membe
 
 def test_replace_compares_values_and_an_older_type_erases_no_field(oarlock_member):
     new, old = cluster.dict("mail", NewMail), cluster.dict("mail", Mail)
-    old.set("a", Mail("ann"))
+    new.set("a", NewMail("ann"))
+    old.set("a", old.get("a"))  # the new field has its default
     assert new.replace("a", NewMail("ann"), NewMail("bob", {"x": 1}))
     assert not new.replace("a", None, NewMail("cid"))
     for write in (lambda: old.replace("a", Mail("bob"), Mail("cid")), lambda: old.set("a", old.get("a"))):
@@ -107,6 +110,18 @@ def test_replace_compares_values_and_an_older_type_erases_no_field(oarlock_membe
             write()
     cluster.dict("mail", Mail, retired=["copies"]).set("a", Mail("dan"))
     assert new.get("a") == NewMail("dan")
+
+
+def test_a_value_keeps_its_zone_and_a_renumbered_enum_is_not_misread(oarlock_member):
+    times = cluster.dict("times", datetime)
+    assert (
+        times.setdefault("a", datetime(2030, 1, 1, tzinfo=ZoneInfo("Asia/Tokyo"))).tzinfo.key == "Asia/Tokyo"
+    )
+    old, new = enum.Enum("State", "NEW PAID"), enum.Enum("State", "NEW CANCELLED PAID")
+    cluster.dict("states", old).update({"a": old.NEW, "b": old.PAID})
+    assert cluster.dict("states", new).get("a") is new.NEW
+    with pytest.raises(oarlock.UsageError, match="PAID would be read as CANCELLED"):
+        cluster.dict("states", new).get("b")
 
 
 def test_at_a_limit_only_writes_fail(oarlock_member, monkeypatch):

@@ -126,7 +126,9 @@ class MethodSignature:
         self.shape = checksum(given.types) or 1
         self._is_nameless = not (schema.has_details or any(each.names for each in given.types[1:]))
         self._has_fresh = any(each.fresh for each in given.types)
-        self.is_built_in = type(machine).__module__.startswith("oarlock.batteries.")
+        self.is_built_in = type(machine).__module__.startswith(
+            ("oarlock.batteries.", "oarlock.library.named.")
+        )
         objects = isinstance(machine, GenericMachine)
         comparisons = [comparison_for(hints.get(name, Any), objects=objects) for name in self._names]
         self._comparisons = [(place, compare) for place, compare in enumerate(comparisons) if compare]

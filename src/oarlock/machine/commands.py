@@ -126,7 +126,8 @@ class CommandTable:
             return data
         if call.name in (ENABLE, BEGIN_EPOCH):
             raise UsageError(f"only a member can propose {call.name}")
-        self.check_retired(call.name, version)
+        if self.declared.retired:
+            self.check_retired(call.name, version)
         name, _, spec = self.find(call.name)
         if any(map(is_too_deep, call.arguments)):
             raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
