@@ -6,13 +6,17 @@ READY := $(VENV)/.ready
 # More workers than two cores can run, because tests with real processes spend much of their time waiting.
 JOBS ?= 4
 PYTEST := $(BIN)/python -m pytest --dist worksteal -q -rsfE
-TESTS ?=
+WINDOWS := $(abspath $(VENV))/windows
+ifeq ($(shell uname),Darwin)
+# The other tests use /proc, namespaces or several loopback addresses.
+TESTS ?= tests/systems tests/raft tests/wire tests/machine tests/linearizability -m "not mutations"
+endif
 
 # Cached bytecode halves the time in which a member starts.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo lint quick test mutations coverage timings check package bench sim site site-check proto clean
+.PHONY: help setup demo lint quick test wine mutations coverage timings check package bench sim site site-check proto clean
 
 help: ## Show the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -43,6 +47,18 @@ quick: lint ## Lint, types and the fast tests: about a minute.
 test: $(READY) ## Run the product's tests, with fixed seeds. TESTS=tests/raft runs a part.
 	@$(BIN)/python -m compileall -q -j 0 src
 	$(PYTEST) -n $(JOBS) $(or $(TESTS),-m "not mutations and not types")
+
+# Later versions of Python, cryptography and bcrypt use parts of Windows that Wine 8 lacks.
+$(WINDOWS)/.ready: $(READY)
+	rm -rf $(WINDOWS)
+	micromamba create --yes --quiet --prefix $(WINDOWS) --platform win-64 --channel conda-forge python=3.11
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --target $(WINDOWS)/packages \
+	  --platform win_amd64 --python-version 3.11 --only-binary=:all: cryptography==42.0.8 bcrypt==4.1.3 colorama \
+	  $$(sed -n '/^# Run-time/,/^# Tests/p; /^pytest==/p; /^pyyaml==/p' requirements/dev.txt | grep -vE '#|uvloop|crypt')
+	@touch $@
+
+wine: $(WINDOWS)/.ready ## Run the clients, the lab and the fixture on a Windows Python. Needs wine and micromamba.
+	WINDOWS=$(WINDOWS) $(PYTEST) tests/systems/wine.py
 
 mutations: $(READY) ## Test the tests: the simulator and the random schedules must find each planted bug.
 	$(PYTEST) -n 2 -m mutations $$(grep -rl --include='test_*.py' 'mark.mutations' tests | sort)

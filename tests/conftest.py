@@ -50,7 +50,7 @@ SLOW = (
     "runtime/test_small_disks.py",
     "runtime/test_snapshots.py",
     "runtime/test_storms.py",
-    *("test_deploy.py", "test_docs.py", "test_guides.py", "test_other_systems.py", "test_typing.py"),
+    *("test_deploy.py", "test_docs.py", "test_guides.py", "systems", "test_typing.py"),
 )
 """Directories and files that `make quick` leaves out, in addition to the tests marked `processes`."""
 _TESTS = Path(__file__).parent

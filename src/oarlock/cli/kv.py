@@ -7,7 +7,6 @@ Keys and values are treated as raw bytes, both in the arguments and in the outpu
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
@@ -19,6 +18,7 @@ from oarlock.cli.failure import BAD_ARGUMENTS, Failure
 from oarlock.cli.flags import INT64, LEASE_ID, command
 from oarlock.cli.options import client_options, consistency_option, range_arguments, together
 from oarlock.cli.output import pair_lines, show
+from oarlock.cli.quoting import as_bytes, as_text
 from oarlock.client import keys
 from oarlock.client.calls import decoded
 from oarlock.errors import RequestTimeout
@@ -49,7 +49,7 @@ _REVISION_FILTERS = {
 def put_command(**options: Any) -> None:
     """Set KEY to VALUE. If VALUE is omitted, it is read from standard input."""
     if options["value"] is None and not options["ignore_value"]:
-        options["value"] = os.fsdecode(sys.stdin.buffer.read()) or None
+        options["value"] = as_text(sys.stdin.buffer.read()) or None
     response = ask(options, "KV/Put", put_request(options), write=True)
     show(options, response, put_lines(response, options))
 
@@ -129,7 +129,7 @@ def put_request(options: dict[str, Any]) -> rpc_pb2.PutRequest:
         raise click.UsageError("VALUE is missing: give it as an argument or on standard input")
     names = ("lease", "prev_kv", "ignore_value", "ignore_lease")
     chosen: Any = {name: options[name] for name in names}
-    return keys.put_request(os.fsencode(options["key"]), os.fsencode(options["value"] or ""), chosen)
+    return keys.put_request(as_bytes(options["key"]), as_bytes(options["value"] or ""), chosen)
 
 
 def get_request(options: dict[str, Any]) -> rpc_pb2.RangeRequest:
@@ -144,12 +144,12 @@ def get_request(options: dict[str, Any]) -> rpc_pb2.RangeRequest:
         "sort_by": SORT_KEYS[options["sort_by"] or "KEY"],
         "descending": options["order"] == "DESCEND",
     }
-    return keys.range_request(os.fsencode(options["key"]), chosen)
+    return keys.range_request(as_bytes(options["key"]), chosen)
 
 
 def del_request(options: dict[str, Any]) -> rpc_pb2.DeleteRangeRequest:
     chosen: Any = {**range_options(options), "prev_kv": options["prev_kv"]}
-    return keys.delete_request(os.fsencode(options["key"]), chosen)
+    return keys.delete_request(as_bytes(options["key"]), chosen)
 
 
 def range_options(options: dict[str, Any]) -> keys.RangeOptions:
@@ -157,7 +157,7 @@ def range_options(options: dict[str, Any]) -> keys.RangeOptions:
     range_end, prefix, from_key = options["range_end"], options["prefix"], options["from_key"]
     if (range_end is not None) + prefix + from_key > 1:
         raise click.UsageError("use only one of RANGE_END, --prefix and --from-key")
-    return {"range_end": os.fsencode(range_end or ""), "prefix": prefix, "from_key": from_key}
+    return {"range_end": as_bytes(range_end or ""), "prefix": prefix, "from_key": from_key}
 
 
 # ---- Responses in the simple format

@@ -16,6 +16,7 @@ from oarlock.cli.flags import INT64, command
 from oarlock.cli.kv import get_lines
 from oarlock.cli.options import client_options
 from oarlock.cli.output import show
+from oarlock.cli.quoting import as_bytes, as_text
 from oarlock.cli.runners import run_program
 from oarlock.client import Client, Leadership, Lock
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
@@ -39,7 +40,7 @@ def lock_command(name: str, command: tuple[str, ...], ttl: int, **options: Any) 
     its environment. ETCD_LOCK_REV is a fencing token, which is higher for each new holder. `oarlock lock`
     exits with the command's exit code. If the lock is lost, the command is terminated.
     """
-    key = os.fsencode(name)
+    key = as_bytes(name)
     return run_client(lambda client: _hold(client, client.lock(key, ttl=ttl), options, command), options)
 
 
@@ -59,9 +60,9 @@ def elect_command(name: str, proposal: str | None, listen: bool, **options: Any)
         raise click.UsageError("give either PROPOSAL or --listen")
 
     async def participate(client: Client) -> int:
-        election = client.election(os.fsencode(name))
+        election = client.election(as_bytes(name))
         if proposal is not None:
-            return await _hold(client, election.campaign(os.fsencode(proposal)), options)
+            return await _hold(client, election.campaign(as_bytes(proposal)), options)
         try:
             async for leader in election.observe():
                 pair = kv_pb2.KeyValue(**msgspec.structs.asdict(leader))
@@ -88,7 +89,7 @@ async def _hold(
         async with acquisition as holding:
             held = True
             if command:
-                variables = {"ETCD_LOCK_KEY": os.fsdecode(holding.key), "ETCD_LOCK_REV": str(holding.token)}
+                variables = {"ETCD_LOCK_KEY": as_text(holding.key), "ETCD_LOCK_REV": str(holding.token)}
                 return await run_program(command, {**os.environ, **variables})
             _print(await call(client, "KV/Range", key=holding.key), options)
             await asyncio.Event().wait()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 
@@ -12,6 +11,16 @@ _ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|[0-7]
 
 QUOTED = r'"(?:[^"\\]|\\.)*"'
 _WORD = re.compile(rf"{QUOTED}|'[^']*'|\S+")
+
+
+def as_text(data: bytes) -> str:
+    """Decode any bytes like an argument. On Windows, `os.fsdecode` accepts only UTF-8."""
+    return data.decode(sys.getfilesystemencoding(), "surrogateescape")
+
+
+def as_bytes(text: str) -> bytes:
+    """Return the bytes of an argument, or undo `as_text`."""
+    return text.encode(sys.getfilesystemencoding(), "surrogateescape")
 
 
 def quoted(data: bytes) -> str:
@@ -38,7 +47,7 @@ def unquoted(text: str) -> bytes:
     Raises:
         ValueError: The string contains an escape sequence that is invalid in Go.
     """
-    return _ESCAPE.sub(_unescape, os.fsencode(text[1:-1]))
+    return _ESCAPE.sub(_unescape, as_bytes(text[1:-1]))
 
 
 def _unescape(match: re.Match[bytes]) -> bytes:
@@ -53,9 +62,7 @@ def _unescape(match: re.Match[bytes]) -> bytes:
             return bytes((code,))
     elif (code := int(escape[1:], 16)) <= sys.maxunicode:
         return ("\ufffd" if 0xD800 <= code <= 0xDFFF else chr(code)).encode()
-    raise ValueError(
-        rf"\{os.fsdecode(escape)} is not a valid escape; in double quotes, write a backslash as \\"
-    )
+    raise ValueError(rf"\{as_text(escape)} is not a valid escape; in double quotes, write a backslash as \\")
 
 
 def words(line: str) -> list[str]:
@@ -70,7 +77,7 @@ def words(line: str) -> list[str]:
 def _word(word: str) -> str:
     if len(word) > 1 and word[0] == word[-1] == "'":
         return word[1:-1]
-    return os.fsdecode(unquoted(word)) if len(word) > 1 and word[0] == word[-1] == '"' else word
+    return as_text(unquoted(word)) if len(word) > 1 and word[0] == word[-1] == '"' else word
 
 
 def in_hex(data: bytes) -> bytes:

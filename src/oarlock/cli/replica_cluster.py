@@ -13,6 +13,7 @@ from oarlock.cli.flags import command
 from oarlock.cli.options import Decorator, json_option
 from oarlock.cli.runners import run_async
 from oarlock.errors import IncompatibleCode, OarlockError, OutcomeUnknown, RequestTimeout, UsageError
+from oarlock.host.unix import require_unix
 
 if TYPE_CHECKING:
     from oarlock.library.remote.client import RemoteAccess
@@ -106,6 +107,7 @@ def _serve(
     The file may also set machine, election_timeout, heartbeat_interval, priority, auto_upgrade and
     auto_replace. New certificates and tokens in the file take effect without a restart.
     """
+    require_unix("a member")
     from oarlock.library.ready.member import run
     from oarlock.server.transient_errors import is_transient
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 import click
@@ -12,7 +11,7 @@ from oarlock.cli.flags import group
 from oarlock.cli.kv import range_options
 from oarlock.cli.options import client_options, range_arguments
 from oarlock.cli.output import header_fields, key_line, lines, show
-from oarlock.cli.quoting import quoted
+from oarlock.cli.quoting import as_bytes, quoted
 from oarlock.client import prefix_end
 from oarlock.client.keys import key_range
 from oarlock.host.escaping import one_line
@@ -86,13 +85,13 @@ def revoke_permission_command(role: str, **options: Any) -> None:
     The permission must have been granted for exactly this key or range.
     """
     key, range_end = _range(options)
-    what = b"range " + _interval(os.fsencode(options["key"]), range_end) if range_end else b"key " + key
+    what = b"range " + _interval(as_bytes(options["key"]), range_end) if range_end else b"key " + key
     done = b"Permission of %s is revoked from role %s\n" % (what, role.encode())
     change(options, "Auth/RoleRevokePermission", done, role=role, key=key, range_end=range_end)
 
 
 def _range(options: dict[str, Any]) -> tuple[bytes, bytes]:
-    key, range_end = key_range(os.fsencode(options["key"]), dict(range_options(options)))
+    key, range_end = key_range(as_bytes(options["key"]), dict(range_options(options)))
     return key or b"\0", range_end
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import os
 import sys
 from collections.abc import Iterator
 from typing import Any
@@ -11,7 +10,7 @@ from typing import Any
 import click
 
 from oarlock.cli.flags import Command
-from oarlock.cli.quoting import words
+from oarlock.cli.quoting import as_text, words
 from oarlock.host import decode_text, marked_encoding
 
 _NAME = "standard input"
@@ -20,7 +19,7 @@ _NAME = "standard input"
 def input_lines() -> Iterator[str]:
     """Yield each line of standard input as soon as it arrives, without the line terminator.
 
-    Keys and values may be any bytes: `os.fsencode` turns a line back into the bytes that were read.
+    Keys and values may be any bytes: `as_bytes` turns a line back into the bytes that were read.
 
     Raises:
         UsageError: The encoding cannot be determined.
@@ -30,14 +29,14 @@ def input_lines() -> Iterator[str]:
     mark, encoding = marked_encoding(data)
     data = data.removeprefix(mark) if encoding == "utf-8" else data
     if b"\n" not in data and data.count(b"\r") > 1 and b"\0" not in data:  # all lines end with CR
-        yield from map(os.fsdecode, data.splitlines())
+        yield from map(as_text, data.splitlines())
         return
     while data:
         if b"\0" in data:  # UTF-16, which can only be decoded as a whole
             lines = decode_text(data + stream.read(), _NAME).encode().split(b"\n")
-            yield from map(os.fsdecode, lines if lines[-1] else lines[:-1])
+            yield from map(as_text, lines if lines[-1] else lines[:-1])
             return
-        yield os.fsdecode(data.removesuffix(b"\n").removesuffix(b"\r"))
+        yield as_text(data.removesuffix(b"\n").removesuffix(b"\r"))
         data = stream.readline()
 
 

@@ -22,7 +22,7 @@ from oarlock.cli.flags import INT64, Command, command
 from oarlock.cli.kv import range_options
 from oarlock.cli.options import client_options
 from oarlock.cli.output import as_fields, as_json, header_fields, json_line, lines, pair_lines, show
-from oarlock.cli.quoting import quoted
+from oarlock.cli.quoting import as_bytes, quoted
 from oarlock.cli.runners import run_program
 from oarlock.cli.standard_input import input_lines, read_command
 from oarlock.client import Batch, Client, Compacted, Event, KeyValue, Watch
@@ -80,7 +80,7 @@ async def _follow(
     if options["key"] is None:
         raise Failure("KEY is missing: name a key to watch", BAD_ARGUMENTS)
     watch = client.watch(
-        os.fsencode(options["key"]),
+        as_bytes(options["key"]),
         revision=options["rev"],
         prev_kv=options["prev_kv"],
         progress_notify=options["progress_notify"],

@@ -8,6 +8,7 @@ runs in a native thread. Results return through the caller's gevent hub, so othe
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 import threading
 from collections import deque
@@ -21,6 +22,8 @@ from weakref import WeakKeyDictionary
 R = TypeVar("R")
 Messenger = Callable[[Callable[[], object]], object]
 """A thread-safe function that schedules a non-blocking callback to wake the receiving thread."""
+_WAIT_SECONDS_MAX = 0.2 if sys.platform == "win32" else 3600.0
+"""On Windows, Ctrl-C does not interrupt the wait for a lock."""
 
 
 def unpatched(module: str, name: str) -> Any:
@@ -123,8 +126,10 @@ class CrossThreadCall(Generic[R]):
 
     def wait(self, seconds: float | None) -> bool:
         """Wait for the call, and return whether it has completed. None: no timeout."""
-        if not self._done and (seconds is None or seconds > 0):
-            self._pending.acquire(timeout=-1 if seconds is None else min(seconds, threading.TIMEOUT_MAX))
+        left = math.inf if seconds is None else seconds
+        while not self._done and left > 0:
+            self._pending.acquire(timeout=min(left, _WAIT_SECONDS_MAX))
+            left -= _WAIT_SECONDS_MAX
         return self._done
 
     def result(self) -> R:

@@ -112,4 +112,4 @@ class ReadOnlyFiles(RealFiles):
     """Opens files read-only, because a copy or a backup may not be writable."""
 
     def open(self, path: Path) -> RealFile:
-        return RealFile(os.open(path, os.O_RDONLY))
+        return self._file(os.open(path, os.O_RDONLY))

@@ -12,6 +12,7 @@ import msgspec
 
 from oarlock.errors import Stopped, UsageError
 from oarlock.host.addresses import advertised_urls
+from oarlock.host.unix import require_unix
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.identity import BootstrapArguments, either_token
@@ -355,6 +356,7 @@ def _access(machine: MachineAdapter, assembly: Assembly, shared: bool) -> Member
         return LocalAccess(machine, assembly)
     if isinstance(machine, BytesAdapter):
         raise UsageError("a shared Replica needs a StateMachine: run a Machine in one process, with serve=…")
+    require_unix("a shared Replica")
     from oarlock.library.shared.access import SharedAccess  # on first use, because it needs Unix
 
     return SharedAccess(machine, assembly)

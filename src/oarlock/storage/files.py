@@ -120,7 +120,7 @@ def write_zeros(file: File, offset: int, size: int) -> None:
 
 
 def _open(path: Path, flags: int) -> int:
-    return with_descriptor(lambda: os.open(path, flags | os.O_CLOEXEC, 0o600))
+    return with_descriptor(lambda: os.open(path, flags | getattr(os, "O_BINARY", 0), 0o600))
 
 
 def _sync(fd: int) -> None:
@@ -211,6 +211,22 @@ class UnsyncedFile(RealFile):
         pass
 
 
+class _SeekingFile(RealFile):
+    """A backup on Windows, which lacks pread and pwrite. Only one thread may use it at a time."""
+
+    __slots__ = ()
+
+    def read(self, offset: int, size: int) -> bytes:
+        with open(self._fd, "rb", closefd=False) as file:
+            file.seek(offset)
+            return file.read(size)
+
+    def pwrite(self, data: bytes, offset: int) -> None:
+        with open(self._fd, "r+b", closefd=False) as file:
+            file.seek(offset)
+            file.write(data)
+
+
 class RealLock:
     """A file that is locked with flock."""
 
@@ -232,10 +248,9 @@ class RealFiles:
     to another member's files. Access through those paths is therefore rejected.
     """
 
-    _file: type[RealFile] = RealFile
+    _file: type[RealFile] = RealFile if hasattr(os, "pread") else _SeekingFile
 
     def __init__(self) -> None:
-        require_unix()
         self._locked: dict[Path, os.stat_result] = {}
         """The identity of each locked directory at the time when its lock was taken."""
 
@@ -257,7 +272,7 @@ class RealFiles:
 
     def rename(self, source: Path, target: Path) -> None:
         self.check_in_place(source)
-        os.rename(source, target)
+        os.replace(source, target)
 
     def remove(self, path: Path) -> None:
         self.check_in_place(path)
@@ -267,6 +282,7 @@ class RealFiles:
         return sorted(with_descriptor(lambda: os.listdir(path)))
 
     def make_dir(self, path: Path) -> None:
+        require_unix()
         self.check_in_place(path)
         created = [each for each in (path, *path.parents) if not os.path.exists(each)]
         os.makedirs(path, mode=0o700, exist_ok=True)
@@ -274,6 +290,8 @@ class RealFiles:
             self.sync_dir(each.parent)
 
     def sync_dir(self, path: Path) -> None:
+        if os.name == "nt":
+            return  # Windows cannot open a directory
         fd = _open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             _sync(fd)
@@ -285,6 +303,7 @@ class RealFiles:
         return DiskUsage(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
 
     def lock(self, path: Path) -> RealLock:
+        require_unix()
         fd = _open(path, os.O_RDWR | os.O_CREAT)
         try:
             try:

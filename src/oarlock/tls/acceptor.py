@@ -18,6 +18,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Any, cast
 
 from oarlock.host import keep_connection_from_children
@@ -124,7 +125,8 @@ async def stop_listening(servers: Collection[asyncio.Server]) -> None:
     loop = asyncio.get_running_loop()
     for server in servers:
         for port in server.sockets:
-            loop.remove_reader(port)
+            with suppress(NotImplementedError):  # Windows' default loop
+                loop.remove_reader(port)
     for _ in range(3):
         await asyncio.sleep(0)
     for server in servers:

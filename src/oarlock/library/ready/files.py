@@ -159,7 +159,8 @@ def _replace(path: Path, text: str) -> None:
     try:
         _write(descriptor, text)
         with suppress(AttributeError, PermissionError):  # Windows has no `chown`
-            os.chown(temporary, old.st_uid, old.st_gid)
+            if hasattr(os, "chown"):  # Windows lacks it
+                os.chown(temporary, old.st_uid, old.st_gid)
             os.chmod(temporary, old.st_mode)
         os.replace(temporary, path)
     finally:
