@@ -11,6 +11,7 @@ import oarlock
 from oarlock.batteries import Counter, List
 from oarlock.client import Client
 from oarlock.machine.calls import spec_of
+from oarlock.machine.snapshot import SnapshotMethods
 
 if TYPE_CHECKING:
     from decimal import Decimal
@@ -31,6 +32,12 @@ def replica(machine: Any) -> oarlock.Replica[Any]:
 def test_a_field_whose_type_only_type_checkers_import_is_explained() -> None:
     with pytest.raises(oarlock.UsageError, match=r"'Decimal' is not defined.*outside `if TYPE_CHECKING`"):
         replica(List[Price]())
+
+    class Till(oarlock.StateMachine):
+        total: "Decimal"
+
+    with pytest.raises(oarlock.UsageError, match="outside `if TYPE_CHECKING`"):
+        SnapshotMethods.derive(Till())
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the `type` statement")

@@ -214,7 +214,9 @@ class SnapshotMethods:
         """Derive both methods from the annotations in the class body. Raises `UsageError` with the reason."""
         try:
             pair = DerivedPair(machine, lambda: snapshot_verification.clone(methods._initial))
-        except (TypeError, NameError, AttributeError, SyntaxError) as error:
+        except NameError as error:
+            raise UsageError(f"{error}: import the type outside `if TYPE_CHECKING`") from None
+        except (TypeError, AttributeError, SyntaxError) as error:
             raise UsageError(str(error)) from None
         methods: SnapshotMethods = SnapshotMethods(machine, derived=pair)
         if methods._initial is None:
