@@ -120,3 +120,16 @@ hits.add("a")
 @pytest.mark.processes
 def test_a_client_works_in_an_exit_handler(oarlock_member):
     assert python("-c", AT_EXIT, oarlock_member.url) == "2\n"
+
+
+async def test_a_lock_is_released_although_its_loop_ends_right_after_the_cancellation(members):
+    await members.start()
+    client = members.connect()
+
+    async def view():
+        async with client.lock("door", ttl=3600, timeout=PATIENCE):
+            asyncio.current_task().cancel()  # takes effect during the release
+
+    for _ in range(10):
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.to_thread(asyncio.run, view())

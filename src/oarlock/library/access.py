@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from oarlock.runtime import Runtime, Status
 
 NOT_STARTED = "the replica was not started: use `async with`"
-CLOSED = "the replica was closed"
+CLOSED = "the client or the replica was closed"
 WRITE_SECONDS = 3600.0
 """Default timeout for a snapshot or a backup."""
 

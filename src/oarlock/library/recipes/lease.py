@@ -199,13 +199,19 @@ class Lease(ABC):
 
     async def _retry(self, request: Callable[[], Awaitable[bool]], deadline: float) -> bool:
         """Retry an idempotent request during an outage. Raises `TimeoutError` at the deadline."""
-        async with asyncio.timeout_at(deadline):
-            while True:
-                self._sent_at = self._now()
-                try:
-                    return await request()
-                except OUTAGE as error:
-                    await pause_after(error)
+        try:
+            async with asyncio.timeout_at(deadline):
+                while True:
+                    self._sent_at = self._now()
+                    try:
+                        return await request()
+                    except OUTAGE as error:
+                        await pause_after(error)
+        except asyncio.CancelledError:
+            if (task := asyncio.current_task()) is None or task not in _cleanups or task.uncancel():
+                raise
+        # At its end, `asyncio.run` cancels all tasks, and waits for them.
+        return await self._retry(request, min(deadline, self._loop.time() + ABANDON_SECONDS))
 
     async def _abandon(self, cleanup: Coroutine[Any, Any, None]) -> None:
         """Give up a lease that no block has used. A slow cleanup continues in the background."""
