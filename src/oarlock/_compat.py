@@ -39,6 +39,9 @@ class Founding(Admission):
         for peer in self._transport.peer_status():
             self._transport.disconnect(peer)
 
+    def introduce(self, hello: Hello) -> Hello:
+        return replace(super().introduce(hello), learner=False)
+
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
         if hello.cluster_id != self._transport.handshaker.cluster_id:
             return usual

@@ -127,6 +127,21 @@ def _flag(member: MemberProcess, name: str) -> str:
     return member.command[member.command.index(name) + 1]
 
 
+def set_flags(member: MemberProcess, **flags: str | None) -> None:
+    """Change a member's flags for its next start. None removes a flag."""
+    for name, value in flags.items():
+        flag = f"--{name.replace('_', '-')}"
+        if flag in member.command:
+            at = member.command.index(flag)
+            del member.command[at : at + 2]
+        member.command += [] if value is None else [flag, value]
+
+
+def listing(*members: MemberProcess) -> str:
+    """Return the value of `--initial-cluster` for these members."""
+    return ",".join(f"{member.name}={member.peer_url}" for member in members)
+
+
 def _client(member: MemberProcess) -> Client:
     return Client(member.endpoint, timeout=REQUEST_SECONDS, retry=False)
 

@@ -20,7 +20,7 @@ from tests.test_docs import ROOT, blocks
 
 pytestmark = pytest.mark.processes
 
-_, _, EXAMINE, COPY, RECOVER, HEALTH, ADD, _ = blocks(ROOT / "docs/guide/recover.md", "sh")
+_, _, EXAMINE, COPY, RECOVER, HEALTH, ADD, *_ = blocks(ROOT / "docs/guide/recover.md", "sh")
 
 
 def run(commands: str, survivor: MemberProcess, other: MemberProcess) -> subprocess.CompletedProcess[str]:
@@ -91,7 +91,7 @@ async def test_a_member_continues_alone_with_all_its_data_and_gets_new_members(t
             old.start()
 
             async def refused_by_the_new_cluster(old: MemberProcess = old) -> None:
-                assert "add it first with `oarlock member add`" in old.log_tail()
+                assert "add it first with `oarlock member add`" in old.log_file.read_text()
 
             await comes_true(refused_by_the_new_cluster)
         for old in (first, second):

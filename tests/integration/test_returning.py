@@ -164,12 +164,11 @@ async def bootstrap_again(cluster: ProcessCluster, root: Path) -> None:
 
 
 async def recover_by_mistake(cluster: ProcessCluster, root: Path) -> None:
-    """Force the recovery of the last member although a majority is running, and stop the one before it."""
+    """Force the recovery of the last member although a majority is running, and wipe the one before it."""
     *_, victim, stray = cluster.members
     victim.kill()
     stray.kill()
-    async with Client(cluster.endpoints[:3], timeout=PATIENCE) as client:
-        await client.get("k1")  # the others would yield to the recovered member if they had no leader
+    lose(root / victim.name)
     await oarlock("member", "recover", "--force", "--data-dir", root / stray.name)
     stray.start()
     await stray.wait_ready()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import shutil
 from pathlib import Path
@@ -38,17 +37,18 @@ async def test_a_replica_continues_alone_and_gets_new_members(
         async with contextlib.AsyncExitStack() as running:
             last = await running.enter_async_context(replica("c"))
             assert await last.within(PATIENCE).query(Dict.get, "oar") == 5
-            returning = asyncio.create_task(running.enter_async_context(replica("b")))
 
             async def refused() -> None:
-                assert "this member's cluster was replaced by a new one" in caplog.text
                 assert "add it first" in caplog.text
 
-            await comes_true(refused)
-            assert not returning.done()
+            async with replica("b"):
+                await comes_true(refused)
             await last.add_member("b", peers["b"])
             await last.add_member("a", peers["a"])
-            for other in (await returning, await running.enter_async_context(replica("a"))):
+            for other in (
+                await running.enter_async_context(replica("b")),
+                await running.enter_async_context(replica("a")),
+            ):
                 assert await other.within(PATIENCE).query(Dict.get, "oar") == 5
 
             async def all_vote() -> None:

@@ -9,8 +9,13 @@ from oarlock.node import rules
 from oarlock.node.bootstrap import is_confirmed
 from oarlock.node.high_water_marks import HighWaterMarks
 from oarlock.raft.log import RaftLog
+from oarlock.runtime import addresses
+from oarlock.transport.handshake import Handshaker
 from tests.model.properties import (
+    CONFINED,
+    CONNECTED,
     HEALS,
+    KEEPS_SERVING,
     KEPT,
     NO_SPLICE,
     NOT_LOST,
@@ -25,6 +30,7 @@ from tests.model.properties import (
     STAYS_OUT,
     TRUSTED,
     UNDISTURBED,
+    YIELDS,
 )
 from tests.raft.mutation import Mutation
 
@@ -40,9 +46,10 @@ class Clause(NamedTuple):
         return Mutation(self.name, self.name, self.function, self.old, self.new)
 
 
-_same, _yields, _heard, _redundant = (
+_same, _caller, _peer, _heard, _redundant = (
     rules._same_history,
-    rules.yields_to,
+    rules.yields_to_caller,
+    rules.yields_to_peer,
     HighWaterMarks.heard,
     rules.is_redundant,
 )
@@ -110,11 +117,11 @@ NEEDED = {
     ),
     Clause("a recovery supersedes one cluster", rules.supersedes, "cluster_id != old.cluster_id", "False"): (
         "recover beside a restore",
-        SERVES,
+        STAYS,
     ),
     Clause(
         "a recovery supersedes one history", rules.supersedes, "return history_id == old.id", "return True"
-    ): ("recover beside a named history", SERVES),
+    ): ("recover beside a named history", STAYS),
     Clause(
         "a recovery supersedes members without the ID",
         rules.supersedes,
@@ -123,7 +130,7 @@ NEEDED = {
     ): ("recover beside one without the ID", HEALS),
     Clause("a recovery supersedes one bootstrap", rules.supersedes, "any(agreements) or", "True or"): (
         "recover beside another history",
-        SERVES,
+        STAYS,
     ),
     Clause("a recovery supersedes upgraded members", rules.supersedes, " or not agreements", ""): (
         "recover, upgraded",
@@ -156,35 +163,92 @@ NEEDED = {
         "late volumes, no ID",
         SERVES,
     ),
-    Clause("a superseded member yields", _yields, "if supersedes(theirs, ours):", "if False:"): (
-        "recover the one that lags",
-        HEALS,
+    Clause("a learner claims no address", _caller, " or caller.learner", ""): (
+        "rehearsal beside a sole member",
+        KEEPS_SERVING,
     ),
-    Clause("only a bootstrap yields", _yields, "ours.origin != Origin.BOOTSTRAP", "False"): (
+    Clause("an unknown learner is rejected", rules.admits, "known or not caller.learner", "True"): (
+        "rehearsal beside a sole member",
+        SEPARATE,
+    ),
+    Clause("a known learner is admitted", rules.admits, "known or ", ""): ("lost directories", HEALS),
+    Clause("a stale sole member yields", _caller, "return LossCause.SPLIT  #", "return None  #"): (
+        "copy of a sole founder",
+        ONE_CLUSTER,
+    ),
+    Clause("only a bootstrap yields", _caller, " and ours.origin == Origin.BOOTSTRAP", ""): (
         "restore",
         SERVES,
     ),
+    Clause("a sole member yields to a working cluster", _caller, "(caller.has_leader and older)", "False"): (
+        "founder at a new address",
+        YIELDS,
+    ),
+    Clause("a sole member needs a leader's claim", _caller, "(caller.has_leader and older)", "older"): (
+        "founder of two",
+        KEEPS_SERVING,
+    ),
+    Clause("a younger cluster displaces nobody", _caller, "theirs.began <= ours.began", "True"): (
+        "younger cluster",
+        KEEPS_SERVING,
+    ),
     Clause(
-        "a lone member yields to a caller of its name",
-        _yields,
-        "same_name or (incarnation",
-        "False or (incarnation",
-    ): ("sole founder", ONE_CLUSTER),
+        "a copy is younger than its original", _caller, "theirs.parent != (ours.cluster_id, ours.id)", "True"
+    ): ("rehearsal in the first second", KEEPS_SERVING),
+    Clause("a new sole member yields to its predecessor", _caller, "(predecessor and own.young)", "False"): (
+        "founder of two",
+        YIELDS,
+    ),
+    Clause("a predecessor has to call at once", _caller, " and own.young", ""): (
+        "founder of two",
+        KEEPS_SERVING,
+    ),
     Clause(
-        "a lone member yields to a renamed cluster", _yields, "(incarnation and peer.has_leader)", "False"
-    ): ("sole founder, recovered", ONE_CLUSTER),
-    Clause("a member with data does not yield", _yields, "not has_data and ", ""): ("late volumes", SERVES),
-    Clause("an empty member yields to committed entries", _yields, "theirs.landmarks and", "theirs.id and"): (
-        "late volumes, upgraded",
+        "an empty member yields to a working caller",
+        _caller,
+        "(caller.has_leader or predecessor)",
+        "predecessor",
+    ): ("flags list no running member", HEALS),
+    Clause("a member with data yields to no caller", _caller, "own.empty and (", "("): (
+        "late volumes",
+        SERVES,
+    ),
+    Clause("a member with data yields to no peer", _peer, "own.empty and ", ""): ("late volumes", SERVES),
+    Clause("an empty member yields only to committed entries", _peer, " and theirs.landmarks:", ":"): (
+        "interrupted bootstrap",
+        NOT_LOST,
+    ),
+    Clause("a superseded member yields", _peer, "supersedes(theirs, own.history)", "False"): (
+        "recover, upgraded",
         HEALS,
     ),
-    Clause("an empty member yields to its own name", _yields, "(same_name or renamed)", "renamed"): (
-        "lost directories",
-        HEALS,
+    Clause("a superseded member waits to be added", _peer, " and added", ""): (
+        "recover beside a majority",
+        KEEPS_SERVING,
     ),
-    Clause("an empty member yields to a renamed cluster", _yields, "(same_name or renamed)", "same_name"): (
-        "restored cluster",
-        HEALS,
+    Clause("a majority does not yield", _peer, " and own.isolated", ""): (
+        "recover beside a majority",
+        UNDISTURBED,
+    ),
+    Clause("a member with more entries does not yield", _peer, " and loses_nothing", ""): (
+        "recover beside a majority",
+        KEEPS_SERVING,
+    ),
+    Clause(
+        "a second process is rejected",
+        Handshaker._rejection,
+        "self.process_of(hello.sender) not in (0, hello.process)",
+        "False",
+    ): ("running copy", CONNECTED),
+    Clause(
+        "a moved member dials no stored address",
+        addresses.urls_of,
+        "given if moved else",
+        "given if False else",
+    ): ("clone", CONFINED),
+    Clause("a cluster that moves keeps no old address", addresses.move, "together or ", ""): (
+        "clone",
+        CONFINED,
     ),
     Clause("staleness is stored", rules.is_proven, "LossCause.STALE, ", ""): ("forgetful peers", SERVES),
     Clause("an order is stored", rules.is_proven, ", LossCause.ORDERED", ""): (
@@ -310,28 +374,11 @@ NEEDED = {
         "late volumes, new ID, name not committed",
         SEPARATE,
     ),
-    Clause("a cluster with a leader does not yield", _yields, "None if own.has_leader else ", ""): (
-        "recover",
-        UNDISTURBED,
-    ),
-    Clause("an empty member yields only if it is remembered", _yields, " and theirs.landmarks", ""): (
-        "interrupted bootstrap",
-        NOT_LOST,
-    ),
     Clause("a replacement is stored", rules.is_proven, "LossCause.REPLACED, ", ""): (
         "replaced directory",
         STAYS_OUT,
     ),
     Clause("a split is stored", rules.is_proven, "LossCause.SPLIT, ", ""): ("sole founder", STAYS_OUT),
-    Clause(
-        "a superseded member returns to any history",
-        rules.history_to_rejoin,
-        "LossCause.SUPERSEDED, ",
-        "",
-    ): (
-        "recover twice",
-        HEALS,
-    ),
     Clause("a bug is not damage", rules.remedy, "rebuilt and damaged", "rebuilt"): ("damage", TRUSTED),
     Clause("diverged data is kept", _redundant, "LossCause.DIVERGED, ", "None, "): ("damage", STATE_KEPT),
     Clause("ordered data is kept", _redundant, ", LossCause.ORDERED", ", None"): (

@@ -12,7 +12,7 @@ from oarlock.raft import Role
 from oarlock.raft.messages import AppendEntriesReply
 from oarlock.wire.handshake import History, Origin
 from tests.model import properties
-from tests.model.members import Members, write
+from tests.model.members import Context, Members, has_data, is_alone, write
 from tests.model.world import (
     NAMES,
     PLACES,
@@ -26,11 +26,12 @@ from tests.model.world import (
     Wal,
     World,
     member_at,
-    place_of,
 )
 
 Steps = Iterator[tuple[str, World]]
 
+Starting = tuple[int, bool] | None
+"""During a start: the place, and whether its member has just bootstrapped."""
 BOOTSTRAPPED, RESTORED = 1000, 2000
 """The cluster IDs that follow from the flags, and from the flags and the backup."""
 SETTLE = "settle"
@@ -62,6 +63,10 @@ class Scenario:
     slow_elections: bool = False
     """Whether other steps may come between a candidacy and a vote."""
     compacts: bool = False
+    spares: int = 0
+    """How many of the machines d, e and f exist. They are off until an accident uses them."""
+    timed: bool = False
+    """Whether histories have different ages. Otherwise, all begin in the same second."""
     waived: Collection[str] = ()
     """Properties that do not hold here. The documentation states each exception."""
     reaches: tuple[str, ...] = ()
@@ -104,9 +109,24 @@ class LifeCycle:
             "order replacement": self._order_replacement,
             "add": self._add,
             "upgrade": self._upgrade,
+            "destroy": lambda world, place: world.put(Member(place)).equip(place, off=True),
+            "restore with a new token": lambda world, place: self._restore(world, place, token=900),
+            "list itself": lambda world, place: world.equip(place, founders=frozenset({place + 1})),
+            "list all": lambda world, place: world.equip(place, founders=frozenset({1, 2, 3})),
+            "update address": self._update_address,
+            "clone": self._clone,
+            "move": self._move,
+            "give new addresses": lambda world, place: _give(world, place, (3, 4, 5)),
+            "give two new addresses": lambda world, place: _give(world, place, (3, 4)),
+            "give new address of a": lambda world, place: _give(world, place, (3, 1, 2)),
+            "recover at its address": lambda world, place: self._recover(world, place, moves=True),
+            "add to copy": lambda world, place: self._add(world, place, to_copy=True),
         }
         assert {*scenario.victims} <= {*scenario.bounds} <= {"election", "write", *self.accidents}
-        world = World(tuple(map(Member, PLACES)), (Machine(),) * len(PLACES))
+        self._places = tuple(range(len(PLACES) + scenario.spares))
+        world = World(
+            tuple(map(Member, self._places)), tuple(Machine(off=each not in PLACES) for each in self._places)
+        )
         for step in scenario.prelude:
             world = self._play(world, step)
         self.initial = world.but(spent=())
@@ -114,7 +134,7 @@ class LifeCycle:
     def _play(self, world: World, step: str) -> World:
         kind, _, names = step.partition(": ")
         if step == SETTLE:
-            after = self._settled(world, tuple(PLACES))
+            after = self._settled(world, self._places)
         elif step == REPLICATE:
             after = self._replicated(world)
         elif kind in self.accidents:
@@ -158,19 +178,22 @@ class LifeCycle:
             yield properties.TRUSTED
         if world.buggy or self._checks.isdisjoint(properties.EVENTUAL):
             return
-        rest = self._settled(world, tuple(PLACES))
+        rest = self._settled(world, self._places)
         if rest is None:
             yield properties.SETTLES
             return
         yield from properties.at_rest(rest)
         for lineage, places in properties.intact_majorities(world):
-            # The other machine may run or stay down. It must neither be needed nor do harm.
-            outcomes = [self._settled(world, places)]
-            if not properties.is_lone_bootstrap(world.members[places[0]].disk):
-                outcomes.append(rest)
-            for outcome in outcomes:
-                if outcome is None or not (lineage in outcome.ended or properties.serves(outcome, lineage)):
-                    yield properties.SERVES
+            # The other machines may run or stay down. They must neither be needed nor do harm.
+            outcomes = {properties.PASSES: self._settled(world, places)}
+            if not properties.may_yield(world, world.members[places[0]]):
+                outcomes[properties.KEEPS_SERVING] = rest
+            for violated, outcome in outcomes.items():
+                if outcome is None or not properties.serves(outcome, lineage):
+                    if outcome is None or lineage not in outcome.ended:
+                        yield properties.SERVES
+                    if not properties.is_given_up(world, places):
+                        yield violated
 
     def _violate(self, world: World, violated: str) -> World:
         return world.but(violated=violated) if violated in self._checks and not world.violated else world
@@ -179,7 +202,7 @@ class LifeCycle:
 
     def _settled(self, world: World, places: tuple[int, ...]) -> World | None:
         """Return the state in which the members at these places come to rest; None if they never do."""
-        for place in PLACES:
+        for place in self._places:
             if place not in places and world.members[place].state is not State.STARTING:
                 world = _stop(world, place)
         world, path, rest = world.but(spent=()), {}, None
@@ -189,7 +212,7 @@ class LifeCycle:
             if after is None:
                 rest = after = world
                 for member in world.members:
-                    if _examines_again(member):
+                    if self._examines_again(member):
                         after = self._start(after, member.place, places)
             world = after
         rest = self._rest.get((world, places), rest if world in path else None)
@@ -213,6 +236,7 @@ class LifeCycle:
         for member in world.members:
             if member.place not in led:
                 yield from self._elections(world, member, led)
+        yield from self._timeouts(world)
 
     # ── what members do by themselves ──────────────────────────────────────────────────────────────
 
@@ -221,7 +245,7 @@ class LifeCycle:
             yield step, after if self._scenario.lagging else self._replicated(after)
 
     def _replicated(self, world: World) -> World:
-        for place in (*PLACES, *PLACES, *PLACES):
+        for place in self._places * 3:
             leader = world.members[place]
             if leader.role is Role.LEADER:
                 for follower in _followers(world, leader):
@@ -231,9 +255,10 @@ class LifeCycle:
     def _single_steps(self, world: World, candidates: str, may_write: bool) -> Steps:
         scenario = self._scenario
         yield from self._handshakes(world)
+        yield from self._timeouts(world)
         for member in world.members:
             name = NAMES[member.place]
-            if member.state is State.STARTING or _examines_again(member):
+            if member.state is State.STARTING or self._examines_again(member):
                 yield from self._starts(world, member.place)
             elif member.role is Role.LEADER:
                 yield from self._lead(world, member)
@@ -249,6 +274,20 @@ class LifeCycle:
                 yield from self._single_messages(world, member)
                 yield from self._sweep(world, member)
 
+    def _timeouts(self, world: World) -> Steps:
+        """Let initial members stop waiting for their confirmations: see `Admission.heard`."""
+        for member in world.members:
+            if member.state is State.BOOTSTRAPPING and any(
+                each.role is Role.LEADER for each in world.peers(member)
+            ):
+                yield (
+                    f"{NAMES[member.place]} stops waiting",
+                    world.put(self._members.suspect(member, LossCause.EMPTY)),
+                )
+
+    def _examines_again(self, member: Member) -> bool:
+        return member.state is State.SUSPECT and member.cause not in self._members.lasting
+
     def _starts(self, world: World, place: int) -> Steps:
         running = [each.place for each in world.members if each.listens]
         sizes = range(len(running) + 1) if self._scenario.partitions else (len(running),)
@@ -261,30 +300,40 @@ class LifeCycle:
                 yield step + _news(world, after), after
 
     def _start(self, world: World, place: int, reached: Iterable[int]) -> World:
+        if world.machines[place].off:
+            return world
         others = [each for each in reached if each != place and world.members[each].listens]
         member, flag = world.members[place], world.machines[place].flag
         if flag is not Flag.NONE and member.state is State.STARTING:
             world = self._force_by_flag(world, place, others).equip(place, flag=Flag.FORGOTTEN)
         disk = world.members[place].disk
+        founders = world.machines[place].founders or self._founders
+        starting = place, disk is None
         if disk is None:
-            if place + 1 not in self._founders:
+            if place + 1 not in founders:
                 return world.put(Member(place, None, State.SUSPECT, LossCause.EMPTY))  # it asks to join
-            world, disk = self._bootstrap(world, place)
+            world, disk = self._bootstrap(world, place, founders)
         opened = self._members.open(place, disk.but(forced=flag is not Flag.NONE), world.buggy)
         if opened is None:
             return self._violate(world.put(Member(place, disk, State.HALTED)), properties.SETTLES)
         world = world.put(opened)
         for other in others:
-            world = self._connect(world, place, other)
+            world = self._connect(world, place, other, starting)
         for other in () if self._scenario.partitions else others:
-            world = self._connect(world, other, place)
+            world = self._connect(world, other, place, starting)
+        for other in others:  # only now does it know whether it is isolated
+            if world.members[other].disk.history.parent[0] == disk.history.cluster_id:
+                world = self._connect(world, place, other)
+        if starting[1] and not self._scenario.partitions and properties.ignores_predecessor(world, place):
+            return self._violate(world, properties.YIELDS)
         return world
 
-    def _bootstrap(self, world: World, place: int) -> tuple[World, Disk]:
+    def _bootstrap(self, world: World, place: int, founders: frozenset[int]) -> tuple[World, Disk]:
         world, incarnation = world.draw(place)
-        member, log = place + 1, (Entry(1, 1, 1, Config(self._founders)),)
-        bound = tuple((each, None) for each in sorted(self._founders - {member}))
-        history = History(BOOTSTRAPPED, 0, Origin.BOOTSTRAP, 0, ((member, incarnation),))
+        member, log = place + 1, (Entry(1, 1, 1, Config(founders)),)
+        bound = tuple((each, None) for each in sorted(founders - {member}))
+        cluster_id = BOOTSTRAPPED + sum(1 << each for each in founders)
+        history = History(cluster_id, 0, Origin.BOOTSTRAP, world.now, ((member, incarnation),))
         disk = Disk(member, history, Wal(1, 0, log, member), log, bound=bound, born=incarnation)
         return world, disk.but(unconfirmed=incarnation if bound else 0)
 
@@ -302,21 +351,53 @@ class LifeCycle:
             bool(disk.unconfirmed) or disk.history != theirs.history or disk.member in theirs.config.removed
         )
 
-    def _connect(self, world: World, one: int, other: int) -> World:
-        """Let a member dial an address in its configuration. If it is welcome, the listener dials back."""
+    def _routes(self, world: World, place: int) -> dict[int, int]:
+        disk = world.members[place].disk
+        return self._members.routes(disk.config, disk.member, world.machines[place].given)
+
+    def _connect(self, world: World, one: int, other: int, starting: Starting = None) -> World:
+        """Let a member dial an address that it knows. If it is welcome, the listener dials back."""
         caller, listener = world.members[one], world.members[other]
-        if not (caller.listens and listener.listens and (to := member_at(caller.disk.config, other))):
+        if not (caller.listens and listener.listens and (to := self._routes(world, one).get(other))):
             return world
-        led = () if caller.disk.history.cluster_id == listener.disk.history.cluster_id else world.led()
-        dial = self._members.dial
-        caller, listener, welcome = dial(caller, listener, to, one in led, other in led)
-        if welcome:
-            if 0 != caller.disk.lineage != listener.disk.lineage != 0:
-                world = self._violate(world, properties.SEPARATE)  # the caller may send whatever it likes
-            listener, caller, welcome = dial(listener, caller, caller.disk.member, other in led, one in led)
-        elif to != listener.disk.member:
-            return world.put(caller, listener)  # a connection with the ID that is there stays
-        return world.put(caller, listener).link(one, other, welcome)
+        if caller.disk.is_copy and other not in (world.machines[one].given or self._places):
+            world = self._violate(world, properties.CONFINED)
+        world, welcome = self._dial(world, one, other, to, starting)
+        if not welcome:  # a connection with another ID that is there stays
+            return world if to != listener.disk.member else world.link(one, other, False)
+        own, config = caller.disk.member, caller.disk.config
+        if config.address(own) != one and self._routes(world, other).get(one) != own:
+            # The listener dials the address in the caller's log, unless the caller knows that it has moved.
+            announces = self._members.move(config, own, world.machines[one].given) is None
+            third = world.members[config.address(own)]
+            if announces and third.place != other and third.listens:
+                world, welcome = self._dial(world, other, third.place, own, starting)
+                if welcome and listener.disk.lineage != third.disk.lineage:
+                    return self._violate(world, properties.SEPARATE)
+            return world
+        if 0 != caller.disk.lineage != listener.disk.lineage != 0:
+            world = self._violate(world, properties.SEPARATE)  # the caller may send whatever it likes
+        world, welcome = self._dial(world, other, one, own, starting, back=True)
+        return world.link(one, other, welcome)
+
+    def _dial(
+        self, world: World, one: int, other: int, to: int, starting: Starting, back: bool = False
+    ) -> tuple[World, bool]:
+        caller, listener = world.members[one], world.members[other]
+        ours, theirs = caller.disk, listener.disk
+        calling, listening = Context(), Context(has_dialed=back)
+        if ours.history.cluster_id != theirs.history.cluster_id or is_alone(theirs) or not has_data(theirs):
+            led = world.led()  # otherwise, no rule asks for this
+            too_few = 2 * (1 + len(world.peers(caller))) <= len(ours.config.voters)
+            calling = Context(one in led, isolated=starting is None and too_few)
+            listening = Context(other in led, young=starting == (other, True), has_dialed=back)
+        twin = any(each.disk.member == ours.member and each.place != one for each in world.peers(listener))
+        caller, listener, welcome = self._members.dial(
+            caller, listener, to, calling, listening._replace(twin=twin)
+        )
+        if twin and (welcome or self._members.rejection_cuts_member):
+            world = self._violate(world, properties.CONNECTED)
+        return world.put(caller, listener), welcome
 
     def _exchange(self, world: World, one: Member, other: Member) -> World:
         """Return the world after a message between two members, which are given as they are after it."""
@@ -439,21 +520,25 @@ class LifeCycle:
         if disk.applied != disk.log:
             return
         present = {each.place for each in (leader, *followers)}
-        complete = all(place_of(each) in present for each in config.voters | config.learners)
+        complete = all(config.address(each) in present for each in config.voters | config.learners)
         if self._members.names_histories and complete and not config.history:
             drawn = world.but(drawn=world.drawn + 1)
             for via, after in self._change(drawn, place, config.but(history=disk.history.id or drawn.drawn)):
                 yield f"{name} names the history{via}", after
+        for each in (leader, *followers):
+            if moved := self._members.move(config, each.disk.member, world.machines[each.place].given):
+                for via, after in self._change(world, place, moved):
+                    yield f"{name} records the move of {NAMES[each.place]}{via}", after
         for each in followers:
             member, learner = each.disk.member, member_at(config, each.place)
             if learner in config.learners and each.disk.log == disk.log:
                 # The learner takes the seat, or the voter that has its data again takes the seat back.
                 leaving = {
-                    other for other in config.voters | config.learners if place_of(other) == each.place
+                    other for other in config.voters | config.learners if config.address(other) == each.place
                 }
                 leaving -= {member}
                 voters, learners = config.voters - leaving | {member}, config.learners - {learner}
-                seated = Config(voters, learners, config.removed | leaving, config.history)
+                seated = config.but(voters=voters, learners=learners, removed=config.removed | leaving)
                 for via, after in self._change(world, place, seated):
                     yield f"{name} gives {NAMES[each.place]} its seat{via}", after
         for each in world.members:
@@ -490,13 +575,15 @@ class LifeCycle:
         leaving = config.learners & {member_at(config, place)}
         new = config.but(learners=config.learners - leaving | {member}, removed=config.removed | leaving)
         forced = world.machines[place].flag is not Flag.NONE
-        fresh = Disk(member, disk.history, Wal(owner=member), forced=forced, lineage=disk.lineage)
+        fresh = Disk(
+            member, disk.history, Wal(owner=member), forced=forced, lineage=disk.lineage, is_copy=disk.is_copy
+        )
         successor = Member(
             place, fresh.but(quarantines=self._members.move_to_quarantine(suspect)), State.SERVING
         )
         for via, after in self._change(world, leader.place, new):
             after = after.put(successor)
-            for other in () if self._scenario.partitions else PLACES:
+            for other in () if self._scenario.partitions else self._places:
                 after = after if other == place else self._connect(after, other, place)
             yield f"{NAMES[leader.place]} replaces {NAMES[place]}{via}", after
 
@@ -512,6 +599,7 @@ class LifeCycle:
     # ── accidents and operators ────────────────────────────────────────────────────────────────────
 
     def _hit(self, world: World, kind: str, names: str) -> World | None:
+        world = world.but(now=world.now + self._scenario.timed)
         for name in names:
             world = world and self.accidents[kind](world, NAMES.index(name))
         return world
@@ -569,25 +657,28 @@ class LifeCycle:
             Member(place, disk.but(given_up=True, lost=(LossCause.ORDERED, HighWaterMark())))
         )
 
-    def _restore(self, world: World, place: int, places: Iterable[int] = PLACES) -> World:
+    def _restore(self, world: World, place: int, places: Iterable[int] = PLACES, token: int = 0) -> World:
         """Replace a directory by one that is restored from the one backup."""
         world, incarnation = world.draw(place)
-        member, config = place + 1, Config(frozenset(each + 1 for each in places))
+        member, config = token + place + 1, Config(frozenset(token + each + 1 for each in places))
         log = (Entry(1, 1, 2, config), Entry(2, 1, 2, config))
-        history = History(RESTORED + len(config.voters), 0, Origin.RESTORE, 0, ((member, incarnation),))
+        history = History(
+            RESTORED + token + len(config.voters), 0, Origin.RESTORE, world.now, ((member, incarnation),)
+        )
         disk = Disk(member, history, Wal(1, 0, log, member), log, forced=self._members.restore_disarms_flag)
         return world.put(Member(place, disk.but(born=incarnation)))
 
-    def _recover(self, world: World, place: int, meant: bool = True) -> World | None:
+    def _recover(self, world: World, place: int, meant: bool = True, moves: bool = False) -> World | None:
         """Run `oarlock member recover --force`: see `force_new_cluster.begin_new_cluster`."""
         disk = world.members[place].disk
-        if disk is None or not disk.log or not _others(disk):
+        if disk is None or not disk.log or not (_others(disk) or self._members.recovers_sole_member):
             return None
         world = world.but(drawn=world.drawn + 1, ended=world.ended | ({disk.lineage} if meant else set()))
         new, old, member = world.drawn, disk.history, disk.member
-        history = History(new, new, Origin.RECOVERY, 0, old.incarnations, (old.cluster_id, old.id))
+        history = History(new, new, Origin.RECOVERY, world.now, old.incarnations, (old.cluster_id, old.id))
         removed = (disk.config.voters | disk.config.learners | disk.config.removed) - {member}
-        config = Config(frozenset({member}), frozenset(), removed, new)
+        config = Config(frozenset({member}), frozenset(), removed, new, disk.config.moved)
+        config = config.with_address(member, place) if moves else config
         log = (*disk.log, Entry(len(disk.log) + 1, disk.wal.term + 1, 1000 * new, config))
         wal = Wal(disk.wal.term + 1, member, log, member)
         world = world.put(Member(place, disk.but(history=history, wal=wal, lost=None, lineage=new)))
@@ -596,31 +687,57 @@ class LifeCycle:
     def _force_by_flag(self, world: World, place: int, running: list[int]) -> World:
         disk = world.members[place].disk
         answer = disk is not None and any(each in running for each in _others(disk))
-        if not self._members.obeys_force_flag(disk, answer):
+        if not self._members.obeys_force_flag(disk, answer) or not _others(disk):
             return world
         return self._recover(world, place, world.machines[place].flag is Flag.MEANT and not answer) or world
 
-    def _add(self, world: World, place: int) -> World | None:
+    def _add(self, world: World, place: int, to_copy: bool = False) -> World | None:
         """Run `oarlock member add` for this address."""
         for leader in world.leaders():
             disk = leader.disk
-            if disk.applied == disk.log and not member_at(disk.config, place):
-                drawn, member = world.draw(place)
+            if disk.is_copy == to_copy and disk.applied == disk.log and not member_at(disk.config, place):
+                drawn, member = world.equip(place, off=False).draw(place)
                 for _, after in self._change(
                     drawn, leader.place, disk.config.but(learners=disk.config.learners | {member})
                 ):
                     return after
         return None
 
+    def _update_address(self, world: World, place: int) -> World | None:
+        """Run `oarlock member update` for a lost machine, and switch its spare on."""
+        spare = place + len(PLACES)
+        for leader in world.leaders():
+            config = leader.disk.config
+            for _, after in self._change(
+                world, leader.place, config.with_address(member_at(config, place), spare)
+            ):
+                return after.equip(spare, off=False)
+        return None
+
+    def _clone(self, world: World, place: int) -> World | None:
+        """Copy a directory to the spare machine. What the copies commit is a lineage of its own."""
+        disk, spare = world.members[place].disk, place + len(PLACES)
+        copy = disk and disk.but(lineage=disk.lineage + 50, is_copy=True, wal=disk.wal.but(owner=0))
+        return copy and world.put(Member(spare, copy)).equip(spare, off=False)
+
+    def _move(self, world: World, place: int) -> World:
+        spare = place + len(PLACES)
+        world = world.put(Member(spare, world.members[place].disk), Member(place))
+        return world.equip(place, off=True).equip(spare, off=False)
+
     def _upgrade(self, world: World, place: int) -> World:
         """Make a directory one that an older release has written: without a history, and without FOUNDING."""
         disk = world.members[place].disk
         assert not disk.config.history
-        return world.put(Member(place, disk.but(history=History(BOOTSTRAPPED), bound=())))
+        return world.put(Member(place, disk.but(history=History(disk.history.cluster_id), bound=())))
 
 
 def _stop(world: World, place: int) -> World:
     return world.put(Member(place, world.members[place].disk))
+
+
+def _give(world: World, place: int, given: tuple[int, ...]) -> World:
+    return _stop(world, place).equip(place, given=given, founders=frozenset(each + 1 for each in given))
 
 
 def _for_good(world: World | None, place: int) -> World | None:
@@ -632,15 +749,11 @@ def _spend(world: World, kind: str) -> World:
 
 
 def _others(disk: Disk) -> list[int]:
-    return [each for each in PLACES if each != place_of(disk.member) and member_at(disk.config, each)]
+    return [disk.config.address(each) for each in (disk.config.voters | disk.config.learners) - {disk.member}]
 
 
 def _followers(world: World, leader: Member) -> list[Member]:
     return [each for each in world.peers(leader) if leader.disk.config.has(each.disk.member)]
-
-
-def _examines_again(member: Member) -> bool:
-    return member.state is State.SUSPECT and member.cause is not LossCause.SUPERSEDED
 
 
 def _may_stand(member: Member) -> bool:

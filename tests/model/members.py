@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from functools import cache
 from itertools import pairwise
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -23,14 +24,29 @@ from oarlock.node.rules import (
     LogPosition,
     LossCause,
     RecoveryAction,
+    Standing,
     State,
 )
 from oarlock.raft import Role
 from oarlock.raft.log import RaftLog
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
 from oarlock.raft.types import CompactedPrefix, EntryKind
-from oarlock.wire.handshake import History, Landmark
-from tests.model.world import Damage, Disk, Entry, Log, Member, Wal, member_at
+from oarlock.runtime import addresses
+from oarlock.transport.handshake import Handshaker
+from oarlock.wire.handshake import Hello, HelloAccepted, History, Landmark, Origin, RejectionCode
+from tests.model.world import (
+    NAMES,
+    NOWHERE,
+    Config,
+    Damage,
+    Disk,
+    Entry,
+    Log,
+    Member,
+    Wal,
+    member_at,
+    place_of,
+)
 
 _NO_MARK = HighWaterMark()
 _REOPENINGS_MAX = 3
@@ -71,6 +87,32 @@ def learn_term(member: Member, term: int) -> Member:
     return write(member, term=term, vote=0).but(role=Role.FOLLOWER)
 
 
+class Context(NamedTuple):
+    """What a member knows in a handshake, besides its own state."""
+
+    led: bool = False
+    young: bool = False
+    isolated: bool = False
+    twin: bool = False
+    """Whether it is connected to another process with the ID of the other side."""
+    has_dialed: bool = False
+    """Whether the other side only dials back."""
+
+
+def _urls(place: int) -> tuple[str, ...]:
+    return () if place == NOWHERE else (NAMES[place],)
+
+
+def _configuration(config: Config) -> raft.Configuration:
+    ids = (*config.voters, *config.learners)
+    members = [raft.Member(each, NAMES[place_of(each)], _urls(config.address(each))) for each in ids]
+    return raft.Configuration(voters=tuple(config.voters), members=tuple(members))
+
+
+def _peers(given: tuple[int, ...]) -> list[raft.Member]:
+    return [raft.Member(0, name, _urls(place)) for name, place in zip(NAMES, given, strict=False)]
+
+
 class Members:
     """The behaviour of today's members.
 
@@ -81,10 +123,25 @@ class Members:
 
     names_histories = True
     restore_disarms_flag = True
+    recovers_sole_member = True
+    rejection_cuts_member = False
+    lasting: tuple[LossCause, ...] = ()
+    """The suspicions that only a restart examines again."""
 
     def __init__(self, compacts: bool) -> None:
         self.compacts = compacts
-        for name in ("history", "open", "dial", "vote", "follow", "commit", "redundant", "may_replace"):
+        for name in (
+            "routes",
+            "move",
+            "history",
+            "open",
+            "dial",
+            "vote",
+            "follow",
+            "commit",
+            "redundant",
+            "may_replace",
+        ):
             setattr(self, name, cache(getattr(self, name)))
         self._relation, self._marks = cache(self._relation), cache(self._marks)
 
@@ -138,8 +195,8 @@ class Members:
         """Return a history with its landmarks."""
         return replace(history, landmarks=rules.thinned(map(self._landmark, applied[BOOTSTRAP_INDEX:])))
 
-    def side(self, disk: Disk, has_leader: bool = False) -> HandshakeParty:
-        return HandshakeParty(disk.member, self.history(disk.history, disk.applied), has_leader)
+    def side(self, disk: Disk) -> HandshakeParty:
+        return HandshakeParty(disk.member, self.history(disk.history, disk.applied))
 
     def relation(self, own: Disk, peer: Disk) -> HistoryRelation:
         known = own.config.has(peer.member) or peer.member in own.config.removed
@@ -183,45 +240,73 @@ class Members:
         ahead = tuple(each for each in member.ahead if each[0] not in forks and len(each[1]) > index)
         return member.but(disk=disk.but(applied=applied, history=history), ahead=ahead), forks
 
-    # ── the handshake: `Introductions` and `Admission` ─────────────────────────────────────────────
+    # ── addresses: `PeerAddresses` ─────────────────────────────────────────────────────────────────
+
+    def routes(self, config: Config, own: int, given: tuple[int, ...]) -> dict[int, int]:
+        """Return the places that a member dials, each with the ID that it expects there."""
+        moved = self.move(config, own, given) is not None
+        return {
+            NAMES.index(url): member.id
+            for member in _configuration(config).members
+            for url in addresses.urls_of(member, _peers(given), moved=moved)
+            if member.id != own
+        }
+
+    def move(self, config: Config, own: int, given: tuple[int, ...]) -> Config | None:
+        """Return the configuration that records a member's move; None if it has not moved."""
+        configuration = _configuration(config)
+        if not addresses.has_moved(configuration.member(own), _peers(given)):
+            return None
+        for each in addresses.move(configuration, own, _peers(given)).update:
+            config = config.with_address(each.id, NAMES.index(*each.peer_urls) if each.peer_urls else NOWHERE)
+        return config
+
+    # ── the handshake: `Handshaker` and `Admission` ────────────────────────────────────────────────
 
     def dial(
-        self, caller: Member, listener: Member, to: int, caller_led: bool, listener_led: bool
+        self, caller: Member, listener: Member, to: int, calling: Context, listening: Context
     ) -> tuple[Member, Member, bool]:
         """Return both members after one has dialled the other, and whether it was welcome.
 
         Args:
             to: the ID that the caller expects at the listener's address.
-            caller_led, listener_led: whether that member knows a leader.
         """
         hello, config = caller.disk, listener.disk.config
-        relation, directed = self.relation(listener.disk, hello), to == listener.disk.member
-        if relation is HistoryRelation.SAME and directed:
+        history = self.side(hello).history
+        request = Hello(
+            *(1, 1, history.cluster_id, hello.member, to, (), hello.unconfirmed, history, calling.led),
+            learner=hello.member not in hello.config.voters,
+        )
+        added = bool(member_at(config, hello.config.address(hello.member)))
+        ids = listener.disk.history.cluster_id, listener.disk.member
+        handshaker = Handshaker(*ids, config.removed.__contains__, lambda urls: added)
+        handshaker.process_of = lambda peer: self.notices_twin(listening)
+        usual, relation = handshaker.answer(request), self.relation(listener.disk, hello)
+        code = None if isinstance(usual, HelloAccepted) else usual.code
+        welcome = code is None and self.admits(request, listening.has_dialed or config.has(hello.member))
+        if relation is HistoryRelation.SAME and welcome:
             listener = self.meet(listener, caller)
         refused = relation is not HistoryRelation.SAME or listener.forked
         answer, mark = listener.disk, dict(listener.marks).get(hello.member, _NO_MARK)
-        same_name = hello.history.cluster_id == answer.history.cluster_id
-        if not hello.unconfirmed:
-            if refused:
-                listener = self.give_way(listener, listener_led, hello, caller_led, called=True)
-            elif same_name and self.knows_no_caller(answer, directed):
-                listener = self.suspect(listener, LossCause.SPLIT)
-        removed = same_name and hello.member in config.removed
-        welcome = same_name and not refused and not removed and directed
-        forgotten = removed or (same_name and not directed and to in config.removed)
-        if welcome:
+        if cause := self.yields_to_caller(self.standing(answer, listening), request, relation):
+            listener = self.suspect(listener, cause)
+
+        forgotten = code in (RejectionCode.REMOVED, RejectionCode.FORGOTTEN)
+        if welcome and not refused:
             listener, bound = self._bind(listener, hello)
             forgotten = bool(hello.unconfirmed) and not bound
             welcome = not forgotten
+
         if refused or caller.forked or self.relation(hello, answer) is not HistoryRelation.SAME:
-            return self.give_way(caller, caller_led, answer, False, called=False), listener, False
+            cause = self.yields_to_peer(self.standing(hello, calling), answer, added)
+            return self.suspect(caller, cause) if cause else caller, listener, False
         if welcome:
             caller = self.meet(caller, listener)
-        if removed and member_at(config, caller.place):
+        if code == RejectionCode.REMOVED and usual.replaced:
             caller = self.suspect(caller, LossCause.REPLACED)
         elif self.is_stale(_position(hello.wal), mark):
             caller = self.suspect(caller, LossCause.STALE, mark)
-        elif hello.unconfirmed and forgotten:
+        elif hello.unconfirmed and forgotten and to in hello.config.voters:
             caller = self.suspect(caller, LossCause.EMPTY)
         elif hello.unconfirmed and welcome:
             caller = self._confirm(caller, to)
@@ -230,17 +315,22 @@ class Members:
     def is_stale(self, own: LogPosition, mark: HighWaterMark) -> bool:
         return rules.is_stale(own, mark)
 
-    def knows_no_caller(self, disk: Disk, directed: bool) -> bool:
-        return is_alone(disk)
+    def notices_twin(self, context: Context) -> bool:
+        return context.twin
 
-    def give_way(self, member: Member, led: bool, peer: Disk, peer_led: bool, *, called: bool) -> Member:
-        assert called or not is_alone(member.disk), "a lone member dials nobody"
-        disk = member.disk
-        own, theirs = self.side(disk, led), self.side(peer, peer_led)
-        if rules.relation(own, theirs, known=True) is not HistoryRelation.OTHER:
-            return self.suspect(member, LossCause.SPLIT) if is_alone(disk) else member
-        cause = rules.yields_to(own, theirs, has_data=has_data(disk), alone=is_alone(disk))
-        return member if cause is None else self.suspect(member, cause)
+    def admits(self, caller: Hello, known: bool) -> bool:
+        return rules.admits(caller, known=known)
+
+    def standing(self, disk: Disk, context: Context) -> Standing:
+        voters, last = disk.config.voters, Landmark(len(disk.log), disk.log[-1].term if disk.log else 0)
+        empty = len(voters) > 1 and disk.history.origin == Origin.BOOTSTRAP and not has_data(disk)
+        return Standing(*self.side(disk), last, is_alone(disk), empty, context.young, context.isolated)
+
+    def yields_to_caller(self, own: Standing, caller: Hello, relation: HistoryRelation) -> LossCause | None:
+        return rules.yields_to_caller(own, caller, relation)
+
+    def yields_to_peer(self, own: Standing, peer: Disk, added: bool) -> LossCause | None:
+        return rules.yields_to_peer(own, self.side(peer).history, added=added)
 
     def _bind(self, listener: Member, hello: Disk) -> tuple[Member, bool]:
         bound = dict(listener.disk.bound)

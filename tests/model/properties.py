@@ -2,35 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
 from itertools import combinations, permutations
 
 from oarlock.node.rules import LossCause, State
 from oarlock.wire.handshake import Origin
 from tests.model.members import has_data, is_alone, is_readable
-from tests.model.world import PLACES, Config, Damage, Disk, Entry, Log, Member, World, member_at
+from tests.model.world import Config, Damage, Disk, Entry, Flag, Log, Member, World, member_at
 
-SEPARATE = "(a) members of different histories exchange no entries or votes"
-ONE_LOG = "(a) a history has one leader in a term, and one committed entry at an index"
-ONE_DIRECTORY = "(a) in a history, no ID votes or acknowledges with a second directory"
-NO_SPLICE = "(a) a follower acknowledges only entries that it has"
-ONE_CLUSTER = "(a) once all members reach each other, no accidental second cluster serves"
-STAYS_OUT = "(a) a directory whose ID or accidental cluster was replaced never participates again"
-KEPT = "(b) no automatic step removes the last copy of a committed entry"
-KEPT_IF_KNOWN = "(b) no automatic step removes the last copy of an entry that its holder has applied"
-STATE_KEPT = "(b) no automatic step deletes a state that may differ from the majority's"
-SERVES = "(c) a cluster serves again once a majority's data is intact and reachable"
-STAYS = "(c) a member with data leaves its history only for an operator, or if it was always alone in it"
-UNDISTURBED = "(c) an intact member that follows a leader with a quorum stays in service"
-TRUSTED = "(d) intact data is never found stale or damaged"
-NOT_LOST = "(d) before the first commit, a machine's first directory is never taken for a lost one"
-HEALS = "(d) a cluster that serves gets each member back, unless that has data of another history or a fork"
-SETTLES = "(d) without accidents, the members come to rest"
-EVENTUAL = (ONE_CLUSTER, SERVES, HEALS, SETTLES)
+SEPARATE = "(1) members of different histories exchange no entries or votes"
+ONE_LOG = "(1) a history has one leader in a term, and one committed entry at an index"
+ONE_DIRECTORY = "(1) in a history, no ID votes or acknowledges with a second directory"
+NO_SPLICE = "(1) a follower acknowledges only entries that it has"
+ONE_CLUSTER = "(1) once all members reach each other, no accidental second cluster serves"
+STAYS_OUT = "(1) a directory whose ID or accidental cluster was replaced never participates again"
+KEPT = "(2) no automatic step removes the last copy of a committed entry"
+KEPT_IF_KNOWN = "(2) no automatic step removes the last copy of an entry that its holder has applied"
+STATE_KEPT = "(2) no automatic step deletes a state that may differ from the majority's"
+SERVES = "(3) a cluster serves again once a majority's data is intact and reachable"
+STAYS = "(3) a member with data leaves its history only for an operator, or if it was always alone in it"
+UNDISTURBED = "(3) an intact member that follows a leader with a quorum stays in service"
+TRUSTED = "intact data is never found stale or damaged"
+NOT_LOST = "before the first commit, a machine's first directory is never taken for a lost one"
+HEALS = "a cluster that serves gets each member back, unless that has data of another history or a fork"
+SETTLES = "without accidents, the members come to rest"
+KEEPS_SERVING = (
+    "(4) a majority keeps serving beside copies and other histories, through elections and restarts"
+)
+CONNECTED = "(4) no stranger cuts the connection of a member"
+CONFINED = "(4) a clone dials only the addresses that it was given"
+PASSES = "(5) a majority serves without a hand once all strangers are gone"
+YIELDS = "(6) a member that bootstrapped alone stops once an older, working cluster claims its address"
+EVENTUAL = (KEEPS_SERVING, PASSES, YIELDS, ONE_CLUSTER, SERVES, HEALS, SETTLES)
 ALL = (
     *(SEPARATE, ONE_LOG, ONE_DIRECTORY, NO_SPLICE, STAYS_OUT, KEPT, KEPT_IF_KNOWN, STATE_KEPT),
-    *(STAYS, UNDISTURBED, TRUSTED, NOT_LOST, *EVENTUAL),
+    *(CONFINED, CONNECTED, STAYS, UNDISTURBED, TRUSTED, NOT_LOST, *EVENTUAL),
 )
 
 
@@ -58,6 +65,12 @@ def of_step(before: World, after: World) -> Iterator[str]:
         ):
             yield STAYS_OUT
         if old.listens and not new.listens:
+            if (
+                new.cause is LossCause.SPLIT
+                and _is_intact(old.disk)
+                and not _is_claimed(before, old, before.led() | after.led())
+            ):
+                yield KEEPS_SERVING
             if _is_intact(old.disk) and not is_lone_bootstrap(old.disk) and old.place in before.led():
                 yield UNDISTURBED
             if (
@@ -125,6 +138,58 @@ def _has_yielded(disk: Disk) -> bool:
     return is_lone_bootstrap(disk) and disk.lost is not None and disk.lost[0] is LossCause.SPLIT
 
 
+def _is_claimed(world: World, member: Member, places: Iterable[int]) -> bool:
+    """Return whether an older cluster with a member at one of these places has this member's address."""
+    disks = [world.members[place].disk for place in places if place != member.place]
+    began = member.disk.history.began
+    return any(
+        disk and not disk.is_copy and disk.history.began <= began and member_at(disk.config, member.place)
+        for disk in disks
+    )
+
+
+def may_yield(world: World, member: Member) -> bool:
+    return is_lone_bootstrap(member.disk) and _is_claimed(world, member, range(len(world.members)))
+
+
+def ignores_predecessor(world: World, place: int) -> bool:
+    """Return whether a new sole member serves, although a cluster that grew from its flags dials it."""
+    new = world.members[place]
+    return (
+        new.listens
+        and is_alone(new.disk)
+        and any(
+            each.place != place
+            and each.listens
+            and each.disk.member in each.disk.config.voters
+            and each.disk.history.cluster_id == new.disk.history.cluster_id
+            and member_at(each.disk.config, place)
+            for each in world.members
+        )
+    )
+
+
+def is_given_up(world: World, places: tuple[int, ...]) -> bool:
+    """Return whether an operator has taken a member of this majority for a recovered cluster.
+
+    That is the member to recover, or one that was added while the majority was apart, and loses no entry.
+    """
+    if any(world.machines[place].flag is Flag.MEANT for place in places):
+        return True
+    disks = [each.disk for each in world.members if each.disk and not each.disk.is_copy]
+    return places not in world.links and any(
+        disk.history.parent[0] == old.disk.history.cluster_id
+        and member_at(disk.config, old.place)
+        and _includes(disk, old.disk)
+        for disk in disks
+        for old in (world.members[place] for place in places)
+    )
+
+
+def _includes(disk: Disk, other: Disk) -> bool:
+    return disk.log[: len(other.log)] == other.log
+
+
 def may_leave(world: World, disk: Disk | None, lineage: int) -> bool:
     """Return whether this directory may be set aside for a member of this lineage."""
     if disk is None or disk.lineage in (0, lineage, *world.ended):
@@ -141,7 +206,7 @@ def intact_majorities(world: World) -> Iterator[tuple[int, tuple[int, ...]]]:
             if _is_intact(each.disk) and each.disk.lineage == lineage and each.disk.member in config.voters
         }
         yielded = any(_has_yielded(world.members[place].disk) for place in intact.values())
-        if lineage not in world.ended and not yielded:
+        if not yielded:
             for majority in combinations(intact.values(), len(config.voters) // 2 + 1):
                 yield lineage, majority
 
@@ -156,14 +221,27 @@ def at_rest(world: World) -> Iterator[str]:
     """Yield the properties that are violated although all members run, and have nothing left to do."""
     leaders = world.leaders()
     for one, other in permutations(leaders, 2):
-        displaces = is_lone_bootstrap(one.disk) and member_at(other.disk.config, one.place)
-        if displaces or one.disk.history.cluster_id == other.disk.history.cluster_id:
+        if is_lone_bootstrap(one.disk) and _is_claimed(world, one, [other.place]):
+            yield YIELDS
+        if (
+            one.disk.history.cluster_id == other.disk.history.cluster_id
+            and one.disk.is_copy == other.disk.is_copy
+        ):
             yield ONE_CLUSTER
     if len(leaders) == 1:
         disk = leaders[0].disk
-        expected = [world.members[place] for place in PLACES if member_at(disk.config, place)]
+        expected = [
+            each
+            for each in world.members
+            if not world.machines[each.place].off
+            and (member_at(disk.config, each.place) or _is_listed(world, each, leaders[0]))
+        ]
         if not all(_is_back(each, disk) or _needs_operator(world, each, disk) for each in expected):
             yield HEALS
+
+
+def _is_listed(world: World, member: Member, leader: Member) -> bool:
+    return member.place in world.machines[leader.place].given
 
 
 def _is_back(member: Member, leader: Disk) -> bool:
@@ -175,10 +253,12 @@ def _needs_operator(world: World, member: Member, leader: Disk) -> bool:
     disk = member.disk
     if member.listens and not disk.log:
         return disk.member in leader.config.removed  # it knows no peer that could tell it so
+    if member.cause is LossCause.UNREADABLE and not disk.lineage:
+        return True  # it cannot tell that its directory is empty
     if disk is None or not has_data(disk) or disk.given_up or member.cause is LossCause.SUPERSEDED:
         return False
     if disk.lineage in world.ended and leader.history.parent[0] == disk.history.cluster_id:
-        return False
+        return bool(world.peers(member)) or not _includes(leader, disk)
     return disk.lineage != leader.lineage or _differ(disk.applied, leader.applied)
 
 

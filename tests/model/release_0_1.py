@@ -7,13 +7,13 @@ docstring names the original.
 from __future__ import annotations
 
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, RecoveryAction
-from oarlock.wire.handshake import History
-from tests.model.members import Members, is_alone
+from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, RecoveryAction, Standing
+from oarlock.wire.handshake import Hello, History
+from tests.model.release_0_2 import PreviousMembers
 from tests.model.world import Disk, Member
 
 
-class OldMembers(Members):
+class OldMembers(PreviousMembers):
     """The behaviour of members of release 0.1."""
 
     names_histories = False
@@ -31,16 +31,15 @@ class OldMembers(Members):
         """A `Hello` has no history."""
         return member
 
-    def give_way(self, member: Member, led: bool, peer: Disk, peer_led: bool, *, called: bool) -> Member:
+    def yields_to_peer(self, own: Standing, peer: Disk, added: bool) -> LossCause | None:
         """`Introductions.refusal` says that a removed ID of another cluster is superseded."""
-        other = self.relation(member.disk, peer) is HistoryRelation.OTHER
-        if other and not called and not led and member.disk.member in peer.config.removed:
-            return self.suspect(member, LossCause.SUPERSEDED)
-        return member
+        other = own.history.cluster_id != peer.history.cluster_id
+        return LossCause.SUPERSEDED if other and own.isolated and own.member in peer.config.removed else None
 
-    def knows_no_caller(self, disk: Disk, directed: bool) -> bool:
+    def yields_to_caller(self, own: Standing, caller: Hello, relation: HistoryRelation) -> LossCause | None:
         """`Founding._check_caller` only hears of callers that expect this member's ID."""
-        return directed and is_alone(disk)
+        expected = relation is HistoryRelation.SAME and caller.to == own.member and not caller.incarnation
+        return LossCause.SPLIT if expected and own.alone else None
 
     def is_stale(self, own: LogPosition, mark: HighWaterMark) -> bool:
         """`memories.is_old_copy`."""

@@ -3,7 +3,17 @@
 from __future__ import annotations
 
 from tests.model.life_cycle import REPLICATE, SETTLE, Scenario
-from tests.model.properties import HEALS, KEPT, NO_SPLICE, ONE_DIRECTORY, ONE_LOG, SERVES, TRUSTED
+from tests.model.properties import (
+    HEALS,
+    KEEPS_SERVING,
+    KEPT,
+    NO_SPLICE,
+    ONE_DIRECTORY,
+    ONE_LOG,
+    PASSES,
+    SERVES,
+    TRUSTED,
+)
 
 _STARTED = ("a starts", "b starts", "c starts")
 _WITHOUT_ID = (*_STARTED, "b elects a in term 2")
@@ -252,7 +262,7 @@ SCENARIOS = {
         prelude=(SETTLE, "copy: b"),
         partitions=True,
         lagging=True,
-        waived=(ONE_LOG, SERVES),
+        waived=(ONE_LOG, SERVES, KEEPS_SERVING, PASSES),
         reaches=("a notices a fork",),
     ),
     "unnoticed copy of the leader": Scenario(
@@ -376,7 +386,7 @@ SCENARIOS = {
         ),
         partitions=True,
         lagging=True,
-        waived=(ONE_LOG, ONE_DIRECTORY, TRUSTED, SERVES, HEALS),
+        waived=(ONE_LOG, ONE_DIRECTORY, TRUSTED, SERVES, HEALS, PASSES),
         reaches=("a elects c in term 3",),
     ),
     "restored cluster": Scenario(
@@ -391,8 +401,8 @@ SCENARIOS = {
         reaches=("b is suspect (superseded)", "gives b its seat"),
     ),
     "recover the one that lags": Scenario(
-        {"election": 1, "recover": 1, "add": 1},
-        {"recover": "c", "add": "b", "election": "c"},
+        {"election": 1, "recover": 1, "add": 1, "damage file": 1},
+        {"recover": "c", "add": "b", "damage file": "b", "election": "c"},
         prelude=(SETTLE, "a appends a write", "a replicates to b", "wipe: a"),
         lagging=True,
         reaches=("gives b its seat",),
@@ -405,14 +415,14 @@ SCENARIOS = {
         reaches=("c is suspect (superseded)",),
     ),
     "recover beside another history": Scenario(
-        {"election": 1, "recover": 1},
-        {"recover": "a", "election": "a"},
+        {"election": 1, "recover": 1, "add": 1, "damage file": 1},
+        {"recover": "a", "election": "a", "add": "b", "damage file": "b"},
         prelude=(SETTLE, "unmount: abc", *_STARTED),
         reaches=("names the history", "mount: b"),
     ),
     "recover beside a named history": Scenario(
-        {"election": 1, "recover": 1},
-        {"recover": "a", "election": "a"},
+        {"election": 1, "recover": 1, "add": 1, "damage file": 1},
+        {"recover": "a", "election": "a", "add": "b", "damage file": "b"},
         prelude=(SETTLE, *_SECOND_BOOTSTRAP, "mount: b"),
         reaches=("a elects itself",),
     ),
@@ -429,8 +439,8 @@ SCENARIOS = {
         reaches=("gives b its seat",),
     ),
     "recover beside a restore": Scenario(
-        {"election": 1, "recover": 1, "crash": 1},
-        {"recover": "a", "crash": "bc"},
+        {"election": 1, "recover": 1, "crash": 1, "add": 1, "damage file": 1},
+        {"recover": "a", "crash": "bc", "add": "b", "damage file": "b"},
         prelude=(*_UPGRADED, "restore: bc", SETTLE),
         reaches=("a elects itself",),
     ),
@@ -439,6 +449,127 @@ SCENARIOS = {
         {"give force flag": "a abc", "crash": "abc", "add": "b"},
         reaches=("a elects itself", "gives b its seat"),
     ),
+    # ── flags and addresses that change ────────────────────────────────────────────────────────────
+    "founder at a new address": Scenario(
+        {"election": 2, "crash": 1},
+        {"election": "b d", "crash": "bc"},
+        prelude=(*_ADD_OTHERS, "destroy: a", SETTLE, "list itself: d", "update address: a"),
+        founders="a",
+        spares=1,
+        timed=True,
+        partitions=True,
+        reaches=("d elects itself", "d is suspect (split)", "gives d its seat"),
+    ),
+    "founder of two": Scenario(
+        {"election": 1, "wipe": 1, "crash": 1},
+        {"wipe": "a", "crash": "b"},
+        prelude=(SETTLE, "add: b", SETTLE),
+        founders="a",
+        timed=True,
+        reaches=("a is suspect (split)", "a elects itself"),
+    ),
+    "restore with a new token": Scenario(
+        {"election": 1, "wipe": 1, "list itself": 1},
+        {"wipe": "a", "list itself": "a"},
+        prelude=("restore with a new token: abc", SETTLE),
+        timed=True,
+        reaches=("a is suspect (split)", "a is suspect (empty)"),
+    ),
+    "restore by 0.1": Scenario(
+        {"election": 1, "wipe": 1, "list itself": 1},
+        {"wipe": "a", "list itself": "a"},
+        prelude=("restore: abc", "upgrade: abc", SETTLE),
+        timed=True,
+        reaches=("a is suspect (split)", "a is suspect (empty)"),
+    ),
+    "flags list the grown cluster": Scenario(
+        {"election": 1, "wipe": 1},
+        prelude=(*_ADD_OTHERS, "list all: abc"),
+        founders="a",
+        partitions=True,
+        reaches=("c is suspect (empty)", "gives c its seat"),
+    ),
+    "new member without existing": Scenario(
+        {"election": 1, "add": 1},
+        {"add": "c"},
+        prelude=("list all: c", SETTLE, "add: b", SETTLE),
+        founders="a",
+        reaches=("gives c its seat",),
+    ),
+    "flags list no running member": Scenario(
+        {"election": 1},
+        prelude=(SETTLE, "destroy: a", SETTLE, "give new addresses: d", "update address: a"),
+        spares=3,
+        reaches=("gives d its seat",),
+    ),
+    "younger cluster": Scenario(
+        {"election": 2, "add": 1, "crash": 1},
+        {"add": "a", "crash": "a"},
+        prelude=(SETTLE, "restore alone: b", SETTLE),
+        founders="a",
+        timed=True,
+        reaches=("add: a",),
+    ),
+    "moved cluster": Scenario(
+        {"election": 1, "wipe": 1},
+        {"wipe": "f", "election": "d"},
+        prelude=(SETTLE, "move: abc", "give new addresses: def"),
+        spares=3,
+        reaches=("records the move", "gives f its seat"),
+    ),
+    "moved member": Scenario(
+        {"election": 1, "crash": 1},
+        {"crash": "b d"},
+        prelude=(SETTLE, "move: a", "give new address of a: dbc"),
+        spares=1,
+        reaches=("records the move of d",),
+    ),
+    # ── copies and strangers beside a cluster ──────────────────────────────────────────────────────
+    "recover beside a majority": Scenario(
+        {"election": 1, "write": 1, "crash": 1, "add": 1},
+        {"crash": "a ab", "add": "b", "election": "a"},
+        prelude=(SETTLE, "recover: c", "c starts", "c elects itself"),
+        reaches=("b elects a in term 3", "add: b"),
+    ),
+    "rehearsal": Scenario(
+        {"election": 1, "crash": 1, "add to copy": 1},
+        {"crash": "a abc", "add to copy": "e b", "election": "b"},
+        prelude=(SETTLE, "clone: a", "recover: d", SETTLE),
+        spares=2,
+        reaches=("d replaces e", "elects b"),
+    ),
+    "rehearsal beside a sole member": Scenario(
+        {"election": 2, "crash": 1, "add to copy": 1, "recover": 1, "recover at its address": 1},
+        {"crash": "a", "add to copy": "e a", "recover": "d", "recover at its address": "d"},
+        prelude=(SETTLE, "clone: a"),
+        founders="a",
+        spares=2,
+        timed=True,
+        reaches=("d replaces e", "gives e its seat", "add to copy: a"),
+    ),
+    "rehearsal in the first second": Scenario(
+        {"add to copy": 1},
+        {"add to copy": "a"},
+        prelude=(SETTLE, "clone: a", "recover at its address: d", SETTLE),
+        founders="a",
+        spares=1,
+        reaches=("add to copy: a",),
+    ),
+    "running copy": Scenario(
+        {"election": 1, "write": 1, "crash": 1, "give new address of a": 1},
+        {"crash": "a b", "election": "b d", "give new address of a": "d"},
+        prelude=(SETTLE, "clone: a"),
+        spares=1,
+        reaches=("d is suspect (stale)", "elects b"),
+    ),
+    "clone": Scenario(
+        {"election": 2},
+        {"election": "c d"},
+        prelude=(SETTLE, "crash: abc", "clone: ab", "give two new addresses: de"),
+        spares=2,
+        reaches=("records the move", "elects c"),
+    ),
+    # ── state machines ─────────────────────────────────────────────────────────────────────────────
     "damage": Scenario(
         {"election": 1, "damage store": 1, "damage snapshot": 1, "install bug": 1},
         {"damage store": "abc", "install bug": "abc", "damage snapshot": "b", "election": "a"},

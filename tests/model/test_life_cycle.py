@@ -1,4 +1,4 @@
-"""The life cycle has its properties in each scenario, and the rules of release 0.1 do not."""
+"""The life cycle has its properties in each scenario, and the rules of earlier releases do not."""
 
 from __future__ import annotations
 
@@ -6,8 +6,21 @@ import pytest
 
 from tests.model.explorer import explore
 from tests.model.life_cycle import SETTLE, LifeCycle, Scenario
-from tests.model.properties import KEPT, ONE_CLUSTER, ONE_LOG, SEPARATE, SERVES
+from tests.model.properties import (
+    CONFINED,
+    CONNECTED,
+    HEALS,
+    KEEPS_SERVING,
+    KEPT,
+    ONE_CLUSTER,
+    ONE_LOG,
+    PASSES,
+    SEPARATE,
+    SERVES,
+    YIELDS,
+)
 from tests.model.release_0_1 import OldMembers
+from tests.model.release_0_2 import PreviousMembers
 from tests.model.scenarios import SCENARIOS
 
 
@@ -75,6 +88,30 @@ def test_the_faults_of_release_0_1_are_found(fault: str) -> None:
     assert result.violation == violated
     steps = iter(result.trace)
     assert all(any(part in step for step in steps) for part in story)
+
+
+@pytest.mark.parametrize(
+    ("name", "violated"),
+    [
+        ("founder at a new address", YIELDS),
+        ("restore with a new token", YIELDS),
+        ("restore by 0.1", YIELDS),
+        ("recover beside a majority", KEEPS_SERVING),
+        ("recover beside a majority", PASSES),
+        ("rehearsal", KEEPS_SERVING),
+        ("rehearsal beside a sole member", KEEPS_SERVING),
+        ("moved cluster", HEALS),
+        ("flags list the grown cluster", HEALS),
+        ("restore by 0.1", HEALS),
+        ("new member without existing", HEALS),
+        ("running copy", CONNECTED),
+        ("clone", CONFINED),
+    ],
+)
+def test_the_faults_of_release_0_2_are_found(name: str, violated: str) -> None:
+    result = explore(LifeCycle(SCENARIOS[name], PreviousMembers, checks=[violated]))
+    print(result)
+    assert result.violation == violated
 
 
 @pytest.mark.parametrize(("terms", "violation"), [(2, ""), (3, ONE_LOG)])

@@ -1,4 +1,4 @@
-"""The state of the life-cycle model: three machines, their volumes, and what has really happened.
+"""The state of the life-cycle model: the machines, their volumes, and what has really happened.
 
 *Ghost* fields record the truth for the properties. No member's decision reads them.
 """
@@ -16,9 +16,11 @@ from oarlock.node.rules import LossCause, State
 from oarlock.raft import Role
 from oarlock.wire.handshake import History
 
-NAMES = "abc"
-PLACES = range(len(NAMES))
-"""A *place* is a machine with its address. The last digit of a member's ID is its place plus one."""
+NAMES = "abcdef"
+PLACES = range(3)
+"""A *place* is a machine with its address. The last digit of a member's ID is its first place plus one.
+The spare machines d, e and f take the copies of a, b and c, or their members after a move."""
+NOWHERE = -1
 
 
 def place_of(member: int) -> int:
@@ -36,6 +38,14 @@ class Config(Value):
     """Each one is promoted when it has caught up, and takes the seat of the voter at its place."""
     removed: frozenset[int] = frozenset()
     history: int = 0
+    moved: frozenset[tuple[int, int]] = frozenset()
+    """The members whose address was updated, with their places."""
+
+    def address(self, member: int) -> int:
+        return dict(self.moved).get(member, place_of(member))
+
+    def with_address(self, member: int, place: int) -> Config:
+        return self.but(moved=frozenset((dict(self.moved) | {member: place}).items()))
 
     def has(self, member: int) -> bool:
         return member in self.voters or member in self.learners
@@ -47,7 +57,7 @@ class Config(Value):
 @cache
 def member_at(config: Config, place: int) -> int:
     """Return the member that has this address; 0 if none has."""
-    return next((each for each in (*config.learners, *config.voters) if place_of(each) == place), 0)
+    return next((each for each in (*config.learners, *config.voters) if config.address(each) == place), 0)
 
 
 class Entry(Value):
@@ -107,6 +117,8 @@ class Disk(Value):
     """Ghost: distinguishes this directory and its copies from the others that the machine has had."""
     given_up: bool = False
     """Ghost: whether an operator has ordered its replacement."""
+    is_copy: bool = False
+    """Ghost: whether it belongs to a rehearsal or a clone."""
 
     @property
     def log(self) -> Log:
@@ -155,6 +167,11 @@ class Machine(Value):
     unmounted_wal: Wal | None = None
     copy: Disk | None = None
     flag: Flag = Flag.NONE
+    off: bool = False
+    founders: frozenset[int] | None = None
+    """The initial members in its flags, if these have changed."""
+    given: tuple[int, ...] = ()
+    """For a `Replica`, the places of a, b and c in `initial_cluster`."""
     drawn: int = 0
     """Counts the random numbers drawn here, and the copies put in place."""
 
@@ -176,6 +193,8 @@ class World(Value):
     """Ghost: the lineage, the ID and the birth of each directory that has exchanged a vote or an entry."""
     ended: frozenset[int] = frozenset()
     """Ghost: the lineages that an operator has ended on purpose, by a forced recovery."""
+    now: int = 0
+    """The time, if the scenario has one. Each accident advances it."""
     violated: str = ""
     """Ghost: the property that the last step has violated."""
 

@@ -11,12 +11,13 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataLost
 from oarlock.node.admission import Admission
+from oarlock.node.history import HistoryTracker
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, PreVote
 from oarlock.raft.types import Configuration, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
 from oarlock.transport import Founding, TcpTransport
-from oarlock.wire.handshake import Hello
+from oarlock.wire.handshake import Hello, History, Origin
 from tests.transport.test_tcp import closing, member_of, until
 
 
@@ -71,8 +72,6 @@ async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch
     (one, admission), (joined, _) = await member(1, (1, 2, 3)), await member(9)
     async with closing(one, joined):
         events = await begin_without_data(admission, (1, 2, 3))
-        admission.heard([message])
-        assert not events, "nobody has refused it yet"
         joined.set_members(GROUP, [member_of(one), member_of(joined)])
         await until(lambda: 9 in one.peer_status() and "lost its data" in one.peer_status()[9].last_error)
         admission.heard([message])
@@ -81,25 +80,27 @@ async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch
 
 
 @pytest.mark.parametrize(
-    ("cluster_id", "senders", "looked_for", "gives_up"),
+    ("cluster_id", "has_leader", "looked_for", "gives_up"),
     [
-        (77, (8, 9), 7, True),
-        (77, (9, 9), 7, False),
-        (77, (8, 9), 2, False),  # the addresses of two founders are mixed up
-        (78, (8, 9), 7, False),
+        (77, True, 7, True),
+        (77, False, 7, False),
+        (77, True, 1, False),
+        (78, True, 7, True),
     ],
 )
-async def test_a_founder_counts_as_lost_if_its_cluster_looks_for_a_later_member_at_its_address(
-    monkeypatch, cluster_id, senders, looked_for, gives_up
+async def test_a_founder_counts_as_lost_if_a_working_cluster_looks_for_a_later_member_at_its_address(
+    cluster_id, has_leader, looked_for, gives_up
 ):
-    monkeypatch.setattr("oarlock.node.admission.GRACE_SECONDS", 0.0)
-    one, admission = await member(1, (1, 2, 3))
+    one, _ = await member(1)
+    history = HistoryTracker(1, History(77, origin=Origin.BOOTSTRAP))
+    admission = Admission(Incarnations(None, (2, 3)), one, history, patience=60)
     async with closing(one):
         events = await begin_without_data(admission, (1, 2, 3))
-        for sender in senders:
-            urls = (f"http://127.0.0.1:{sender}", "no URL")
-            one.handshaker.answer(Hello(1, 1, cluster_id, sender, looked_for, urls))
-        expected = [("http://127.0.0.1:8", "http://127.0.0.1:9")] * gives_up
+        urls = ("http://127.0.0.1:9", "no URL")
+        one.handshaker.answer(
+            Hello(1, 1, cluster_id, 9, looked_for, urls, 0, History(cluster_id), has_leader)
+        )
+        expected = [urls[:1]] * gives_up
         assert [error.peer_urls for error in events] == expected
         await admission.close()
 

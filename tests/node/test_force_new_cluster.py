@@ -16,7 +16,9 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, UsageError
 from oarlock.node.force_new_cluster import complete_recovery, recover
+from oarlock.node.history import write_history
 from oarlock.node.rules import LossCause
+from oarlock.node.source import read_source
 from oarlock.node.suspect_data import SuspectData, store_suspicion, stored_suspicion
 from oarlock.raft import Configuration, Member, bootstrap
 from oarlock.raft.membership import decode_configuration, encode_configuration
@@ -24,6 +26,7 @@ from oarlock.raft.types import CompactedPrefix, Entry, EntryKind, HardState, Rec
 from oarlock.storage import DataDir, DiskSnapshots, DiskStorage
 from oarlock.storage.files import RealFile, RealFiles
 from oarlock.testing.storage_suite import store
+from oarlock.wire.handshake import History
 
 MEMBERS = tuple(Member(number, f"m{number}") for number in (1, 2, 3))
 THREE = Configuration(voters=(1, 2, 3), members=MEMBERS)
@@ -81,7 +84,7 @@ async def test_entries_that_may_have_been_acknowledged_are_kept(tmp_path: Path) 
     check_new(tmp_path)
 
 
-async def test_a_dry_run_and_a_second_recovery_change_nothing(tmp_path: Path) -> None:
+async def test_a_dry_run_changes_nothing(tmp_path: Path) -> None:
     def content() -> dict[Path, bytes]:
         files = [path for path in tmp_path.rglob("*") if path.is_file() and path.name != "LOCK"]
         return {path: path.read_bytes() for path in files}
@@ -92,11 +95,17 @@ async def test_a_dry_run_and_a_second_recovery_change_nothing(tmp_path: Path) ->
     shown = recover(tmp_path, dry_run=True)
     assert (shown.cluster_id, shown.term, shown.index) == (7, 2, 5)
     assert content() == before
-    recover(tmp_path)
-    before = content()
-    again = recover(tmp_path)
-    assert (again.cluster_id, again.others) == (cluster_in(tmp_path), ())
-    assert content() == before
+
+
+async def test_a_repeated_recovery_takes_the_new_address_and_remembers_the_original(tmp_path: Path) -> None:
+    await make(tmp_path)
+    write_history(RealFiles(), tmp_path, 3, History(7, 99))
+    first = recover(tmp_path)
+    recover(tmp_path, peer_urls="http://127.0.0.1:9")
+    second = recover(tmp_path, dry_run=True)
+    assert second.cluster_id not in (7, first.cluster_id)
+    assert (second.member.peer_urls, second.history.parent) == (("http://127.0.0.1:9",), "7")
+    assert read_source(RealFiles(), tmp_path, second.cluster_id) == 99
 
 
 async def test_a_killed_recovery_leaves_the_old_data_or_is_completed(

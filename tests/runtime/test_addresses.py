@@ -44,7 +44,7 @@ class World:
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         members = list(members)
         for member in members:
-            if "bad" in member.peer_urls[0]:
+            if any("bad" in url for url in member.peer_urls):
                 raise UsageError(f"peer URL {member.peer_urls[0]!r}")
         if group != GROUP:
             assert group == out_of_band_group(GROUP)
@@ -66,10 +66,20 @@ async def test_the_transport_gets_the_addresses_in_the_log_only_once() -> None:
 
 
 async def test_addresses_given_at_the_start_are_tried_in_addition_to_those_in_the_log() -> None:
-    given = (member(2, "http://moved:2", "http://h2:1"), member(1, "http://self:1"), member(9))
+    given = (member(2, "http://moved:2", "http://h2:1"), member(1), member(9))
     world = World(configuration(1, 2, 3), given)
     world.addresses.update()
     assert world.told == {2: ("http://h2:1", "http://moved:2"), 3: ("http://h3:1",)}
+
+
+async def test_a_moved_member_uses_only_the_given_addresses_until_its_move_is_committed() -> None:
+    world = World(configuration(1, 2, 3), (moved := member(1, "http://moved:1"), member(2, "http://moved:2")))
+    world.configuration = configuration(1, 2, 3, members=(moved, member(2), member(3)))
+    world.addresses.update()
+    assert world.told == {2: ("http://moved:2",), 3: ()}
+    world.committed_configuration = world.configuration
+    world.addresses.update()
+    assert world.told[3] == ("http://h3:1",)
 
 
 async def test_without_a_log_only_the_given_addresses_are_used() -> None:

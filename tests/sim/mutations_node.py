@@ -82,9 +82,9 @@ NODE = tuple(
             Mutation(
                 "restored_member_gives_way",
                 "only a history that began without anybody's decision gives way",
-                rules.yields_to,
-                "if ours.origin != Origin.BOOTSTRAP:\n        return None",
-                "if ours.origin == Origin.RESTORE:\n        return LossCause.SUPERSEDED",
+                rules.yields_to_peer,
+                "if own.empty and",
+                "if own.history.origin == Origin.RESTORE and",
             ),
         ),
         (

@@ -198,14 +198,18 @@ def replace_command(data_dir: Path, cancel: bool) -> None:
         click.echo("Replacement cancelled" if pending else "No replacement was pending. Nothing was changed")
     else:
         request_replacement(data_dir)
-        click.echo("Start the member as before. It will rejoin with a new ID and quarantine this data")
+        click.echo(
+            "Start the member as before. It will rejoin with a new ID and quarantine this data.\n"
+            "Writes that its new cluster lacks are then no longer served"
+        )
 
 
 @member_command.command("recover", short_help="Force a new cluster after permanent loss of quorum.")
 @_data_dir_option
 @click.option("--dry-run", is_flag=True, help="Only show how recent the member's data is.")
 @click.option("--force", is_flag=True, help="Continue even if other members of the cluster respond.")
-def recover_command(data_dir: Path, dry_run: bool, force: bool) -> None:
+@click.option("--peer-urls", default="", metavar="URL,…", help="New peer URLs, for a moved member or a copy.")
+def recover_command(data_dir: Path, dry_run: bool, force: bool, peer_urls: str) -> None:
     """Turn one member into a new single-member cluster after a permanent loss of quorum.
 
     The member must be stopped, and keeps its data. If several members still have their data, run --dry-run on
@@ -217,8 +221,8 @@ def recover_command(data_dir: Path, dry_run: bool, force: bool) -> None:
     """
     from oarlock.node.force_new_cluster import recover
 
-    recovered = recover(data_dir, force=force, dry_run=dry_run)
-    member, others = recovered.member, recovered.others
+    recovered = recover(data_dir, force=force, dry_run=dry_run, peer_urls=split_list(peer_urls))
+    member = recovered.member
     if recovered.given_up:
         click.echo(f"Warning: this member's data is suspect: {recovered.given_up}", err=True)
     if dry_run:
@@ -227,14 +231,15 @@ def recover_command(data_dir: Path, dry_run: bool, force: bool) -> None:
             "Nothing was changed. If several members still have their data, recover the one with the\n"
             "highest term, breaking ties by the highest index. Later writes would be lost"
         )
-    elif not (others or recovered.given_up):
-        click.echo(f"Member {member.label} is already the only member of its cluster. Nothing was changed")
     else:
         click.echo(
             f"Member {member.label} ({member.id:x}) is now the only member of the new cluster "
             f"{recovered.cluster_id:x}.\n"
             f"It has data up to term {recovered.term}, index {recovered.index}. Later writes are lost.\n"
-            "Start it as before, and then add the others with `oarlock member add`"
+            f"New members will look for it at {','.join(member.peer_urls) or 'no address'}. "
+            "If that is wrong, repeat this with --peer-urls.\n"
+            "Start it, and then add the others with `oarlock member add`, `oarlock replica add` "
+            "or `add_member`"
         )
 
 

@@ -93,13 +93,22 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
     return sorted(findings, key=lambda finding: -finding.severity)
 
 
+def _are_strangers(one: Status, other: Status) -> bool:
+    ids = {status.history.id for status in (one, other) if status.history and status.history.id}
+    return one.cluster_id != other.cluster_id or len(ids) > 1
+
+
 class _ClusterView:
     """The statuses of all members of a cluster, combined for the checks of `oarlock doctor`."""
 
     def __init__(self, statuses: Mapping[str, Status | str]) -> None:
         answers = [status for status in statuses.values() if isinstance(status, Status)]
         self.silent = {endpoint: error for endpoint, error in statuses.items() if isinstance(error, str)}
-        self.by_id = {status.id or status.name: status for status in answers}
+        self.answers = answers
+        serving = [status for status in answers if status.state == "serving"]
+        self.strangers = [status for status in serving if _are_strangers(status, serving[0])]
+        """The members of other histories than the first endpoint's. Their IDs and terms mean nothing here."""
+        self.by_id = {status.id or status.name: status for status in answers if status not in self.strangers}
         """The members that responded."""
         participating = [
             status
@@ -161,7 +170,7 @@ def _unreachable(view: _ClusterView) -> Iterator[Finding]:
             "check that it is running, read its log output, and check that this machine can connect to it",
             "" if member is None else member.id,
         )
-    clusters = sorted({status.cluster_id for status in view.by_id.values() if status.cluster_id})
+    clusters = sorted({status.cluster_id for status in view.answers if status.cluster_id})
     if len(clusters) > 1:
         yield critical(
             f"the endpoints belong to {len(clusters)} clusters: {', '.join(clusters)}",
@@ -201,7 +210,7 @@ def _stopped(view: _ClusterView) -> Iterator[Finding]:
 
 _WAITING = {
     "suspect": "if a volume is missing, mount it. A replacement needs a majority of the other members; "
-    "without one, see `oarlock member recover --help`",
+    "without one, see `oarlock member recover --help`, which loses the writes that only the others have",
     "halted": "start the member with a release that can apply the entry: its data is intact",
     "serving": HISTORY_CONFLICT_ADVICE,
 }
@@ -221,6 +230,10 @@ def _waiting(view: _ClusterView) -> Iterator[Finding]:
 
 
 def _conflicts(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.strangers:
+        if status.history is not None:
+            text = f"{status.name} ({status.id}) belongs to another history: it has {status.history.text}"
+            yield critical(text, HISTORY_CONFLICT_ADVICE, status.id)
     for status in view.by_id.values():
         for conflict in status.conflicts:
             yield critical(
@@ -241,7 +254,7 @@ def _quarantines(view: _ClusterView) -> Iterator[Finding]:
 
 
 def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
-    if view.progressing():
+    if view.progressing() or view.strangers:  # with two histories, the advice is to choose one
         return
     working = {status.id for status in view.participating}
     for half in view.halves:
@@ -253,7 +266,8 @@ def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
                 f"quorum lost: {here} of {len(half)} voters{which} answer, and {needed} are needed; "
                 f"missing: {view.names(absent)}",
                 "start the missing members with their data directories. If these are lost for good, continue "
-                "with a member that is left: see `oarlock member recover --help`",
+                "with a member that is left: see `oarlock member recover --help`. That loses the writes that "
+                "only the missing members have",
             )
 
 
@@ -316,7 +330,8 @@ _ALARMS = {
     ),
     "CORRUPT": (
         "has data that differs from the majority's, so the cluster refuses all changes",
-        "remove this member, delete its data and add it again. Then run `oarlock alarm disarm`",
+        "remove this member, delete its data and add it again, which loses whatever only it has. Then run "
+        "`oarlock alarm disarm`",
     ),
 }
 
@@ -331,7 +346,7 @@ def _alarms(view: _ClusterView) -> Iterator[Finding]:
             yield critical(
                 "CORRUPT: the members' data differs without a majority, so the cluster refuses all changes",
                 "find out which member is right, remove the others and add them again, with empty data "
-                "directories. Then run `oarlock alarm disarm`",
+                "directories, which loses whatever only they have. Then run `oarlock alarm disarm`",
             )
             continue
         yield critical(f"{alarm.name}: {view.name(alarm.member)} {text}", advice, alarm.member)
@@ -476,7 +491,8 @@ def _membership(view: _ClusterView) -> Iterator[Finding]:
         elif view.members and status.id not in view.members and not status.waiting:
             yield warning(
                 f"{status.name or status.id} ({status.id}) is not a member of this cluster's configuration",
-                "add it with `oarlock member add`, or stop it",
+                "it was replaced or removed: stop it. To bring it back, add it if `oarlock member list` "
+                "lacks its address, run `oarlock member replace --data-dir DIR`, and start it again",
                 status.id,
             )
     configuration = view.configuration

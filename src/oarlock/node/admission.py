@@ -6,8 +6,7 @@ receives messages.
 
 - **An initial member without data** may be new, or may have lost its data. A member without data participates
   once enough other initial members confirm that it has never run before: `oarlock.node.bootstrap` explains
-  the rule. If all other initial members have been replaced, the cluster is not new, so an initial member
-  without data is assumed to have lost its data.
+  the rule. If a leader runs, but too few initial members are left to confirm it, it gets a new ID.
 - **A member with data** may have a stale data directory: see `oarlock.node.high_water_marks`. A member with
   data waits for replies from its reachable peers, for at most one election timeout.
 - **A peer with a different history ID** has an unrelated log, so the peer is rejected and its claims about
@@ -22,7 +21,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -34,12 +33,20 @@ from oarlock.node.bootstrap import BOOTSTRAP_INDEX, is_confirmed
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import GROUP, NodeTransport
-from oarlock.node.rules import HandshakeParty, HistoryRelation, LogPosition, LossCause
+from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, Standing
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
 from oarlock.transport.handshake import HandshakePolicy
-from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, RejectionCode
+from oarlock.wire.handshake import (
+    Hello,
+    HelloAccepted,
+    HelloRejected,
+    History,
+    Landmark,
+    Origin,
+    RejectionCode,
+)
 
 _log = logging.getLogger("oarlock.node")
 
@@ -47,14 +54,10 @@ WARN_SECONDS = 2.0
 """Delay before the first warning about missing members. The delay doubles up to `WARN_SECONDS_MAX`."""
 WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
-"""Grace period in which an empty initial member may still bootstrap after it learns that the cluster has
-added a member."""
-JOINED_SECONDS = 10.0
-"""A member that has just received its ID yields to no other history for this long, plus one election timeout,
-so that its leader can reach it."""
-_DIALERS_MAX = 16
+"""How long an empty initial member waits for its confirmations once it has heard from a leader."""
 _SKIP = (
-    "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` (a Replica)"
+    "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` "
+    "(a Replica): if it ever had data, that can lose acknowledged writes"
 )
 
 _SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
@@ -76,13 +79,12 @@ class IncarnationStore(Protocol):
 
 
 _REASONS = {
-    LossCause.EMPTY: "this member was in the cluster before and has lost its data, including its votes",
+    LossCause.EMPTY: "this member has lost its data, including its votes, or is new to a running cluster",
     LossCause.REPLACED: "this member's data is stale: it has had another ID since",
     LossCause.SUPERSEDED: "this member's cluster was replaced by a new one, after a majority was lost",
     LossCause.SPLIT: "this member's data names no other member, but another cluster has a member at "
-    "its address: "
-    "its data was lost, or is stale. If it is meant to be a cluster of its own, stop it and run "
-    "`oarlock member recover`",
+    "its address: its data was lost, or is stale. If it is meant to be a cluster of its own, stop it and run "
+    "`oarlock member recover` on that data, which lacks the other cluster's writes",
 }
 _CONFLICTS = {
     HistoryRelation.OTHER: "the two members belong to different histories: see `oarlock doctor`",
@@ -125,7 +127,7 @@ class Admission(HandshakePolicy):
         skip: whether to participate without waiting for the replies. Skipping the check is unsafe if this
             member has lost its data.
         peer_urls: this member's own peer URLs.
-        joined: whether a cluster has just given this member its ID.
+        is_young: returns whether this member's history began only seconds ago.
 
     Attributes:
         on_admitted: called when this member starts to participate.
@@ -143,7 +145,7 @@ class Admission(HandshakePolicy):
         patience: float,
         skip: bool = False,
         peer_urls: tuple[str, ...] = (),
-        joined: bool = False,
+        is_young: Callable[[], bool] = lambda: False,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.admitted = False
@@ -152,6 +154,7 @@ class Admission(HandshakePolicy):
         self._transport = transport
         self._timeout = patience
         self._skip = skip
+        self._is_young = is_young
         self._history = history
         self._addresses = _addresses(peer_urls)
         self._marks = HighWaterMarks()
@@ -160,8 +163,6 @@ class Admission(HandshakePolicy):
         self._early: dict[NodeId, HelloAccepted | HelloRejected] = {}
         """For each peer, the most informative handshake reply received before `begin` was called. The peer
         may have exited since it sent that reply."""
-        self._early_hello: Hello | None = None
-        """The latest handshake request (`Hello`) received before `begin` was called."""
         self._raft: Raft | None = None
         self._configuration: Callable[[], Configuration] = Configuration
         self._position: Callable[[], tuple[int, int]] | None = None
@@ -175,12 +176,8 @@ class Admission(HandshakePolicy):
         """The initial members whose confirmation this member waits for; empty if it needs none."""
         self._grace_deadline = math.inf
         """The time by which the other initial members must confirm that this member is new."""
-        self._yields_from = (
-            asyncio.get_running_loop().time() + patience + JOINED_SECONDS if joined else -math.inf
-        )
-        """The time from which this member may leave its cluster for a peer's."""
-        self._dialers: dict[NodeId, tuple[str, ...]] = {}
-        """Peer URLs of the members that have dialed this member's address."""
+        self._has_asked = False
+        """Whether each peer has had its time to reply."""
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         transport.handshaker.guard = self
@@ -222,12 +219,12 @@ class Admission(HandshakePolicy):
         if not (self._has_data() or self._skip) and self._record.unconfirmed:
             self._missing = set(configuration().voters) - {self._transport.node_id}
         is_new = bool(self._missing)
-        if self._early_hello is not None:
-            self._on_hello(self._early_hello, self._check_hello(self._early_hello) is None)
-        for member, answer in (*self._early.items(), *self._replies.items()):
-            if answer is not None:
-                self.review(member, answer)
+        if self._is_alone():
+            self._disconnect_all()  # callers that were accepted before the log was loaded have to ask again
+        self._review_again((*self._early.items(), *self._replies.items()))
         await self._await_replies(lambda: is_new and not self._missing)
+        self._has_asked = True
+        self._review_again(self._replies.items())
         if self._lost is not None:
             raise self._lost
         self._fail = fail
@@ -240,13 +237,17 @@ class Admission(HandshakePolicy):
         """Handle Raft messages that arrive before this member is admitted."""
         # A leader proves that the others have a quorum, which they need to replace this member.
         if any(isinstance(message, AppendEntries | InstallSnapshot) for message in messages):
-            self._fail_if_grace_expired()
+            now = asyncio.get_running_loop().time()
+            self._grace_deadline = min(self._grace_deadline, now + GRACE_SECONDS)
+            if self._missing and now >= self._grace_deadline:
+                reason = "this member has no data, and too few initial members confirm that it is new"
+                self._suspect(LossCause.EMPTY, reason)
 
     def committed(self) -> None:
         """Called when the first entry of a new term, a configuration or a snapshot is committed."""
         self._history.update()
         # A replacement that was requested while the volume was missing may commit after it is back.
-        if self._raft is not None and self._raft.removed and not self._skip:
+        if self._raft is not None and self._raft.removed:
             members = self._raft.committed_configuration.members
             if any(self._addresses & _addresses(member.peer_urls) for member in members):
                 self._suspect(LossCause.REPLACED)
@@ -257,7 +258,10 @@ class Admission(HandshakePolicy):
             return
         self.fork = f"the leader {leader:x} has lost acknowledged writes: {error}"
         _log.error("%s. This member keeps its data, and no longer participates", self.fork)
-        for peer in sorted({leader, *self._transport.peer_status()}):
+        self._disconnect_all(leader)
+
+    def _disconnect_all(self, *more: NodeId) -> None:
+        for peer in sorted({*more, *self._transport.peer_status()}):
             self._transport.disconnect(peer)
 
     async def close(self) -> None:
@@ -269,20 +273,37 @@ class Admission(HandshakePolicy):
     # ---- Called by the transport
 
     def introduce(self, hello: Hello) -> Hello:
-        return replace(hello, history=self._history.current(), has_leader=self._has_leader())
+        configuration, raft = self._configuration(), self._raft
+        votes = configuration.is_voter(hello.sender) or (raft is not None and raft.leader_id == raft.id)
+        entry = configuration.member(hello.sender)
+        if entry is not None and entry.peer_urls and entry.peer_urls != hello.urls:
+            hello = replace(hello, urls=())  # an address that the cluster has not recorded may be a copy's
+        return replace(
+            hello, history=self._history.current(), has_leader=self._has_leader(), learner=not votes
+        )
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
-        if hello.history is None:
+        if (theirs := hello.history) is None:
             return HelloRejected(TOO_OLD)
-        rejection = self._check_hello(hello)
-        if self._position is None:
-            self._early_hello = hello
-        else:
-            self._on_hello(hello, rejection is None)
-        if rejection is not None:
-            is_stranger = hello.cluster_id != self._transport.handshaker.cluster_id
-            if is_stranger and isinstance(usual, HelloRejected) and rejection.code == RejectionCode.HISTORY:
-                rejection = replace(rejection, reason=usual.reason)  # that reason names the flags to check
+        known = hello.sender in (*self._configuration().ids, *self._transport.peer_status())
+        if isinstance(usual, HelloAccepted) and not rules.admits(hello, known=known):
+            usual = HelloRejected(f"it does not know the learner {hello.sender:x}", RejectionCode.BUSY)
+        relation = self._history.meet(hello.sender, theirs, learn=isinstance(usual, HelloAccepted))
+        own = self._standing()
+        if hello.urls and (cause := rules.yields_to_caller(own, hello, relation)):
+            self._suspect(cause, urls=hello.urls)
+        if rules.supersedes(own.history, theirs):
+            return HelloRejected(
+                f"a forced recovery has made cluster {own.history.cluster_id:x} from the data of cluster "
+                f"{hello.cluster_id:x}, without member {hello.sender:x}: if it is to join the new cluster, "
+                "add it first with `oarlock member add`. See `oarlock doctor`",
+                RejectionCode.SUPERSEDED,
+                replaced=self._transport.handshaker.has_member_at(hello.urls),
+                history=own.history,
+            )
+        if rejection := self._rejection(hello.sender, theirs, relation):
+            if hello.cluster_id != own.history.cluster_id and isinstance(usual, HelloRejected):
+                return replace(rejection, reason=usual.reason)  # that reason names the flags to check
             return rejection
         if isinstance(usual, HelloAccepted):
             usual = self._bind(hello, usual)
@@ -293,7 +314,7 @@ class Admission(HandshakePolicy):
             seen_index=mark.index,
             seen_entry_term=mark.entry_term,
             seen_vote=mark.voted,
-            history=self._history.current(),
+            history=own.history,
         )
 
     def review(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
@@ -302,14 +323,20 @@ class Admission(HandshakePolicy):
         if answer.history is None:
             return HelloRejected(TOO_OLD) if isinstance(answer, HelloAccepted) else answer
         rejection = self._check_reply(peer, answer, answer.history)
+        if rejection is not None and answer.history.cluster_id == self._transport.handshaker.cluster_id:
+            self._history.drop(peer)  # it may have been accepted before the difference showed
         if self._position is None:
             self._early[peer] = max(self._early.get(peer, answer), answer, key=_evidence)
         elif rejection is None:
             self._on_reply(peer, answer)
-        elif not self._is_alone():
-            # A sole member only dials back, which does not show that the peer's cluster expects it.
-            self._yield_to(HandshakeParty(peer, answer.history))
+        elif cause := rules.yields_to_peer(self._standing(), answer.history, added=rejection.replaced):
+            self._suspect(cause)
         return rejection or answer
+
+    def _review_again(self, replies: Iterable[tuple[NodeId, HelloAccepted | HelloRejected | None]]) -> None:
+        for peer, answer in replies:
+            if answer is not None:
+                self.review(peer, answer)
 
     def unreachable(self, peer: NodeId) -> None:
         self._replies[peer] = None
@@ -324,20 +351,6 @@ class Admission(HandshakePolicy):
                 self._marks.heard(messages, raft.term, raft.log.term_at)
 
     # ---- Comparing histories
-
-    def _check_hello(self, hello: Hello) -> HelloRejected | None:
-        """Return a rejection if a connecting peer's log is unrelated to the local log, or has diverged."""
-        tracker = self._history
-        own, theirs = tracker.current(), hello.history or History(hello.cluster_id)
-        relation = tracker.meet(hello.sender, theirs, learn=hello.to == self._transport.node_id)
-        if rules.supersedes(own, theirs):
-            return HelloRejected(
-                f"member {hello.sender:x} belongs to cluster {hello.cluster_id:x}, which cluster "
-                f"{own.cluster_id:x} has replaced without this member",
-                RejectionCode.SUPERSEDED,
-                history=own,
-            )
-        return self._rejection(tracker, hello.sender, theirs, relation)
 
     def _check_reply(
         self, peer: NodeId, answer: HelloAccepted | HelloRejected, theirs: History
@@ -354,32 +367,16 @@ class Admission(HandshakePolicy):
                     peer, theirs, HistoryRelation.FORKED if theirs.id == tracker.id else HistoryRelation.OTHER
                 )
             return answer
-        return self._rejection(tracker, peer, theirs, relation)
+        return self._rejection(peer, theirs, relation)
 
-    def _rejection(
-        self, tracker: HistoryTracker, peer: NodeId, theirs: History, relation: HistoryRelation
-    ) -> HelloRejected | None:
+    def _rejection(self, peer: NodeId, theirs: History, relation: HistoryRelation) -> HelloRejected | None:
+        tracker = self._history
         if relation is HistoryRelation.SAME:
             if not self.fork:
                 return None
             tracker.refuse(peer, theirs, relation := HistoryRelation.FORKED)
         reason = _ONE_IS_EMPTY if tracker.one_is_empty(theirs) else _CONFLICTS[relation]
         return HelloRejected(reason, RejectionCode.HISTORY, history=tracker.current())
-
-    def _yield_to(self, peer: HandshakeParty) -> None:
-        """Mark this member's data as unusable if a peer's log conflicts with it and takes precedence."""
-        if self._skip:
-            return
-        if asyncio.get_running_loop().time() < self._yields_from:
-            # A new member has no data and no leader yet. If it yielded, it would request ID after ID.
-            return
-        own = HandshakeParty(self._transport.node_id, self._history.current(), self._has_leader())
-        if rules.relation(own, peer, known=True) is HistoryRelation.OTHER:
-            cause = rules.yields_to(own, peer, has_data=self._has_data(), alone=self._is_alone())
-            if cause is not None:
-                self._suspect(cause)
-        elif self._is_alone():
-            self._suspect(LossCause.SPLIT)  # in a fork, a member that never had a peer yields
 
     # ---- Checking this member's data
 
@@ -390,30 +387,24 @@ class Admission(HandshakePolicy):
         configuration = self._configuration()
         return configuration.ids == (self._transport.node_id,) and not configuration.removed
 
-    def _on_hello(self, hello: Hello, same_history: bool) -> None:
-        """Handle an inbound handshake request, which shows that the peer expects a member at this address."""
-        if hello.incarnation:
-            return  # the peer has no data either
-        if hello.sender in self._dialers or len(self._dialers) < _DIALERS_MAX:
-            self._dialers[hello.sender] = tuple(filter(_is_peer_url, hello.urls))
-        if not same_history:
-            theirs = hello.history or History(hello.cluster_id)
-            self._yield_to(HandshakeParty(hello.sender, theirs, hello.has_leader))
-        elif hello.cluster_id != self._transport.handshaker.cluster_id:
-            pass
-        elif self._is_alone():
-            # Adding a member needs this one's vote, so an unknown peer means that data was lost here.
-            self._suspect(LossCause.SPLIT)
-        elif self._missing and hello.to not in self._configuration().voters:
-            # The peer may be dialing an ID that this member had before it lost its data.
-            self._later_member_exists()
-            if len(self._dialers) > 1:  # a single peer may be left over from an earlier cluster
-                self._fail_if_grace_expired()
+    def _standing(self) -> Standing:
+        own, voters, raft = self._transport.node_id, self._configuration().voters, self._raft
+        return Standing(
+            own,
+            history := self._history.current(),
+            last=Landmark(0, 0) if raft is None else Landmark(raft.log.last_index, raft.log.last_term),
+            alone=self._is_alone(),
+            empty=own in voters
+            and len(voters) > 1
+            and history.origin == Origin.BOOTSTRAP
+            and not self._has_data(),
+            young=self._is_young(),
+            isolated=self._has_asked and 2 * (1 + len(self._history.peers)) <= len(voters),
+        )
 
     def _on_reply(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
         """Handle the handshake reply of a peer whose log is compatible with this member's log."""
-        if not self._skip:
-            self._compare(member, answer)
+        self._compare(member, answer)
         if isinstance(answer, HelloAccepted):
             self._defer_to(member, answer)
             if answer.bound and member in self._missing:
@@ -421,12 +412,8 @@ class Admission(HandshakePolicy):
                 size = len(self._configuration().voters)
                 if is_confirmed(size, size - 1 - len(self._missing)):
                     self._missing.clear()
-        elif self._missing and answer.code in _SEEN_BEFORE:
-            if member in self._configuration().voters:
-                self._suspect(LossCause.EMPTY)
-            else:
-                # A member that joined later has recorded no incarnations, so it rejects all initial members.
-                self._later_member_exists()
+        elif self._missing and answer.code in _SEEN_BEFORE and member in self._configuration().voters:
+            self._suspect(LossCause.EMPTY)  # a member that joined later has recorded no incarnations
 
     def _compare(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
         raft, mark = self._raft, _mark(answer)
@@ -459,12 +446,17 @@ class Admission(HandshakePolicy):
             if self.admitted:  # the election timer only starts then
                 self._deferred_to.add(peer)
 
-    def _suspect(self, cause: LossCause, reason: str = "", mark: HighWaterMark | None = None) -> None:
-        if self._lost is not None:
+    def _suspect(
+        self,
+        cause: LossCause,
+        reason: str = "",
+        mark: HighWaterMark | None = None,
+        urls: tuple[str, ...] = (),
+    ) -> None:
+        if self._lost is not None or self._skip:
             return
-        urls = [status.address for status in self._transport.peer_status().values() if status.address]
-        urls += [url for each in self._dialers.values() for url in each]
-        known = tuple(dict.fromkeys(urls))
+        peers = [status.address for status in self._transport.peer_status().values()]
+        known = tuple(filter(_is_peer_url, dict.fromkeys((*peers, *urls))))
         self._lost = SuspectDataError(
             SuspectData(reason or _REASONS[cause], known, cause, mark or HighWaterMark())
         )
@@ -496,7 +488,7 @@ class Admission(HandshakePolicy):
         self.admitted = True
         take_part()
         for peer, answer in self._replies.items():
-            if self._history.of(peer) is not None:
+            if peer in self._history.peers:
                 self._defer_to(peer, answer)
         self.on_admitted()
 
@@ -536,16 +528,6 @@ class Admission(HandshakePolicy):
             "this member has no data yet, and participates once the other initial members confirm that it "
             f"never had any. It waits for {', '.join(missing)}. If they cannot be started, {_SKIP}"
         )
-
-    def _later_member_exists(self) -> None:
-        self._grace_deadline = min(self._grace_deadline, asyncio.get_running_loop().time() + GRACE_SECONDS)
-
-    def _fail_if_grace_expired(self) -> None:
-        if self._missing and asyncio.get_running_loop().time() >= self._grace_deadline:
-            self._suspect(
-                LossCause.EMPTY,
-                "this member has no data, and too few initial members are left to confirm that it is new",
-            )
 
     def _bind(self, hello: Hello, accepted: HelloAccepted) -> HelloAccepted | HelloRejected:
         """Record an initial member's data directory ID, and reject the member if that ID has changed."""

@@ -38,7 +38,7 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
         _log.warning(
             "--force-new-cluster has no effect, because it was also set at the previous start, or the data "
             "was restored. To force a new cluster anyway, stop this member and use `oarlock member "
-            "recover`; otherwise, remove the flag"
+            "recover`, which loses the writes that only the others have; otherwise, remove the flag"
         )
         return
     try:
@@ -62,7 +62,7 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
         )
     _log.warning(
         "--force-new-cluster: this member now forms the new single-member cluster %x, with data up to "
-        "term %d, index %d. Add the other members again with `oarlock member add`",
+        "term %d, index %d. Later writes are lost. Add the other members again with `oarlock member add`",
         *(cluster_id, recovered.term, recovered.index),
     )
 

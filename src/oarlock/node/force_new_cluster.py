@@ -8,8 +8,8 @@ known to be committed are kept, because the lost members may have committed them
 leader and serve clients as the old cluster. If the old and the new cluster had the same ID, they would accept
 each other's messages, and acknowledged writes would be lost. The new cluster ID is random, because an
 operator may run a forced recovery on two different members. The new cluster records which cluster it
-supersedes. If a member of the old cluster contacts the new cluster, the old member stops participating until
-an operator adds it again.
+supersedes. The old cluster is not stopped, because the recovery may be a mistake or a rehearsal: both sides
+report each other.
 
 **`--force-new-cluster`** may be left in a unit file, or be part of a template for all members. The flag
 therefore takes effect only if the member has data and none of its peers responds. Starting with
@@ -26,7 +26,7 @@ from __future__ import annotations
 import os
 import socket
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -38,6 +38,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, DataLost, StorageError, UsageError
+from oarlock.host.addresses import parse_peer_url
 from oarlock.node.history import LANDMARKS, describe, read_history, write_history
 from oarlock.node.quarantine import RECORD
 from oarlock.node.rules import LogPosition
@@ -94,36 +95,48 @@ class RecoveredMember(msgspec.Struct, frozen=True):
 Survivor = RecoveredMember  # compat: 0.1
 
 
-def recover(data_dir: Path | str, *, force: bool = False, dry_run: bool = False) -> RecoveredMember:
+def recover(
+    data_dir: Path | str, *, force: bool = False, dry_run: bool = False, peer_urls: str | Sequence[str] = ()
+) -> RecoveredMember:
     """Turn a stopped member into a new single-member cluster, after the permanent loss of a majority.
 
-    The member keeps its data. Start the member with its usual settings, and then add other members. If the
-    cluster already has only this member, nothing changes. This function blocks.
+    The member keeps its data. Start the member with its usual settings, and then add other members. The
+    cluster always gets a new ID and a new history, so this also separates a copy from its original. This
+    function blocks.
 
     Args:
         data_dir: the member's data directory.
         force: continue even if other members of the old cluster are reachable.
         dry_run: only report how recent the data is, and change nothing.
+        peer_urls: the member's new addresses, if it has moved or is a copy.
 
     Returns:
         The member, with the ID of its new cluster. `others` lists the members of the old cluster.
 
     Raises:
-        UsageError: another member is reachable, or the data belongs to another user.
+        UsageError: another member is reachable, a URL is invalid, or the data belongs to another user.
         StorageError: the directory is in use, is not a data directory, or is damaged.
     """
     path, files = Path(data_dir), RealFiles()
+    urls = tuple(
+        str(parse_peer_url(url)) for url in ([peer_urls] if isinstance(peer_urls, str) else peer_urls)
+    )
     try:
         check_owner(path, dry_run)
     except OSError as error:
         raise unusable(path, error) from None
     with locked(files, path) as directory:
         recovered = examine(files, path)
-        if dry_run or not (recovered.others or recovered.given_up):
+        if dry_run:
             return recovered
         if not force:
             _check_unreachable(recovered.others)
-        return replace(recovered, cluster_id=begin_new_cluster(files, directory, SystemRandom(), time.time()))
+        cluster_id = begin_new_cluster(files, directory, SystemRandom(), time.time(), urls)
+        return replace(recovered, cluster_id=cluster_id, member=_moved(recovered.member, urls))
+
+
+def _moved(member: Member, urls: tuple[str, ...]) -> Member:
+    return replace(member, peer_urls=urls or member.peer_urls)
 
 
 @contextmanager
@@ -141,7 +154,9 @@ def locked(files: Files, path: Path, *, create: bool = False) -> Iterator[DataDi
         raise unusable(path, error) from None
 
 
-def begin_new_cluster(files: Files, directory: DataDir, random: Random, now: float) -> int:
+def begin_new_cluster(
+    files: Files, directory: DataDir, random: Random, now: float, urls: tuple[str, ...] = ()
+) -> int:
     """Create a new single-member cluster, and return its ID. Raises `StorageError` or OSError."""
     identity = _identity(files, directory.path)
     old_cluster_id, member_id = identity.ids
@@ -150,7 +165,9 @@ def begin_new_cluster(files: Files, directory: DataDir, random: Random, now: flo
         old = read_history(files, directory.path, member_id, old_cluster_id) or old
     write_history(files, directory.path, member_id, old)  # so that the parent history is known after a crash
     cluster_id = random.getrandbits(64) or 1
-    identity = identity.changed(cluster_id=f"{cluster_id:x}", recovering=True, format_version=GUARDED_VERSION)
+    identity = identity.changed(
+        cluster_id=f"{cluster_id:x}", recovering=True, new_urls=urls, format_version=GUARDED_VERSION
+    )
     directory.write("IDENTITY", identity)
     _complete(directory, files, identity, random, now)
     return cluster_id
@@ -177,21 +194,23 @@ def _complete(directory: DataDir, files: Files, identity: Identity, random: Rand
     This function is idempotent, so it can be rerun after a crash.
     """
     path = directory.path
-    for name in files.list_dir(path):
-        if name in (LOST, PEERS, LANDMARKS, RECORD):
-            files.remove(path / name)
     cluster_id, member_id = identity.ids
     old = read_history(files, path, member_id, None) or History(0)
     if old.cluster_id != cluster_id:
-        new = History(
-            cluster_id, cluster_id, Origin.RECOVERY, int(now), old.incarnations, (old.cluster_id, old.id)
-        )
-        write_source(files, path, cluster_id, old.id)
+        never_ran = old.origin == Origin.RECOVERY and not old.landmarks
+        parent = old.parent if never_ran else (old.cluster_id, old.id)
+        new = History(cluster_id, cluster_id, Origin.RECOVERY, int(now), old.incarnations, parent)
+        write_source(files, path, cluster_id, parent[1])
         write_history(files, path, member_id, new)
+    for name in files.list_dir(path):
+        if name in (LOST, PEERS, LANDMARKS, RECORD):
+            files.remove(path / name)
     stored = _read(path, files, repair=True)
     writer = LogWriter(files, directory.wal_dir, SEGMENT_BYTES_MIN, stored.log, stored.tail, random)
     try:
-        configuration = replace(without_others(stored.configuration, member_id), history=cluster_id)
+        alone = without_others(stored.configuration, member_id)
+        member = _moved(alone.members[0], identity.new_urls)
+        configuration = replace(alone, members=(member,), history=cluster_id)
         if configuration != stored.configuration:
             index = stored.last.index + 1
             term = max(stored.last.term, stored.log.state.hard_state.term) + 1
@@ -200,7 +219,9 @@ def _complete(directory: DataDir, files: Files, identity: Identity, random: Rand
             writer.append(HardState(term, member_id, index), (entry,), stored.reset)
     finally:
         writer.close(clean=True)
-    directory.write("IDENTITY", identity.changed(recovering=False, format_version=FORMAT_VERSION))
+    directory.write(
+        "IDENTITY", identity.changed(recovering=False, new_urls=(), format_version=FORMAT_VERSION)
+    )
 
 
 class ForcedFileContent(msgspec.Struct, frozen=True):
@@ -357,7 +378,8 @@ def _check_unreachable(others: Iterable[Member]) -> None:
     if found:
         raise UsageError(
             f"{', '.join(found)} is still reachable, so the majority may not be lost. If it is, stop these "
-            "members first, or use `oarlock member recover --force` or `oarlock.recover(…, force=True)`"
+            "members first. For a copy, use `oarlock member recover --force` or `oarlock.recover(…, "
+            "force=True)`: that makes a second cluster, without the writes that only the others have"
         )
 
 

@@ -35,7 +35,7 @@ from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import MEMBERS_MAX
 from oarlock.node.rules import HandshakeParty, HistoryRelation, LossCause
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
-from oarlock.raft import NOBODY, Index, NodeId, Raft
+from oarlock.raft import Index, NodeId, Raft
 from oarlock.raft.log import RaftLog
 from oarlock.runtime.status import HISTORY_CONFLICT_ADVICE, HistoryConflict, HistoryStatus, hexadecimal
 from oarlock.storage.datadir import read_file, write_file
@@ -138,6 +138,7 @@ def describe(history: History) -> HistoryStatus:
         id=hexadecimal(history.id),
         origin=_ORIGINS.get(history.origin, "unknown origin"),
         began=history.began,
+        parent=hexadecimal(history.parent[0]),
         term=last.term,
         index=last.index,
     )
@@ -199,7 +200,7 @@ class HistoryTracker:
         self._store = store
         self._store_landmarks = store_landmarks
         self._raft: Raft | None = None
-        self._peers: dict[NodeId, History] = {}
+        self.peers: dict[NodeId, History] = {}
         """The `History` that each accepted peer sent in its latest handshake."""
         self._conflicts: dict[NodeId, tuple[History, HistoryRelation, float]] = {}
         """The `History` that each rejected peer sent, and the time until which the rejection is reported."""
@@ -263,26 +264,27 @@ class HistoryTracker:
             self.refuse(peer, theirs, relation)
         elif learn:
             self._conflicts.pop(peer, None)
-            _remember(self._peers, peer, theirs)
+            _remember(self.peers, peer, theirs)
             self._history = rules.merged(HandshakeParty(self._member_id, self._history), theirs)
             self._save()
         return relation
 
     def refuse(self, peer: NodeId, theirs: History, relation: HistoryRelation) -> None:
-        """Record that a peer's log is unrelated to the local log or has diverged, and disconnect the peer."""
-        # A superseded member reports its own state, and only needs to be added again.
-        if not (self.one_is_empty(theirs) or self._is_superseded_by(theirs)):
+        """Report that a peer's log is unrelated to the local log or has diverged.
+
+        No connection is closed, because the peer may be a stranger with the ID of a member.
+        """
+        if not self.one_is_empty(theirs):
             now = asyncio.get_running_loop().time()
             is_news = peer not in self._conflicts or self._conflicts[peer][2] < now
             _remember(self._conflicts, peer, (theirs, relation, now + CONFLICT_SECONDS))
             if is_news:
                 _log.error("%s: %s", self._conflict(peer).text, HISTORY_CONFLICT_ADVICE)
-        self._peers.pop(peer, None)
-        self.on_conflict(peer)
 
-    def _is_superseded_by(self, theirs: History) -> bool:
-        has_leader = self._raft is not None and self._raft.leader_id != NOBODY
-        return rules.supersedes(theirs, self._history) and not has_leader
+    def drop(self, peer: NodeId) -> None:
+        """Disconnect a peer that was accepted."""
+        self.peers.pop(peer, None)
+        self.on_conflict(peer)
 
     def one_is_empty(self, theirs: History) -> bool:
         """Return whether this member or the peer has no data, in which case no operator has to intervene.
@@ -291,13 +293,9 @@ class HistoryTracker:
         conflict between the logs in its own status.
         """
         own, raft = self.current(), self._raft
-        if own.cluster_id != theirs.cluster_id or _is_blank(own) == _is_blank(theirs):
+        if _is_blank(own) == _is_blank(theirs):
             return False
         return _is_blank(theirs) or raft is None or (raft.term, raft.log.last_index) <= (1, BOOTSTRAP_INDEX)
-
-    def of(self, peer: NodeId) -> History | None:
-        """Return the history of an accepted peer; None if it is unknown."""
-        return self._peers.get(peer)
 
     def update(self) -> None:
         """Update this member's `History` from the committed log, and recheck all peers for conflicts."""
@@ -308,13 +306,15 @@ class HistoryTracker:
         if logged := logged_id(raft):
             self._history = replace(self._history, id=logged)
         last = self._history.landmarks[-1].index if self._history.landmarks else 0
-        for peer, theirs in list(self._peers.items()):
+        for peer, theirs in list(self.peers.items()):
             if self.meet(peer, theirs) is HistoryRelation.SAME:
                 # A member that has installed a snapshot has never seen the terms before it.
                 more = [each for each in theirs.landmarks if each.index <= last]
                 self._history = replace(
                     self._history, landmarks=rules.thinned((*self._history.landmarks, *more))
                 )
+            else:
+                self.drop(peer)
         self._save()
 
     def _save(self) -> None:

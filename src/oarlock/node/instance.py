@@ -56,6 +56,8 @@ _log = logging.getLogger("oarlock.node")
 
 SWEEP_SECONDS = 2.0
 """How often to check whether quarantined data has been deleted or is no longer needed."""
+YOUNG_SECONDS = 5.0
+"""Within this time after a bootstrap, each running member of an earlier cluster has dialed its address."""
 MOUNT_SECONDS = 1.0
 """How often to check whether a volume has been mounted over the data directory."""
 
@@ -126,6 +128,7 @@ class MemberInstance:
         self.transport = transport = await environment.make_transport(
             cluster_id, member_id, lambda peer, seconds: self.runtime.observations.round_trip(peer, seconds)
         )
+        transport.handshaker.process = environment.random.getrandbits(64)
         self.admission = Admission(
             incarnations,
             transport,
@@ -133,7 +136,7 @@ class MemberInstance:
             skip=settings.skip_bootstrap_check,
             history=self.history,
             peer_urls=settings.peer_urls,
-            joined=join_response is not None,
+            is_young=lambda: 0 <= environment.date() - history.began < YOUNG_SECONDS,
         )
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)
@@ -269,7 +272,7 @@ class MemberInstance:
         runtime, history = self.runtime, self.history
         while not logged_id(runtime.raft):
             if runtime.role is Role.LEADER and all(
-                runtime.is_connected(member.id) and history.of(member.id) is not None
+                runtime.is_connected(member.id) and member.id in history.peers
                 for member in runtime.configuration.members
                 if member.id != runtime.node_id and not is_lost_voter(member)
             ):

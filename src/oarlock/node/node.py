@@ -167,13 +167,8 @@ class Node:
                 is_fresh = suspicion is not None
                 suspicion = suspicion or await self._examine(path)
                 if suspicion is not None:
-                    # A brief outage of the peers must not revive a superseded cluster or a state that is
-                    # known to be wrong, so only the next start re-examines these causes.
-                    is_known = is_fresh and suspicion.cause in (
-                        LossCause.SUPERSEDED,
-                        LossCause.DIVERGED,
-                    )
-                    limit = None if is_known else seconds
+                    # A brief outage of the peers must not revive a state that is known to be wrong.
+                    limit = None if is_fresh and suspicion.cause is LossCause.DIVERGED else seconds
                     join_response = await self._seek_replacement(path, suspicion, limit)
                     if join_response is None:
                         seconds = min(2 * seconds, ROUND_SECONDS_MAX)

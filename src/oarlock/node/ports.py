@@ -105,7 +105,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     new_id: Callable[[], NodeId] | None = None
     """Chooses the new ID with which a member rejoins after it has lost its data. None: at random."""
     date: Callable[[], float] = time.time
-    """Returns Unix time, which is used only for display."""
+    """Returns Unix time, for display and to tell which of two histories is older."""
     boot_id: str | None = None
     """See `DataDir.open`."""
     segment_bytes: int | None = None

@@ -37,7 +37,8 @@ def request_replacement(path: Path) -> None:
         if not urls and not remembered_peers(path, files) and _is_alone(files, path):
             raise UsageError(
                 f"{path}: this member knows no other one that could replace its data. To let it join a "
-                "cluster, add it there, and start it with --join and another data directory"
+                "cluster, add it there, and start it with --join and another data directory, "
+                "without these writes"
             )
         order = SuspectData(
             "an operator has run `oarlock member replace`", urls, LossCause.ORDERED, earlier=before

@@ -127,7 +127,7 @@ class JoinHandler:
         if not rules.may_replace(history, join.history):
             return HelloRejected(
                 "the server's data belongs to another history. To replace that data anyway, stop "
-                "the server and run `oarlock member replace`",
+                "the server and run `oarlock member replace`, which loses the writes that only it has",
                 RejectionCode.HISTORY,
             )
         history = replace(history, landmarks=())

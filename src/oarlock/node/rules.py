@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.raft.types import Index, NodeId, Term
-from oarlock.wire.handshake import History, Landmark, Origin
+from oarlock.wire.handshake import Hello, History, Landmark, Origin
 
 LANDMARKS_MAX = 64
 INCARNATIONS_MAX = 16
@@ -59,7 +59,6 @@ class HandshakeParty(NamedTuple):
 
     member: NodeId
     history: History
-    has_leader: bool = False
 
 
 class HistoryRelation(enum.Enum):
@@ -216,29 +215,62 @@ def is_stale(own: LogPosition, mark: HighWaterMark) -> bool:
     return bool(mark.entry_term) and own.term_at(mark.index) not in (None, mark.entry_term)
 
 
-def yields_to(own: HandshakeParty, peer: HandshakeParty, *, has_data: bool, alone: bool) -> LossCause | None:
-    """Return why a member must abandon its data and join a conflicting peer's cluster, or None.
+class Standing(NamedTuple):
+    """What a member knows about itself when it meets a peer."""
 
-    A member leaves its own cluster in only two cases: the cluster was bootstrapped automatically, or an
-    operator has replaced the cluster in a forced recovery.
+    member: NodeId
+    history: History
+    last: Landmark
+    """The last entry of its log."""
+    alone: bool
+    """Whether it has always been the only member of its cluster."""
+    empty: bool
+    """Whether it is one of several initial members, and has only the bootstrap entry."""
+    young: bool
+    """Whether its history began only seconds ago."""
+    isolated: bool
+    """Whether the peers that it has reached since it was opened are too few for a majority.
+    Learners count, because its configuration may be out of date."""
+
+
+def admits(caller: Hello, *, known: bool) -> bool:
+    """Return whether to talk to a caller of the same history. An unknown learner may belong to a copy."""
+    return known or not caller.learner
+
+
+def yields_to_caller(own: Standing, caller: Hello, relation: HistoryRelation) -> LossCause | None:
+    """Return why a member must join the cluster of a peer that has dialed its address, or None.
+
+    Anybody can dial, so a caller never displaces data that this member shares with a peer.
+    """
+    ours, theirs = own.history, caller.history
+    if theirs is None or caller.incarnation or caller.learner:
+        return None
+    if relation is not HistoryRelation.OTHER:
+        if own.alone:
+            return LossCause.SPLIT  # a second voter needs this one's vote, so the data is stale
+        return LossCause.EMPTY if own.empty and caller.has_leader and caller.to != own.member else None
+    # A cluster that needs this member for its majority has no leader, and is recognized by its ID.
+    predecessor = ours.cluster_id == theirs.cluster_id and bool(theirs.landmarks)
+    if own.alone and ours.origin == Origin.BOOTSTRAP:
+        older = theirs.began <= ours.began and theirs.parent != (ours.cluster_id, ours.id)
+        return LossCause.SPLIT if (caller.has_leader and older) or (predecessor and own.young) else None
+    return LossCause.EMPTY if own.empty and (caller.has_leader or predecessor) else None
+
+
+def yields_to_peer(own: Standing, theirs: History, *, added: bool) -> LossCause | None:
+    """Return why a member must join another history that it has found at a peer's address, or None.
 
     Args:
-        has_data: whether the member has anything but the bootstrap entry.
-        alone: whether this member has always been the only member of its cluster. If `alone` is true, `peer`
-            has dialed this member, so the peer's cluster has a member at this address.
+        added: whether the peer's cluster has a new member at this member's address.
     """
-    ours, theirs = own.history, peer.history
-    if supersedes(theirs, ours):
-        return None if own.has_leader else LossCause.SUPERSEDED
-    if ours.origin != Origin.BOOTSTRAP:
-        return None
-    same_name = ours.cluster_id == theirs.cluster_id
-    incarnation = dict(theirs.incarnations).get(own.member)
-    # A restore or a recovery changes the cluster ID, but the flags stay as they are.
-    renamed = incarnation is not None and theirs.origin in (Origin.RESTORE, Origin.RECOVERY)
-    if alone:
-        return LossCause.SPLIT if same_name or (incarnation and peer.has_leader) else None
-    return LossCause.EMPTY if not has_data and theirs.landmarks and (same_name or renamed) else None
+    if own.empty and theirs.landmarks:
+        return LossCause.EMPTY
+    covered = any(each.term == own.last.term and each.index >= own.last.index for each in theirs.landmarks)
+    loses_nothing = covered and not has_forked(own.history.landmarks, theirs.landmarks)
+    if supersedes(theirs, own.history) and added and own.isolated and loses_nothing:
+        return LossCause.SUPERSEDED
+    return None
 
 
 def is_proven(cause: LossCause) -> bool:
@@ -264,7 +296,7 @@ def still_applies(cause: LossCause, mark: HighWaterMark, own: LogPosition | None
 
 def history_to_rejoin(cause: LossCause, own: History | None) -> History | None:
     """Return the `History` of the cluster that a member must rejoin, or None if any cluster will do."""
-    if own is None or cause in (LossCause.EMPTY, LossCause.SPLIT, LossCause.SUPERSEDED, LossCause.ORDERED):
+    if own is None or cause in (LossCause.EMPTY, LossCause.SPLIT, LossCause.ORDERED):
         return None
     return replace(own, landmarks=())
 

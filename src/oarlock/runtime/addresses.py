@@ -4,6 +4,9 @@ The transport connects to the members of the configuration in effect. While a ch
 not committed, the previous members stay connected, too, because the change may be reverted. Removed members
 stay connected for two election timeouts, so that they learn of their removal. The transport also tries the
 addresses from the startup settings, which are the only addresses known to a member with an empty log.
+
+If the settings give this member itself another address than its log, it has moved, or is a copy. It then uses
+only the addresses in the settings, until its cluster has recorded the move.
 """
 
 from __future__ import annotations
@@ -15,7 +18,9 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from oarlock.errors import UsageError
-from oarlock.raft import Member, NodeId, Raft
+from oarlock.host.addresses import parse_peer_url
+from oarlock.raft import Configuration, Member, NodeId, Raft
+from oarlock.raft.types import Change
 from oarlock.runtime.out_of_band import out_of_band_group
 from oarlock.runtime.ports import Transport
 from oarlock.runtime.replacement import is_lost_voter
@@ -26,18 +31,58 @@ _GRACE_TIMEOUTS = 2
 """Number of election timeouts for which a removed member stays connected."""
 
 
+def _given(member: Member, peers: Sequence[Member]) -> tuple[str, ...]:
+    """Return the URLs that the settings have for a member's name, which outlasts its ID."""
+    return next((peer.peer_urls for peer in peers if member.name and peer.name == member.name), ())
+
+
+def _canonical(url: str) -> str:
+    try:
+        return str(parse_peer_url(url))
+    except UsageError:
+        return url  # a custom transport has its own kind of URLs
+
+
+def has_moved(member: Member | None, peers: Sequence[Member]) -> bool:
+    """Return whether the settings have only other addresses for a member than the configuration."""
+    if member is None or not (given := _given(member, peers)):
+        return False
+    return {*map(_canonical, given)}.isdisjoint(map(_canonical, member.peer_urls))
+
+
+def urls_of(member: Member, peers: Sequence[Member], *, moved: bool) -> tuple[str, ...]:
+    """Return the URLs at which to dial a member. `moved` says whether the dialing member has moved."""
+    given = _given(member, peers)
+    by_id = (url for peer in peers if peer.id == member.id for url in peer.peer_urls)
+    return given if moved else tuple(dict.fromkeys((*member.peer_urls, *given, *by_id)))
+
+
+def move(configuration: Configuration, own: NodeId, peers: Sequence[Member]) -> Change:
+    """Return the change that records a member's move.
+
+    If the whole cluster has moved, no old address remains, because the original of a copy may run there.
+    """
+    listed = [member for member in configuration.members if _given(member, peers)]
+    is_majority = 2 * sum(member.id in configuration.voters for member in listed) > len(configuration.voters)
+    together = is_majority and all(has_moved(member, peers) for member in listed)
+    moving = [member for member in configuration.members if together or member.id == own]
+    return Change(update=tuple(replace(member, peer_urls=_given(member, peers)) for member in moving))
+
+
 class PeerAddresses:
     """Keeps the transport's list of members and their addresses up to date, for one Raft group.
 
     Args:
-        peers: the other members, with their addresses from the startup settings.
+        peers: the members, with their addresses from the startup settings.
     """
 
     def __init__(self, raft: Raft, transport: Transport, group: int, peers: Sequence[Member]) -> None:
         self._raft = raft
         self._transport = transport
         self._group = group
-        self._peers = {member.id: member for member in peers if member.id != raft.id}
+        self._peers = peers
+        self.moved = self._is_unrecorded()
+        """Whether this member was started at an address that its cluster has yet to record."""
         self._known: dict[NodeId, Member] = {}
         """The members in the transport's list."""
         self._initialized = False
@@ -51,8 +96,10 @@ class PeerAddresses:
         raft = self._raft
         members = {member.id: member for member in raft.committed_configuration.members}
         members.update((member.id, member) for member in raft.configuration.members)
-        if not members:
-            members = dict(self._peers)
+        if raft.id not in members and not raft.removed:
+            # A new member has no log, or replays configurations whose addresses may belong to others by now.
+            members = {peer.id: peer for peer in self._peers if peer.id not in (0, raft.id)} or members
+        self.moved = self.moved and self._is_unrecorded()
         for node_id in self._known:
             if node_id in members or node_id in self._leaving:
                 continue
@@ -76,12 +123,14 @@ class PeerAddresses:
         self._leaving.clear()
 
     def _with_given_urls(self, member: Member) -> Member:
-        """Add the addresses from the startup settings, unless the member is being replaced."""
-        given = self._peers.get(member.id)
-        if given is None or is_lost_voter(member):
+        if is_lost_voter(member) or (member.id == self._raft.id and not self.moved):
             return member
-        others = tuple(url for url in given.peer_urls if url not in member.peer_urls)
-        return replace(member, peer_urls=member.peer_urls + others)
+        return replace(member, peer_urls=urls_of(member, self._peers, moved=self.moved))
+
+    def _is_unrecorded(self) -> bool:
+        raft = self._raft
+        configurations = raft.configuration, raft.committed_configuration
+        return any(has_moved(each.member(raft.id), self._peers) for each in configurations)
 
     def _forget(self, node_id: NodeId) -> None:
         self._leaving.pop(node_id, None)

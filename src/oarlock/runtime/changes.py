@@ -23,6 +23,7 @@ from oarlock.errors import ChangeReason, ChangeRefused, NotLeader, RequestError,
 from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
 from oarlock.raft.types import NOBODY, Change, Member
+from oarlock.runtime.addresses import PeerAddresses, move
 from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.proposals import settle
 from oarlock.runtime.replacement import complete_replacement
@@ -292,6 +293,26 @@ class ChangeRequests:
             except RequestError as error:
                 _log.debug("this member's name and addresses are not published yet: %s", error)
                 await asyncio.sleep(delay)
+
+    async def record_move(self, addresses: PeerAddresses) -> None:
+        """Record this member's new address in the configuration, retrying indefinitely."""
+        raft = self.raft
+        delay = raft.config.election_timeout
+        _log.warning(
+            "this member has a new address. Until its cluster has recorded that, it dials only the addresses "
+            "in initial_cluster, which has to list all members, on all members"
+        )
+        while addresses.moved:
+            change = move(raft.configuration, raft.id, self.peers)
+            try:
+                await self.change(
+                    msgspec.structs.replace(change, expected_index=raft.configuration_index), 2 * delay
+                )
+            except Stopped:
+                return
+            except RequestError as error:
+                _log.debug("this member's move is not recorded yet: %s", error)
+            await asyncio.sleep(raft.config.heartbeat_interval)
 
     def _own_entry_applied(self) -> bool:
         """Return whether this member's entry in the configuration is committed and applied.

@@ -118,6 +118,7 @@ class Runtime:
         self._ready_loop: ReadyLoop | None = None
         self._changes: ChangeRequests
         self._addresses: PeerAddresses
+        self._moving: asyncio.Task[None] | None = None
         self._publishing: asyncio.Task[None] | None = None
         self._replacing: asyncio.Task[None] | None = None
         self._closed = False
@@ -180,6 +181,8 @@ class Runtime:
         ready_loop.schedule()
         # These tasks are independent, because publishing blocks for as long as another member has the name.
         self._replacing = self._loop.create_task(self._changes.replace_lost_voters())
+        if self._addresses.moved:
+            self._moving = self._loop.create_task(self._changes.record_move(self._addresses))
         if self._own is not None:
             self._publishing = self._loop.create_task(self._changes.publish(self._own))
 
@@ -308,7 +311,7 @@ class Runtime:
                 await self._admission.close()
             await self._ready_loop.close()
             self._addresses.close()
-            for task in (self._replacing, self._publishing):
+            for task in (self._replacing, self._moving, self._publishing):
                 if task is not None:
                     task.cancel()
                     await asyncio.wait([task])

@@ -230,11 +230,15 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     term: int
     index: int
     """The term and the index of the last entry that the member knows to be committed."""
+    parent: str = ""
+    """After a forced recovery, the ID of the cluster whose data it took."""
 
     @property
     def text(self) -> str:
         """Describe the origin of the log in a few words."""
         began = f"{self.origin} at {moment(self.began)}" if self.began else "begun before release 0.2"
+        if self.parent:
+            began = f"forced {began} from cluster {self.parent}"
         return (
             f"history {self.id or 'without an ID'} of cluster {self.cluster_id} ({began}, committed up to "
             f"index {self.index} in term {self.term})"
@@ -265,8 +269,9 @@ class HistoryConflict(msgspec.Struct, frozen=True, kw_only=True):
 
 HISTORY_CONFLICT_ADVICE = (
     "nothing was changed on either side. If volumes are missing, mount them and restart their members. "
-    "Otherwise, choose a side: stop each member of the other one, run `oarlock member replace --data-dir "
-    "DIR`, and start it again. Its data is then kept in quarantine"
+    "If one side is a copy or a leftover, stop it. Otherwise, choose a side: stop all members of the other "
+    "one, run `oarlock member replace --data-dir DIR` on each, and start them again. Add those that `oarlock "
+    "member list` lacks. Writes that only they have are then lost to clients, and kept in quarantine"
 )
 """What an operator should do about a peer whose log is incompatible with this member's log."""
 

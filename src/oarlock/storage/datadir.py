@@ -82,6 +82,8 @@ class Identity(msgspec.Struct, frozen=True):
     recovering: bool = False
     """Whether a forced recovery has started but is not yet recorded in the log
     (`oarlock.node.force_new_cluster`)."""
+    new_urls: tuple[str, ...] = ()
+    """The peer URLs that this recovery gives the member, if any."""
 
     @property
     def expected_checksum(self) -> int:

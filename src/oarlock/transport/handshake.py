@@ -47,6 +47,9 @@ class Handshaker:
         has_member_at: returns whether there is another member with one of these peer URLs.
 
     Attributes:
+        process: a random number that tells this process from others with the same member ID, or 0.
+        process_of: returns the number of the process to which this member is connected at a peer's address,
+            or 0.
         incarnation: this member's random data directory ID until bootstrap completes, and 0 afterwards.
         unlogged_renewals: whether this member renews leases without writing to the Raft log.
     """
@@ -61,22 +64,26 @@ class Handshaker:
         self.cluster_id = cluster_id
         self._node_id = node_id
         self._was_removed = was_removed
-        self._has_member_at = has_member_at
+        self.has_member_at = has_member_at
         self.guard = HandshakePolicy()
         self.incarnation = 0
+        self.process = 0
+        self.process_of: Callable[[NodeId], int] = lambda peer: 0
         self.unlogged_renewals = False
 
     def hello(self, to: NodeId, urls: tuple[str, ...] = ()) -> Hello:
         """Return the `Hello` to send to a peer."""
         versions = PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION
         return self.guard.introduce(
-            Hello(*versions, self.cluster_id, self._node_id, to, urls, self.incarnation)
+            Hello(*versions, self.cluster_id, self._node_id, to, urls, self.incarnation, process=self.process)
         )
 
     def answer(self, hello: Hello) -> HelloAccepted | HelloRejected:
         """Reply to a peer's `Hello`, choosing the newest protocol version that both sides support."""
         version = min(PROTOCOL_VERSION, hello.version_newest)
-        usual = self._rejection(hello) or HelloAccepted(version, unlogged_renewals=self.unlogged_renewals)
+        usual = self._rejection(hello) or HelloAccepted(
+            version, unlogged_renewals=self.unlogged_renewals, process=self.process
+        )
         return self.guard.answer(hello, usual)
 
     def _rejection(self, hello: Hello) -> HelloRejected | None:
@@ -89,7 +96,7 @@ class Handshaker:
             return HelloRejected(
                 f"member {hello.sender:x} was removed from the cluster",
                 RejectionCode.REMOVED,
-                replaced=self._has_member_at(hello.urls),
+                replaced=self.has_member_at(hello.urls),
             )
         if hello.to != self._node_id:
             # An empty initial member that dials a removed member has either lost its data or started late.
@@ -100,6 +107,13 @@ class Handshaker:
             )
         if hello.sender == self._node_id or hello.sender < 1:
             return HelloRejected(f"it claims to be member {hello.sender:x}, which is invalid")
+        if self.process_of(hello.sender) not in (0, hello.process):
+            return HelloRejected(
+                f"another process runs as member {hello.sender:x} at that member's address: is the caller a "
+                "copy? To use a copy, stop it and run `oarlock member recover --force --peer-urls URL` on "
+                "it. It then forms its own cluster, without later writes",
+                RejectionCode.RUNNING,
+            )
         return version_rejection(hello)
 
 

@@ -125,6 +125,12 @@ class Link:
         return self._connection is not None or self._connecting
 
     @property
+    def process(self) -> int:
+        """The number of the connected process, or 0: see `Hello.process`."""
+        connection = self._connection
+        return 0 if connection is None or connection.closing else connection.accepted.result().process
+
+    @property
     def status(self) -> PeerStatus:
         connection = self._connection
         return PeerStatus(

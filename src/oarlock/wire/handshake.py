@@ -64,7 +64,7 @@ class RejectionCode(enum.IntEnum):
     SUPERSEDED = 6
     """A forced recovery (`--force-new-cluster`) created a new cluster that excludes the connecting member."""
     RUNNING = 7
-    """The connecting server claims a peer URL that belongs to another running member."""
+    """The connecting server claims a peer URL or an ID that belongs to another running member."""
     HISTORY = 8
     """The logs of the two members have different origins, or contain different committed entries."""
 
@@ -101,7 +101,7 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     origin: int = Origin.UPGRADE
     """An `Origin`, or a value that a later version defines."""
     began: int = 0
-    """When this cluster's log was started, as Unix time, for display only; 0 if unknown."""
+    """When this cluster's log was started, as Unix time; 0 if unknown."""
     incarnations: tuple[tuple[int, int], ...] = ()
     """The initial members and the random IDs of their data directories, sorted.
 
@@ -134,6 +134,10 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     history: History | None = None
     has_leader: bool = False
     """Whether the sender knows a leader, which proves that its cluster has a quorum."""
+    learner: bool = False
+    """Whether the sender neither votes nor leads, so that it does not speak for its cluster."""
+    process: int = 0
+    """A random number that tells the sender from a running copy of it; 0 if it is not known."""
 
 
 class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):
@@ -160,6 +164,8 @@ class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kin
     seen_vote: bool = False
     """Whether the connecting member has voted in `seen_term`."""
     history: History | None = None
+    process: int = 0
+    """See `Hello.process`."""
 
 
 class HelloRejected(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=3):
@@ -176,7 +182,7 @@ class HelloRejected(msgspec.Struct, frozen=True, array_like=True, tag_field="kin
     """Whether the connecting member's ID was removed, and its address now belongs to another ID.
 
     If this flag is set, the server has already rejoined under a new ID, and was then restarted from a stale
-    data directory.
+    data directory. With the code SUPERSEDED, an operator has added the address to the new cluster.
     """
     seen_entry_term: int = 0
     seen_vote: bool = False

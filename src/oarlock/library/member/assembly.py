@@ -21,7 +21,7 @@ from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
-from oarlock.raft import Config
+from oarlock.raft import Config, Member
 from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.storage import DataDir
@@ -84,7 +84,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             data_dir=self.data_dir,
             bootstrap=origin.bootstrap,
             join=origin.join,
-            peers=origin.members,
+            peers=origin.members or (Member(0, origin.name, (origin.peer_url,)),),
             config=msgspec.structs.replace(self.config, keep_uncovered=machine.adapter.is_derived),
             own=self.own,
             policy=self.policy,

@@ -253,7 +253,7 @@ class StoreCheck:
             _log.error(
                 "the members' data differs (%s), and no majority agrees (hashes: %s). The cluster "
                 "rejects writes until the CORRUPT alarm is disarmed. Remove the member whose data is "
-                "corrupt, and add it again",
+                "corrupt, and add it again, which loses whatever only it has",
                 *(request.part, hashes),
             )
             await set_alarm(self._replica, NOBODY, True, self._timeout)

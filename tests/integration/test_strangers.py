@@ -1,0 +1,436 @@
+"""Copies, rehearsals, moves and mistaken recoveries beside a cluster, which has to keep all its keys."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from oarlock.client import Client
+from oarlock.raft.membership import REMOVED_MAX
+from oarlock.server.processes import MemberProcess
+from tests.integration.accidents import (
+    Cluster,
+    Replicas,
+    Servers,
+    copy_data,
+    data_of,
+    doctor,
+    listing,
+    oarlock,
+    persist,
+    put_back,
+    set_flags,
+    shows,
+    take_data,
+)
+from tests.integration.test_accidents import back_up, fill
+from tests.integration.traffic import leader_of, status_of
+from tests.older_release import BUILDS_OF_0_1, environment_of
+from tests.polling import PATIENCE, comes_true
+from tests.unused import unused_url
+
+pytestmark = pytest.mark.processes
+both_kinds = pytest.mark.parametrize("kind", [Servers, Replicas])
+Make = Callable[..., Cluster]
+
+
+@pytest.fixture
+def make(tmp_path: Path) -> Iterator[Make]:
+    """Creates clusters with the same names, but their own directories and ports, and does not start them."""
+    with ExitStack() as stack:
+
+        def make(kind: type[Cluster] = Servers, size: int = 3, *flags: str) -> Cluster:
+            cluster = kind(tmp_path / str(len(list(tmp_path.iterdir()))), size, flags)
+            stack.callback(cluster.close)
+            return cluster
+
+        yield make
+
+
+async def started(cluster: Cluster) -> tuple[Cluster, set[str]]:
+    cluster.start()
+    return cluster, await fill(cluster)
+
+
+async def grow(cluster: Cluster, keys: set[str], count: int = 1) -> None:
+    for _ in range(count):
+        new = cluster.new_member()
+        await persist(partial(cluster.add, cluster.members[0], new))
+        new.start()
+        await cluster.serves(keys)
+
+
+async def logs(member: MemberProcess, text: str) -> None:
+    async def claims() -> None:
+        assert text in member.log_file.read_text(), member.log_tail()
+
+    await comes_true(claims)
+
+
+async def ids_of(*members: MemberProcess) -> list[str]:
+    return [(await status_of(member))["id"] for member in members]
+
+
+async def recover(member: MemberProcess, *options: str) -> None:
+    member.kill()
+    await oarlock("member", "recover", "--force", "--data-dir", data_of(member), *options)
+
+
+async def replace(member: MemberProcess) -> None:
+    member.kill()
+    await oarlock("member", "replace", "--data-dir", data_of(member))
+    member.start()
+
+
+def wipe(member: MemberProcess) -> None:
+    member.kill()
+    shutil.rmtree(data_of(member))
+
+
+def give_new_address(member: MemberProcess) -> None:
+    member.peer_url = url = unused_url()
+    set_flags(member, listen_peer_urls=url, initial_advertise_peer_urls=url)
+
+
+# ── a member starts empty, with flags that do not match its cluster ──────────────────────────────────────
+
+
+async def test_a_founder_that_starts_empty_at_a_new_address_returns(make: Make) -> None:
+    cluster, keys = await started(make(Servers, 1))
+    await grow(cluster, keys, 2)
+    founder, second, _ = cluster.members
+    (old,) = await ids_of(founder)
+    wipe(founder)
+    give_new_address(founder)
+    set_flags(founder, initial_cluster=None)
+    update = ("member", "update", old, "--peer-urls", founder.peer_url, "--endpoints", second.endpoint)
+    await persist(partial(oarlock, *update))
+    founder.start()
+    await cluster.serves(keys)
+
+
+@pytest.mark.parametrize("how", ["with a new token", "by 0.1"])
+async def test_wiped_members_return_to_a_restored_cluster(
+    make: Make, how: str, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        settings = environment_of(BUILDS_OF_0_1[1], tmp_path_factory) if how == "by 0.1" else {}
+        for name, value in settings.items():
+            patch.setenv(name, value)
+        source, keys = await started(make(Servers, 1))
+        backup, cluster = await back_up(source, source.members[0]), make()
+        source.kill()
+        for member in cluster.members:
+            await oarlock(
+                *("snapshot", "restore", backup, "--name", member.name, "--data-dir", data_of(member)),
+                *(
+                    "--initial-cluster",
+                    listing(*cluster.members),
+                    "--initial-advertise-peer-urls",
+                    member.peer_url,
+                ),
+                *(() if settings else ("--initial-cluster-token", "new")),
+            )
+            assert (data_of(member) / "HISTORY").exists() != bool(settings)
+    cluster.start()
+    await cluster.serves(keys)
+    founder, listed, _ = cluster.members
+    set_flags(founder, initial_cluster=None)
+    for member in (founder, listed) if how == "with a new token" else (listed, founder):
+        wipe(member)
+        member.start()
+        await cluster.serves(keys)
+
+
+@both_kinds
+async def test_a_wiped_member_returns_if_its_flags_list_the_grown_cluster(make: Make, kind) -> None:
+    cluster, keys = await started(make(kind, 1))
+    await grow(cluster, keys, 2)
+    last = cluster.members[-1]
+    wipe(last)
+    set_flags(last, join=None, initial_cluster=listing(*cluster.members))
+    last.start()
+    await cluster.serves(keys)
+
+
+async def test_a_new_member_joins_although_it_was_first_started_without_existing(make: Make) -> None:
+    cluster, keys = await started(make(Servers, 1))
+    first, new = cluster.members[0], cluster.new_member()
+    await persist(partial(cluster.add, first, new))
+    first.kill()
+    set_flags(new, join=None, initial_cluster=listing(first, new))
+    new.start()
+    await shows(new, lambda status: status["state"] == "bootstrapping")
+    new.kill()
+    set_flags(new, initial_cluster_state="existing")
+    cluster.start()
+    await cluster.serves(keys)
+
+
+# ── a forced recovery beside a majority ──────────────────────────────────────────────────────────────────
+
+
+@both_kinds
+async def test_a_majority_serves_beside_a_mistaken_recovery_and_takes_its_member_back(
+    make: Make, kind
+) -> None:
+    cluster, keys = await started(make(kind))
+    *majority, mistaken = cluster.members
+    ids = await ids_of(*majority)
+    await recover(mistaken)
+    keys |= await cluster.write(majority[0], "later")
+    await cluster.serves(keys, majority)
+    mistaken.start()
+    for member in majority:
+        await persist(partial(cluster.add, mistaken, member))
+        member.kill()
+    for member in majority:
+        member.start()
+        await shows(member, lambda status: status["conflicts"] and status["state"] == "serving")
+    await cluster.serves(keys, majority)
+
+    for side in (majority[0], mistaken):
+        diagnosis = await doctor(side)
+        assert "forced recovery at" in diagnosis
+        assert "oarlock member replace" in diagnosis
+        assert "lost to clients" in diagnosis
+    await replace(mistaken)
+    await cluster.serves(keys)
+    assert await ids_of(*majority) == ids
+
+
+async def test_a_returned_majority_is_given_up_only_by_an_order(make: Make) -> None:
+    cluster, keys = await started(make())
+    *returned, survivor = cluster.members
+    cluster.kill()
+    await recover(survivor)
+    cluster.start()
+    await cluster.write(returned[0], "given up")
+    keys |= await cluster.write(survivor, "later")
+    for member in returned:
+        member.kill()
+    for member in returned:
+        await replace(member)
+        await logs(member, "add it first")
+        await persist(partial(cluster.add, survivor, member))
+        await cluster.serves(keys, [member])
+        assert (await status_of(member))["quarantined"]
+
+
+async def test_a_new_member_keeps_its_id_while_its_leader_cannot_reach_it(make: Make) -> None:
+    cluster, _ = await started(make())
+    first, _, mistaken = cluster.members
+    await recover(mistaken)
+    mistaken.start()
+    new = cluster.new_member()
+    await persist(partial(cluster.add, first, new))
+    set_flags(new, listen_peer_urls=unused_url())
+    new.start()
+    own = (await shows(new, lambda status: status["id"]))["id"]
+
+    def has_waited(status: dict) -> bool:
+        """Release 0.2 asked for the next ID after eleven seconds."""
+        return any(
+            peer["id"] == own and peer["progress"]["heard_age"] > 14
+            for peer in status["peers"]
+            if peer["progress"]
+        )
+
+    await shows(await leader_of(cluster.members[:2]), has_waited)
+    status = await status_of(new)
+    assert (status["id"], status["state"]) == (own, "serving")
+
+
+# ── copies ───────────────────────────────────────────────────────────────────────────────────────────────
+
+
+async def copy_of(cluster: Cluster, keys: set[str], target: Cluster) -> MemberProcess:
+    """Give the first member of `target` the data of the cluster's first member, which then runs again."""
+    original, copy = cluster.members[0], target.members[0]
+    put_back(copy, copy_data(original, "copy"))
+    original.start()
+    await cluster.serves(keys)
+    return copy
+
+
+@pytest.mark.parametrize(("size", "recovered"), [(3, True), (1, True), (1, False)])
+async def test_a_rehearsal_that_keeps_the_address_of_production_does_not_stop_it(
+    make: Make, size: int, recovered: bool
+) -> None:
+    cluster, keys = await started(make(Servers, size))
+    ids, drill = await ids_of(*cluster.members), make(Servers, 1)
+    copy = await copy_of(cluster, keys, drill)
+    if recovered:
+        await recover(copy)
+    copy.start()
+    learner = drill.new_member()
+    await persist(partial(drill.add, copy, learner))
+    cluster.kill()
+    learner.start()
+    cluster.members[0].start()  # without a leader, unless it is alone
+    await logs(learner, f"{cluster.members[0].peer_url} rejected the connection")
+    for member in cluster.members[1:]:
+        member.start()
+    await cluster.serves(keys | await cluster.write(cluster.members[0], "later"))
+    assert await ids_of(*cluster.members) == ids
+
+
+@both_kinds
+async def test_a_rehearsal_as_in_the_guide_never_contacts_production(make: Make, kind) -> None:
+    cluster, keys = await started(make(kind, 1))
+    drill = make(kind, 1)
+    copy = await copy_of(cluster, keys, drill)
+    await recover(copy, "--peer-urls", copy.peer_url)
+    copy.start()
+    await grow(drill, keys | await drill.write(copy, "drill"))
+    await cluster.serves(keys)
+    assert "rejected" not in cluster.members[0].log_file.read_text()
+
+    production = drill.new_member()
+    production.peer_url = cluster.members[0].peer_url  # pasted from the runbook
+    await persist(partial(drill.add, copy, production))
+    await shows(cluster.members[0], lambda status: status["conflicts"])
+    await logs(copy, f"{production.peer_url} rejected the connection")
+    await cluster.serves(keys)
+
+
+@pytest.mark.parametrize("stranger", ["copy", "other cluster"])
+async def test_a_stranger_with_the_id_of_a_member_does_not_cut_its_connection(
+    make: Make, stranger: str
+) -> None:
+    cluster, keys = await started(make(Replicas, 2))
+    first, second = cluster.members
+    staging = make(Replicas, 2)
+    twin = await copy_of(cluster, keys, staging) if stranger == "copy" else staging.members[0]
+    set_flags(twin, initial_cluster=listing(twin, second))
+    losses = first.log_file.read_text().count("connection lost")
+    twin.start()
+    await logs(twin, f"{second.peer_url} rejected the connection")
+    await cluster.serves(keys | await cluster.write(first, "later"))
+    assert first.log_file.read_text().count("connection lost") == losses
+
+
+async def test_a_clone_dials_only_the_addresses_that_it_was_given(make: Make) -> None:
+    cluster, keys = await started(make(Replicas))
+    ids, staging = await ids_of(*cluster.members), make(Replicas, 2)
+    cluster.kill()
+    for original, clone in zip(cluster.members, staging.members, strict=False):
+        put_back(clone, copy_data(original, "copy"))
+    cluster.members[2].start()
+    for round_ in ("before the move is recorded", "after"):
+        staging.kill()
+        staging.start()
+        await staging.write(staging.members[0], round_)
+        await shows(staging.members[1], lambda status: cluster.members[2].peer_url not in str(status))
+    for member in cluster.members[:2]:
+        member.start()
+    await cluster.serves(keys)
+    assert await ids_of(*cluster.members) == ids
+    assert not any("rejected" in member.log_file.read_text() for member in cluster.members)
+
+
+# ── moves, and long absences ─────────────────────────────────────────────────────────────────────────────
+
+
+async def test_a_cluster_of_replicas_records_its_moves(make: Make) -> None:
+    cluster, keys = await started(make(Replicas))
+
+    async def move(*members: MemberProcess) -> None:
+        cluster.kill()
+        for member in members:
+            give_new_address(member)
+        for member in cluster.members:
+            set_flags(member, join=None, initial_cluster=listing(*cluster.members))
+        cluster.start()
+        for member in cluster.members:
+            await shows(
+                member, lambda status: all(each.peer_url in str(status["configuration"]) for each in members)
+            )
+
+    await move(*cluster.members)
+    wipe(cluster.members[2])
+    cluster.members[2].start()
+    await cluster.serves(keys)
+    await grow(cluster, keys)
+    await move(*cluster.members[2:])  # the IDs of these two do not follow from their names
+    await cluster.serves(keys)
+
+
+async def test_doctor_advises_a_member_whose_removal_is_forgotten(make: Make) -> None:
+    cluster, keys = await started(make())
+    first, _, absent = cluster.members
+    old = take_data(absent, "old")
+    absent.start()
+    await cluster.serves(keys)
+    url = unused_url()
+    async with Client(first.endpoint, timeout=PATIENCE) as client:
+        for _ in range(REMOVED_MAX):
+            await client.member_remove((await client.member_add([url])).member.id)
+    put_back(absent, old)
+    cluster.kill()  # or the others would remember what it has acknowledged
+    cluster.start()
+
+    async def advises() -> None:
+        assert "oarlock member replace" in await doctor(absent)
+
+    await absent.wait_ready(page="/livez")
+    await comes_true(advises)
+    await replace(absent)
+    await cluster.serves(keys)
+
+
+# ── other advice, followed to its end ────────────────────────────────────────────────────────────────────
+
+
+async def test_a_founder_of_two_does_not_serve_an_empty_store_and_its_peer_can_continue(make: Make) -> None:
+    cluster, keys = await started(make(Servers, 1))
+    await grow(cluster, keys)
+    founder, other = cluster.members
+    wipe(founder)
+    await shows(other, lambda status: not status["leader"])
+    founder.start()
+    await shows(founder, lambda status: status["state"] == "suspect")
+    assert "oarlock member recover" in await doctor(other)
+    await recover(other)
+    other.start()
+    await persist(partial(cluster.add, other, founder))
+    await cluster.serves(keys)
+
+
+async def test_members_are_removed_and_added_again_as_their_messages_advise(make: Make) -> None:
+    cluster, keys = await started(make(Servers, 2, "--auto-replace=false"))
+    await grow(cluster, keys)
+    first, _, last = cluster.members
+    await shows(first, lambda status: "m3" in [each["name"] for each in status["configuration"]["members"]])
+    for has_data in (False, True):
+        (old,) = await ids_of(last)
+        if not has_data:
+            wipe(last)
+            last.start()
+            await logs(last, "remove it with `oarlock member remove`, then add it again")
+        await persist(partial(oarlock, "member", "remove", old, "--endpoints", first.endpoint))
+        await asyncio.to_thread(last.wait, PATIENCE)
+        if has_data:
+            await logs(last, "To rejoin the cluster, delete the data")
+            wipe(last)
+        await persist(partial(cluster.add, first, last))
+        last.start()
+        await cluster.serves(keys)
+
+
+async def test_a_member_with_the_log_of_another_cluster_is_replaced_as_it_advises(make: Make) -> None:
+    (cluster, keys), (other, _) = await asyncio.gather(started(make()), started(make(Servers, 1)))
+    victim = cluster.members[2]
+    victim.kill()
+    shutil.rmtree(data_of(victim) / "wal")
+    (take_data(other.members[0], "taken") / "wal").rename(data_of(victim) / "wal")
+    victim.start()
+    await logs(victim, "To replace this member instead, stop it, run `oarlock member replace")
+    await replace(victim)
+    await cluster.serves(keys)
