@@ -45,9 +45,7 @@ class Trio:
             code = re.sub(rf"10\.0\.0\.{host}:\d+", f"{HOST}:{ports.take()}", code)
         # On a busy machine, everything may take longer than usual.
         code = code.replace("initial_cluster=HOSTS", f"initial_cluster=HOSTS, request_timeout={PATIENCE}")
-        code = code.replace("autoUnlockTime=60", "autoUnlockTime=3600").replace(
-            "name, 60.0)", "name, 3600.0)"
-        )
+        code = code.replace("autoUnlockTime=60", "autoUnlockTime=3600").replace("ttl=60", "ttl=3600")
         self._directory = directory
         self._processes: dict[str, subprocess.Popen[str]] = {}
         (directory / "program.py").write_text(code)

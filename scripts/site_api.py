@@ -15,6 +15,11 @@ import griffe
 
 ROOT = Path(__file__).resolve().parent.parent
 INDEX = ROOT / "docs/reference/public-api.md"
+COMPATIBILITY_ONLY = re.compile(
+    r"oarlock\.machine\.(MachineAdapter|OUTSTANDING_MAX|Refused|check_method|encode_\w+|name_of_part|\w+_query)"
+    r"|oarlock\.transport\.(Founding|ask_to_join|invitation_for)"
+)
+"""Internals that earlier releases exported. They keep working, but the reference omits them."""
 
 
 def public_modules() -> list[str]:
@@ -32,6 +37,7 @@ def pages() -> dict[str, str]:
         exported = getattr(import_module(name), "__all__", None) or [
             member.name for member in module.members.values() if not member.is_alias and member.is_public
         ]
+        exported = [member for member in exported if not COMPATIBILITY_ONLY.fullmatch(f"{name}.{member}")]
         overview = f"::: {name}\n    options: {{members: false, heading_level: 1}}\n"
         entries = [f"::: {name}.{member}\n" for member in sorted(exported, key=str.lower)]
         result[name] = "\n".join([f"---\ntitle: {name}\n---\n", overview, *entries])

@@ -226,8 +226,8 @@ def test_the_example_of_checking_a_history_works(tmp_path: Path) -> None:
     assert done.stdout
 
 
-async def test_the_job_in_the_guide_to_the_leader_continues_after_an_outage(tmp_path: Path) -> None:
-    _, program = blocks(ROOT / "docs/guide/leader.md", "python")
+async def test_the_job_in_the_guide_to_elections_continues_after_an_outage(tmp_path: Path) -> None:
+    _, program = blocks(ROOT / "docs/guide/leases-and-locks.md", "python")
 
     async def next_token(after: int = 0) -> int:
         while line := await running.stdout.readline():
@@ -268,19 +268,13 @@ def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> 
 
 
 def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
-    alone, shop, locks, visitors = blocks(ROOT / "docs/guide/batteries.md", "python")
+    shop, visitors = blocks(ROOT / "docs/guide/batteries.md", "python")
     with contextlib.closing(PortReservation()) as ports:
-        for program, expected in (
-            (alone, "5\nTrue\n{'oar': 4}\n"),
-            (shop, "1\ndeliver oar\n"),
-            (locks, "token 1\nTrue\n"),
-        ):
-            code = program.replace("127.0.0.1:7001", f"{HOST}:{ports.take()}")
-            assert code != program
-            command = [sys.executable, "-c", code]
-            done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=100)
-            assert (done.returncode, done.stderr) == (0, "")
-            assert done.stdout == expected
+        code = shop.replace("127.0.0.1:7001", f"{HOST}:{ports.take()}")
+        assert code != shop
+        command = [sys.executable, "-c", code]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=100)
+        assert (done.returncode, done.stderr, done.stdout) == (0, "", "1\ndeliver oar\n")
     names: dict[str, Any] = {}
     exec(visitors, names)
     entrance, seen = names["Visitors"](), []
@@ -291,16 +285,14 @@ def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
 
 
 async def test_the_programs_in_the_guide_without_asyncio_work(tmp_path: Path) -> None:
-    client, locks, watches, replica, leader = blocks(ROOT / "docs/guide/sync.md", "python")
+    client = blocks(ROOT / "docs/guide/python-client.md", "python")[-2]
+    [replica] = blocks(ROOT / "docs/guide/sync.md", "python")
     with contextlib.closing(PortReservation()) as ports:
         peer = f"{HOST}:{ports.take()}"
         async with SingleMember(tmp_path) as member:
             for program, expected in (
-                (client, r"Valparaíso\n2 keys\n"),
-                (locks, r"bill with fencing token (\d+)\nreport with fencing token \1\n"),
-                (watches, r"PUT config/color red\nPUT config/size 12\nNone\n"),
-                (replica, r"5\n"),
-                (leader, r"bill with \D+(\d+)\nreport with \D+\1\n2 jobs\nfrozenset\({.set.}\)\n"),
+                (client, r"red\nNone\n"),
+                (replica, r"5\nfrozenset\({.set.}\)\n"),
             ):
                 code = program.replace("127.0.0.1:2379", member.endpoint).replace("127.0.0.1:7001", peer)
                 assert code != program

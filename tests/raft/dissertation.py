@@ -730,9 +730,9 @@ CHAPTER_6 = (
     Rule(
         "6.4.1",
         "a client sends the last index it saw, so that its reads never go backwards",
-        not_done="Reads are linearizable unless the client asks for a serializable one. Each answer "
-        "contains its revision, so a client can recognize an answer that is older than a previous "
-        "one.",
+        "library.remote.link.Seen",
+        ("remote/test_shortcuts.py::test_a_cached_read_includes_own_writes_and_ends_at_its_bound",),
+        not_done="Only the library's clients do. In the etcd API, the revision reveals an older answer.",
     ),
 )
 

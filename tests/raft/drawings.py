@@ -66,12 +66,6 @@ PROGRESS_REASONS = {
 }
 
 
-def role_table() -> str:
-    return table(
-        ("from", "to"), ((start.value, ", ".join(end.value for end in ends)) for start, ends in ROLES.items())
-    )
-
-
 def _diagram(start: str, edges: Iterable[tuple[str, str, str]]) -> str:
     names = (f"{one.replace('-', '_')} --> {other.replace('-', '_')}: {why}" for one, other, why in edges)
     return mermaid("stateDiagram-v2", [f"[*] --> {start}", *names])
@@ -219,7 +213,6 @@ def rules(chapter: Sequence[Rule]) -> str:
 
 
 DRAWINGS: dict[str, Callable[[], str]] = {
-    "role-table": role_table,
     "role-diagram": role_diagram,
     "progress-diagram": progress_diagram,
     "change-table": change_table,

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import re
 import subprocess
 import sys
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -21,14 +19,10 @@ from tests.test_docs import ROOT, blocks
 URL = "http://127.0.0.1:7101"
 
 
-def programs(page: str, url: str) -> list[str]:
-    """Return a page's programs with another URL, and with timeouts for a busy machine."""
+def programs(page: str) -> list[str]:
+    """Return a page's programs, with timeouts for a busy machine."""
     found = blocks(ROOT / f"docs/guide/{page}.md", "python")
-    found = [
-        re.sub(rf'connect\(Shop, "{URL}"[^)]*\)', f'connect(Shop, "{URL}", request_timeout=60)', each)
-        for each in found
-    ]
-    return [each.replace(URL, url) for each in found]
+    return [each.replace("connect()", "connect(request_timeout=60)") for each in found]
 
 
 def save(directory: Path, codes: list[str]) -> None:
@@ -38,16 +32,6 @@ def save(directory: Path, codes: list[str]) -> None:
             path.write_text(code)
 
 
-@pytest.fixture
-async def shop(members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Any]:
-    """A member that runs the guides' class."""
-    save(tmp_path, programs("remote", URL))
-    monkeypatch.syspath_prepend(tmp_path)
-    sys.modules.pop("shop", None)  # another test's module of this name
-    yield await members.start(kind=importlib.import_module("shop").Shop)
-    del sys.modules["shop"]
-
-
 async def output_of(code: str) -> str:
     lines = []
     names = {"print": lambda *values, sep=" ": lines.append(sep.join(map(str, values)))}
@@ -55,45 +39,51 @@ async def output_of(code: str) -> str:
     return "|".join(lines)
 
 
-async def test_the_recipes(shop: Any, members: Members) -> None:
-    assert [await output_of(each) for each in programs("recipes", members.urls["a"])] == [
+async def test_the_recipes(oarlock_member: Any) -> None:
+    assert [await output_of(each) for each in programs("recipes")] == [
         "writing the report with token 1",
+        "1",
         "exported ann\nexported bob\nexported cid",
         "copy|verify|switch|migrated",
-        "sold out: True|sold out: False",
-        "the key has expired",
+        "left: 0|left: 10",
+        "None",
         "3 3 3",
     ]
 
 
-async def test_the_work_queue(shop: Any, members: Members) -> None:
-    producer, worker, operator = programs("work-queue", members.urls["a"])
+async def test_the_work_queue(oarlock_member: Any) -> None:
+    producer, worker, operator = programs("work-queue")
     await output_of(producer.replace("delay=0.2", "delay=0.001"))
     worker = worker.replace("retry_delay=0.1, timeout=2", "retry_delay=0, timeout=0")
     assert sorted((await output_of(worker)).split("|")) == ["delivered oar", "delivered sail"]
     assert await output_of(operator) == "['anvil']|1"
 
 
-async def test_the_programs_for_users_of_kazoo_and_redis(shop: Any, members: Members) -> None:
-    theirs, ours, fenced = programs("from-kazoo", members.urls["a"])
-    assert (await output_of(ours), await output_of(fenced)) == ("locked|oar", "1")
+async def test_the_programs_for_users_of_kazoo_and_redis(oarlock_member: Any) -> None:
+    theirs, ours = programs("from-kazoo")
+    assert await output_of(ours) == "locked|oar"
     assert len(list(filter(None, ours.splitlines()))) <= len(list(filter(None, theirs.splitlines())))
 
 
 @pytest.mark.processes
 async def test_the_member_the_client_and_the_command_line(members: Members, tmp_path: Path) -> None:
-    url = f"http://{HOST}:{members.ports.take()}"
-    codes = [each.replace(":7001", f":{members.ports.take()}") for each in programs("remote", url)]
-    save(tmp_path, codes)
-    member = await asyncio.create_subprocess_exec(sys.executable, "member.py", cwd=tmp_path)
+    assert await asyncio.to_thread(run, ["replica", "init", str(tmp_path), f"a={HOST}"]) == 0
+    ports = {port: str(members.ports.take()) for port in ("7001", "7101", "7201")}
+    for path in (tmp_path / "a.toml", config := tmp_path / "client.toml"):
+        path.write_text(re.sub(r"(?<=[: ])7[012]01\b", lambda port: ports[port[0]], path.read_text()))
+    shop, program, _ = programs("remote")
+    save(tmp_path, [shop])
+    serve = ["-m", "oarlock", "replica", "serve", "--config", "a.toml", "shop:Shop"]
+    member = await asyncio.create_subprocess_exec(sys.executable, *serve, cwd=tmp_path)
     try:
+        program = program.replace(f'"{URL}"', '"client.toml", request_timeout=60')
         client = await asyncio.create_subprocess_exec(
-            sys.executable, "-c", codes[2], cwd=tmp_path, stdout=subprocess.PIPE
+            sys.executable, "-c", program, cwd=tmp_path, stdout=subprocess.PIPE
         )
         assert (await client.communicate())[0] == b"1\nFalse\n"
         [script] = blocks(ROOT / "docs/guide/remote.md", "sh")
         for line in script.splitlines()[1:]:
-            arguments = [*line.partition("#")[0].split()[1:], "--endpoints", url, "--timeout", "60"]
+            arguments = [*line.partition("#")[0].split()[1:], "--config", str(config), "--timeout", "60"]
             assert await asyncio.to_thread(run, arguments) == 0
     finally:
         member.kill()
@@ -122,8 +112,8 @@ print(Client().get("/").content, [Client().get("/").status_code for _ in range(2
 
 
 @pytest.mark.processes
-async def test_django(shop: Any, members: Members, tmp_path: Path) -> None:
-    codes = programs("django", members.urls["a"])
+async def test_django(oarlock_member: Any, tmp_path: Path) -> None:
+    codes = programs("django")
     save(
         tmp_path,
         [
