@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import gc
 import os
+import signal
 import subprocess
 import sys
+import threading
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -17,6 +21,7 @@ from celery.schedules import crontab
 
 from oarlock import OutcomeUnknown
 from oarlock.celery import Scheduler
+from oarlock.sync import connect
 from tests.polling import PATIENCE, insist
 
 pytestmark = pytest.mark.slow
@@ -107,7 +112,29 @@ def test_a_run_is_sent_once_although_the_response_to_its_claim_is_lost(app: App,
 
         scheduler._stored.replace = lose
         app.run(scheduler, 10)
-        assert [time.hour for time, *_ in app.sent] == [7, 12]
+        assert [at.hour for at, *_ in app.sent] == [7, 12]
+
+
+def test_a_standby_that_is_stopped_by_a_signal_delays_nobody(app: App, caplog: Any) -> None:
+    def stop(*_: object) -> None:  # as in `celery beat`, which closes the scheduler again on its way out
+        standby.close()
+        raise SystemExit
+
+    with (
+        closing(Scheduler(app)) as active,
+        closing(Scheduler(app, max_interval=5)) as standby,
+        ExitStack() as stack,
+    ):
+        active.tick()
+        stack.callback(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, stop))
+        with suppress(SystemExit):
+            threading.Timer(0.3, signal.pthread_kill, [threading.get_ident(), signal.SIGUSR1]).start()
+            while True:
+                time.sleep(standby.tick())
+    gc.collect()
+    assert "never retrieved" not in caplog.text
+    with connect() as cluster, cluster.lock("celery-beat/shop", timeout=PATIENCE) as lock:
+        assert lock.token
 
 
 def test_a_task_that_returns_to_the_schedule_starts_afresh(app: App) -> None:

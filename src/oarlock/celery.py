@@ -22,8 +22,6 @@ __all__ = ["Scheduler"]
 
 _log = logging.getLogger(__name__)
 _TTL_SECONDS = 10.0
-_WAIT_SECONDS = 5.0
-"""How long one tick waits for the lock. Celery checks between ticks whether it should stop."""
 _RETRY_SECONDS = 1.0
 
 
@@ -53,6 +51,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._unsent: tuple[Any, _Run] | None = None
         """The due entry and its claim, until the outcome of the claim is known."""
         self._state = ""
+        self._ticking = False
         super().__init__(app, *args, **kwargs)
 
     @property
@@ -66,19 +65,22 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self.install_default_entries(self.schedule)
 
     def tick(self, *args: Any, **kwargs: Any) -> float:
-        """Send a due task, or wait for the lock. Return the seconds until the next call."""
+        """Send a due task, or try to get the lock. Return the seconds until the next call."""
         try:
+            self._ticking = True
             self._send()
             (self._lock or self._take_over()).check()
             self._report(logging.INFO, "is active")
             return float(super().tick(*args, **kwargs) or 0)
         except LockHeld:
             self._report(logging.INFO, "stands by, because another scheduler is active")
-            return 0
+            return _RETRY_SECONDS
         except (LockLost, RequestError) as error:
             self._report(logging.WARNING, f"sends no tasks for now: {error}")
             self._release()
             return _RETRY_SECONDS
+        finally:
+            self._ticking = False
 
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
         """Claim a due run, and send its task."""
@@ -87,6 +89,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
 
     def close(self) -> None:
         """Release the lock, so that another scheduler takes over immediately."""
+        if self._ticking:
+            return  # in Celery's signal handler, which ends the tick; Celery then calls this method again
         with suppress(LockLost, RequestError):
             self._send()  # a signal may have interrupted a claim
         self._release()
@@ -95,7 +99,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
 
     def _take_over(self) -> ReplicaLock:
         """Acquire the lock, and continue the stored schedule."""
-        lock = self._cluster.lock(self._name, ttl=self._ttl, timeout=min(self.max_interval, _WAIT_SECONDS))
+        # A standby does not queue: if it were stopped, its place would delay the others for a whole TTL.
+        lock = self._cluster.lock(self._name, ttl=self._ttl, timeout=0)
         self._lock = self._holding.enter_context(lock)
         self._owner = lock.owner
         runs = self._runs = self._stored.copy()
