@@ -1,6 +1,6 @@
 """Kill all members of a cluster at once, and count the acknowledged commands that were lost.
 
-The benchmark runs the PySyncObj and Oarlock programs from docs/guide/from-pysyncobj.md. Each program runs as
+The benchmark runs both libraries' programs from docs/guide/library/from-pysyncobj.md. Each program runs as
 three processes under load, which are killed with SIGKILL and then restarted::
 
     .venv/bin/pip install pysyncobj
@@ -21,7 +21,7 @@ from pathlib import Path
 
 from oarlock.server.processes import HOST, PortReservation
 
-PAGE = Path(__file__).resolve().parent.parent / "docs/guide/from-pysyncobj.md"
+PAGE = Path(__file__).resolve().parent.parent / "docs/guide/library/from-pysyncobj.md"
 LIBRARIES = ("pysyncobj", "oarlock")
 LINES = {"votes": "ann 1", "prices": "{member}{number} 1", "locks": "{member}{number}"}
 """The input lines for each program."""

@@ -1,7 +1,7 @@
 """Test a bank's state machine under faults: run it with `pytest examples/test_bank_storm.py`.
 
 Oarlock provides the `storm` fixture. Each seed simulates a cluster that replicates the bank while members
-crash, lose power and lose their connections. See docs/guide/test-your-state-machine.md.
+crash, lose power and lose their connections. See docs/guide/library/test-your-state-machine.md.
 """
 
 from __future__ import annotations

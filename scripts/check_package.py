@@ -69,7 +69,7 @@ def programs(page: str) -> list[str]:
 
 def try_library(python: Path, directory: Path) -> None:
     """Run programs that use a replica, the batteries, `oarlock.sync` and the fixture `storm`."""
-    for page in ("docs/guide/batteries.md", "docs/guide/sync.md"):
+    for page in ("docs/guide/library/batteries.md", "docs/guide/library/sync.md"):
         for number, code in enumerate(programs(page)):
             if "Replica(" in code:
                 place = directory / f"{Path(page).stem}{number}"

@@ -33,7 +33,7 @@ PREFIX = "/some/sub-path/"
 SCREENS = {"desktop": {"width": 1280, "height": 900}, "phone": {"width": 390, "height": 800}}
 SAMPLES = (
     "",
-    "guide/deploy/",
+    "guide/library/deploy/",
     "api/oarlock-tls/",
     "architecture/",
     "source/src/oarlock/raft/votes-py/",
@@ -42,7 +42,7 @@ SAMPLES = (
 WITHOUT_GPU = ("--disable-gpu", "--disable-software-rasterizer")
 """An emulated GPU costs more CPU time than it saves."""
 SEARCHES = {
-    "fencing token": "guide/leases-and-locks/",
+    "fencing token": "guide/server/leases-and-locks/",
     "Replica.submit": "api/oarlock/",
     "--snapshot-count": "reference/configuration/",
 }

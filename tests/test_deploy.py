@@ -19,14 +19,14 @@ from tests.polling import PATIENCE
 from tests.test_docs import ROOT, blocks
 
 DEPLOY = ROOT / "deploy"
-KUBERNETES = ROOT / "docs/guide/kubernetes.md"
+KUBERNETES = ROOT / "docs/guide/server/kubernetes.md"
 
 
 def test_the_unit_starts_a_member_of_the_cluster_in_the_guide(tmp_path: Path) -> None:
     unit = configparser.ConfigParser(interpolation=None)
     unit.read(DEPLOY / "oarlock.service")
     service = unit["Service"]
-    [settings_file] = blocks(ROOT / "docs/guide/services.md", "toml")
+    [settings_file] = blocks(ROOT / "docs/guide/server/services.md", "toml")
     (tmp_path / "oarlock.toml").write_text(settings_file)
     command = service["ExecStart"].replace("%l", "a").replace("%S", "/var/lib").replace("/etc", str(tmp_path))
     program, command_name, *flags = command.split()

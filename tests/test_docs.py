@@ -174,7 +174,7 @@ def test_the_program_in_the_readme_works(tmp_path: Path) -> None:
 
 @pytest.mark.processes
 def test_the_shell_example_in_the_tls_guide_works(tmp_path: Path) -> None:
-    steps = "".join(blocks(ROOT / "docs/guide/tls.md", "sh"))
+    steps = "".join(blocks(ROOT / "docs/guide/server/tls.md", "sh"))
     busy = {"OARLOCK_COMMAND_TIMEOUT": "100s", "OARLOCK_UNSAFE_NO_FSYNC": "true"}  # for a busy machine
     command = tmp_path / "oarlock"
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m oarlock.cli "$@"\n')
@@ -204,7 +204,7 @@ def test_the_shell_example_in_the_tls_guide_works(tmp_path: Path) -> None:
 def test_the_example_tests_in_the_readme_and_the_guide_pass(tmp_path: Path) -> None:
     save_counter(tmp_path)
     *_, readme = blocks(ROOT / "README.md", "python")
-    guide = blocks(ROOT / "docs/guide/test-your-state-machine.md", "python")[0]
+    guide = blocks(ROOT / "docs/guide/library/test-your-state-machine.md", "python")[0]
     for name, test, quick in (
         ("test_counter.py", readme, readme.replace("seeds=20", f"seeds=[{seed_or(1)}]")),
         ("test_guide.py", guide, guide.replace("check=", f"seeds=[{seed_or(1)}],\n        check=")),
@@ -227,7 +227,7 @@ def test_the_example_of_checking_a_history_works(tmp_path: Path) -> None:
 
 
 async def test_the_job_in_the_guide_to_elections_continues_after_an_outage(tmp_path: Path) -> None:
-    _, program = blocks(ROOT / "docs/guide/leases-and-locks.md", "python")
+    _, program = blocks(ROOT / "docs/guide/server/leases-and-locks.md", "python")
 
     async def next_token(after: int = 0) -> int:
         while line := await running.stdout.readline():
@@ -254,7 +254,7 @@ async def test_the_job_in_the_guide_to_elections_continues_after_an_outage(tmp_p
 
 
 def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> None:
-    code = blocks(ROOT / "docs/guide/embed.md", "python")
+    code = blocks(ROOT / "docs/guide/library/embed.md", "python")
     [trial] = [block for block in code if "AsyncExitStack" in block]
     program = f"{code[0]}\nimport asyncio\nfrom contextlib import AsyncExitStack\nasync def main():\n"
     program += "".join(f"    {line}\n" for line in trial.splitlines()) + "asyncio.run(main())\n"
@@ -268,7 +268,7 @@ def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> 
 
 
 def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
-    shop, visitors = blocks(ROOT / "docs/guide/batteries.md", "python")
+    shop, visitors = blocks(ROOT / "docs/guide/library/batteries.md", "python")
     with contextlib.closing(PortReservation()) as ports:
         code = shop.replace("127.0.0.1:7001", f"{HOST}:{ports.take()}")
         assert code != shop
@@ -285,8 +285,8 @@ def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
 
 
 async def test_the_programs_in_the_guide_without_asyncio_work(tmp_path: Path) -> None:
-    client = blocks(ROOT / "docs/guide/python-client.md", "python")[-2]
-    [replica] = blocks(ROOT / "docs/guide/sync.md", "python")
+    client = blocks(ROOT / "docs/guide/server/python-client.md", "python")[-2]
+    [replica] = blocks(ROOT / "docs/guide/library/sync.md", "python")
     with contextlib.closing(PortReservation()) as ports:
         peer = f"{HOST}:{ports.take()}"
         async with SingleMember(tmp_path) as member:

@@ -37,7 +37,7 @@ def test_no_answer_is_lost_when_all_members_are_killed(name: str) -> None:
 @pytest.mark.parametrize("server", ["oarlock", "etcd"])
 @pytest.mark.usefixtures("fork_programs")
 async def test_the_program_for_users_of_etcd3_works(server: str, tmp_path: Path, etcd_binary: str) -> None:
-    _, program = blocks(GUIDE / "from-etcd3.md", "python")
+    _, program = blocks(GUIDE / "server/from-etcd3.md", "python")
     options = {"program": [etcd_binary]} if server == "etcd" else {}
     async with ProcessCluster(tmp_path, 1, **options) as cluster:
         code = program.replace("127.0.0.1:2379", cluster.endpoints[0])
@@ -57,7 +57,7 @@ async def test_the_program_for_users_of_etcd3_works(server: str, tmp_path: Path,
     ids=["FastAPI", "Flask"],
 )
 def test_a_web_server_answers_from_the_replicated_state(number: int, command: str, tmp_path: Path) -> None:
-    (tmp_path / "app.py").write_text(blocks(GUIDE / "web.md", "python")[number])
+    (tmp_path / "app.py").write_text(blocks(GUIDE / "library/web.md", "python")[number])
     with contextlib.closing(PortReservation()) as ports:
         port = str(ports.take())
         address = f"{HOST}:{port}"

@@ -211,7 +211,7 @@ def replicate(shop: Shop) -> None:
 def whole_programs() -> dict[str, str]:
     """Return the whole programs of the guides by file name: those that define what they use."""
     found = {}
-    for page in [ROOT / "README.md", *sorted((ROOT / "docs/guide").glob("*.md"))]:
+    for page in [ROOT / "README.md", *sorted((ROOT / "docs/guide").rglob("*.md"))]:
         for number, code in enumerate(blocks(page, "python")):
             try:
                 compile(code, page.name, "exec")

@@ -1,4 +1,4 @@
-"""Each row of the table in docs/guide/deploy.md, on three real processes, stopped cleanly and with SIGKILL.
+"""Each change in docs/guide/library/deploy.md, on three real processes, stopped cleanly and with SIGKILL.
 
 The result is right or a clear refusal, never a silent difference.
 """

@@ -21,7 +21,7 @@ URL = "http://127.0.0.1:7101"
 
 def programs(page: str) -> list[str]:
     """Return a page's programs, with timeouts for a busy machine."""
-    found = blocks(ROOT / f"docs/guide/{page}.md", "python")
+    found = blocks(ROOT / f"docs/guide/library/{page}.md", "python")
     return [each.replace("connect()", "connect(request_timeout=60)") for each in found]
 
 
@@ -81,7 +81,7 @@ async def test_the_member_the_client_and_the_command_line(members: Members, tmp_
             sys.executable, "-c", program, cwd=tmp_path, stdout=subprocess.PIPE
         )
         assert (await client.communicate())[0] == b"1\nFalse\n"
-        [script] = blocks(ROOT / "docs/guide/remote.md", "sh")
+        [script] = blocks(ROOT / "docs/guide/library/remote.md", "sh")
         for line in script.splitlines()[1:]:
             arguments = [*line.partition("#")[0].split()[1:], "--config", str(config), "--timeout", "60"]
             assert await asyncio.to_thread(run, arguments) == 0
@@ -129,7 +129,7 @@ async def test_django(oarlock_member: Any, tmp_path: Path) -> None:
 
 
 def test_the_structures(oarlock_member: Any, capsys: Any) -> None:
-    program, test = blocks(ROOT / "docs/guide/structures.md", "python")
+    program, test = blocks(ROOT / "docs/guide/library/structures.md", "python")
     exec(program, {"__name__": __name__})
     assert capsys.readouterr().out == "1\nTrue\nann@example.org\n"
     exec(test + "test_expiry_and_loss(member)", {"member": oarlock_member})

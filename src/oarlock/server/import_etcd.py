@@ -96,7 +96,7 @@ def _import(directory: Path, theirs: Path) -> None:
         raise DataDirError(
             f"{directory}: this is a data directory of etcd, which Oarlock only imports directly after a "
             "restore. Give this member another --data-dir, and create that from etcd's data with "
-            f"`oarlock snapshot restore {database}` (docs/guide/space.md#coming-from-etcd)"
+            f"`oarlock snapshot restore {database}` (docs/guide/server/space.md#coming-from-etcd)"
         )
     done = _ImportRecord(_stamp(database), complete=True)
     if has_data and (before is None or before.database != done.database):

@@ -24,7 +24,7 @@ def _storm() -> Callable[..., Storm]:
     """Test a state machine under crashes, power cuts and partitions: `oarlock.sim.storm`.
 
     `storm(Counter)` fails the test with an explanation if Counter has a bug. See
-    docs/guide/test-your-state-machine.md.
+    docs/guide/library/test-your-state-machine.md.
     """
     from oarlock.errors import UsageError
     from oarlock.sim.machine_tests.storm import StormFailed, storm
