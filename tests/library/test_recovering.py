@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 from tests.polling import PATIENCE, comes_true
 from tests.test_docs import ROOT, blocks
+from tests.unused import unused_url
 
-from oarlock import Replica
+from oarlock import Replica, recover
 from oarlock.batteries import Dict
 from oarlock.server.processes import PortReservation
 
@@ -55,3 +56,26 @@ async def test_a_replica_continues_alone_and_gets_new_members(
                 assert [member.voter for member in last.members] == [True] * 3
 
             await comes_true(all_vote)
+
+
+async def test_tokens_do_not_repeat_after_the_recovery_of_an_older_copy_of_a_sole_member(
+    tmp_path: Path,
+) -> None:
+    peers = {"a": unused_url()}
+
+    async def token(directory: str) -> int:
+        replica = Replica(
+            Dict[str, int](),
+            name="a",
+            data_dir=tmp_path / directory,
+            initial_cluster=peers,
+            request_timeout=PATIENCE,
+        )
+        async with replica, replica.lock("door") as held:
+            return held.token
+
+    await token("data")
+    shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    issued = [await token("data") for _ in range(3)]
+    recover(tmp_path / "copy")
+    assert await token("copy") > max(issued)

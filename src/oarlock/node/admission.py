@@ -55,6 +55,8 @@ WARN_SECONDS = 2.0
 WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
 """How long an empty initial member waits for its confirmations once it has heard from a leader."""
+YOUNG_SECONDS = 5.0
+"""Within this time after a bootstrap, each running member of an earlier cluster has dialed its address."""
 _SKIP = (
     "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` "
     "(a Replica): if it ever had data, that can lose acknowledged writes"
@@ -127,7 +129,7 @@ class Admission(HandshakePolicy):
         skip: whether to participate without waiting for the replies. Skipping the check is unsafe if this
             member has lost its data.
         peer_urls: this member's own peer URLs.
-        is_young: returns whether this member's history began only seconds ago.
+        bootstraps: whether this start creates the member's log.
 
     Attributes:
         on_admitted: called when this member starts to participate.
@@ -145,7 +147,7 @@ class Admission(HandshakePolicy):
         patience: float,
         skip: bool = False,
         peer_urls: tuple[str, ...] = (),
-        is_young: Callable[[], bool] = lambda: False,
+        bootstraps: bool = False,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.admitted = False
@@ -154,7 +156,7 @@ class Admission(HandshakePolicy):
         self._transport = transport
         self._timeout = patience
         self._skip = skip
-        self._is_young = is_young
+        self._young_until = math.inf if bootstraps else -math.inf
         self._history = history
         self._addresses = _addresses(peer_urls)
         self._marks = HighWaterMarks()
@@ -398,7 +400,7 @@ class Admission(HandshakePolicy):
             and len(voters) > 1
             and history.origin == Origin.BOOTSTRAP
             and not self._has_data(),
-            young=self._is_young(),
+            young=asyncio.get_running_loop().time() < self._young_until,
             isolated=self._has_asked and 2 * (1 + len(self._history.peers)) <= len(voters),
         )
 
@@ -486,6 +488,7 @@ class Admission(HandshakePolicy):
         self._record.begin()
         self._transport.ask_founders(0)
         self.admitted = True
+        self._young_until = min(self._young_until, asyncio.get_running_loop().time() + YOUNG_SECONDS)
         take_part()
         for peer, answer in self._replies.items():
             if peer in self._history.peers:

@@ -56,8 +56,6 @@ _log = logging.getLogger("oarlock.node")
 
 SWEEP_SECONDS = 2.0
 """How often to check whether quarantined data has been deleted or is no longer needed."""
-YOUNG_SECONDS = 5.0
-"""Within this time after a bootstrap, each running member of an earlier cluster has dialed its address."""
 MOUNT_SECONDS = 1.0
 """How often to check whether a volume has been mounted over the data directory."""
 
@@ -136,7 +134,7 @@ class MemberInstance:
             skip=settings.skip_bootstrap_check,
             history=self.history,
             peer_urls=settings.peer_urls,
-            is_young=lambda: 0 <= environment.date() - history.began < YOUNG_SECONDS,
+            bootstraps=is_new,
         )
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)
