@@ -60,11 +60,18 @@ def _recipes(*, named: bool = False) -> Workload:
     return RecipesWorkload(named=named)
 
 
+def _safeguards() -> Workload:
+    from oarlock.sim.workloads.safeguards import SafeguardsWorkload
+
+    return SafeguardsWorkload()
+
+
 WORKLOADS: dict[str, Callable[[], Workload]] = {
     "kv": _kv,
     "etcd": _etcd,
     "sessions": SessionsWorkload,
     "recipes": _recipes,
+    "safeguards": _safeguards,
     "named": lambda: _recipes(named=True),
 }
 """The `kv` and `etcd` workloads need LMDB, so they are imported lazily: `storm` must work without LMDB."""

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from array import array
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -102,9 +101,14 @@ class ReplicaCheck:
     """
 
     def __init__(
-        self, runtime: Runtime, machine: CheckedMachine, repair: Repair, pythons: Callable[[], str]
+        self,
+        runtime: Runtime,
+        machine: CheckedMachine,
+        repair: Repair,
+        pythons: Callable[[], str],
+        cpu_time: Callable[[], float],
     ) -> None:
-        self._pythons = pythons
+        self._pythons, self._cpu_time = pythons, cpu_time
         self._runtime = runtime
         self._checked = machine
         self._machine = machine.adapter
@@ -284,13 +288,13 @@ class ReplicaCheck:
         if self._sums is not None and self._sums[0] == changed_at:
             self._publish(StateChecksums(index, self._sums[1]))
             return
-        began, self._summed_at = time.thread_time(), self._clock()
+        began, self._summed_at = self._cpu_time(), self._clock()
         self._summed_change, self._publish_at = changed_at, index if requested else 0
         with suppress(CaptureFailed):  # the next snapshot reports it
             if (capture := self._machine.capture_state()) is not None:
                 self._summing = True
                 self._captured.put_nowait((index, changed_at, capture, extension_sums(self._machine)))
-        self._cost = time.thread_time() - began
+        self._cost = self._cpu_time() - began
 
     async def _sum_states(self) -> None:
         while True:
@@ -317,14 +321,14 @@ class ReplicaCheck:
     def _sum(self, capture: Checkable) -> StateSums:
         """Return the checksums of a captured state, in a worker thread."""
         sums: StateSums = {}
-        began, steps = time.thread_time(), capture.add_checksums(sums)
+        began, steps = self._cpu_time(), capture.add_checksums(sums)
         try:
             while self._summing:  # until the member stops
                 with throttled(monotonic):
                     if next(steps, StopIteration) is StopIteration:
                         break
         finally:
-            self._cost += time.thread_time() - began
+            self._cost += self._cpu_time() - began
         return sums
 
     def _publish(self, state: StateChecksums) -> None:

@@ -26,6 +26,7 @@ from oarlock.library.access import (
 from oarlock.library.backups import back_up, check_target
 from oarlock.library.changes import StateChange
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.features import Restored
 from oarlock.library.member.frontend import Frontend
@@ -118,6 +119,7 @@ class LocalAccess(MemberAccess):
                 self._safeguards.peers,
             )
             self.frontend.features.had_data = had_data
+            parts.callback(Watchdog(self._machine).close)
             await self._safeguards.start(parts, self._admin_handlers())
             self._safeguards.spawn(parts, self.frontend.prepare)
             self._safeguards.spawn(parts, self.frontend.waits.run)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from functools import partial
@@ -15,7 +16,6 @@ from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replay_check import ReplayDiffers
 from oarlock.library.consistency.replica_check import ReplicaCheck
-from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.admin_requests import serve_requests
 from oarlock.machine.extensions import BUILT_IN
@@ -47,16 +47,23 @@ class Safeguards:
     """
 
     def __init__(
-        self, runtime: Runtime, machine: CheckedMachine, data_dir: Path | None, *, auto_upgrade: bool
+        self,
+        runtime: Runtime,
+        machine: CheckedMachine,
+        data_dir: Path | None,
+        *,
+        auto_upgrade: bool,
+        cpu_time: Callable[[], float] = time.thread_time,
     ) -> None:
         self._runtime = runtime
         self._machine = machine
         self._repair = Repair(runtime, machine.adapter, data_dir)
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
+        self.tasks: list[asyncio.Task[None]] = []
         self.rollout = Rollout(runtime, machine.adapter, automatic=auto_upgrade)
         self.peers = PeerCode(runtime, machine.adapter, machine.code, self.rollout.levels)
-        self.check = ReplicaCheck(runtime, machine, self._repair, self.peers.pythons)
+        self.check = ReplicaCheck(runtime, machine, self._repair, self.peers.pythons, cpu_time)
         machine.halted = lambda: runtime.halted
         runtime.machine_status = self._status
 
@@ -73,7 +80,6 @@ class Safeguards:
             IncompatibleCode: The replay has failed.
         """
         runtime = self._runtime
-        parts.callback(Watchdog(self._machine.adapter).close)
         if why := self._machine.adapter.no_snapshots:
             _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
         self.spawn(parts, self.peers.run)
@@ -161,7 +167,8 @@ class Safeguards:
 
     def spawn(self, parts: AsyncExitStack, task: Callable[[], Awaitable[None]]) -> None:
         """Run a background task until the exit stack is closed. If the task fails, the member stops."""
-        parts.push_async_callback(_cancel, asyncio.create_task(self._run(task)))
+        self.tasks.append(asyncio.create_task(self._run(task)))
+        parts.push_async_callback(_cancel, self.tasks[-1])
 
     async def _run(self, task: Callable[[], Awaitable[None]]) -> None:
         try:

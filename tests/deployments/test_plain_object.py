@@ -1,0 +1,250 @@
+"""Ordinary Python on real processes, which are stopped cleanly and with SIGKILL."""
+
+from __future__ import annotations
+
+import enum
+import itertools
+import uuid
+from collections import defaultdict
+from contextlib import closing
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
+
+import pydantic
+import pytest
+
+import oarlock
+from oarlock.batteries import Dict, Parts
+from oarlock.monitoring.doctor import diagnose
+from oarlock.server.processes import HOST, PortReservation
+from oarlock.sync import connect
+from tests.deployments.processes import Deployment, Refusal
+from tests.deployments.test_changes import refuses, run
+from tests.deployments.test_tools import cli
+from tests.polling import PATIENCE
+
+pytestmark = pytest.mark.processes
+
+
+def start_alone(cluster: Deployment, make: Any) -> None:
+    peers = {"a": cluster.options["initial_cluster"]["a"]}
+    cluster.options.update(initial_cluster=peers, election_timeout=0.1, heartbeat_interval=0.02)
+    cluster.start("a", make)
+
+
+Status, Renumbered = enum.Enum("Status", "PAID CANCELLED"), enum.Enum("Renumbered", "NEW PAID CANCELLED")
+Size = NamedTuple("Size", [("width", int), ("height", int)])  # noqa: UP014
+Turned = NamedTuple("Turned", [("height", int), ("width", int)])  # noqa: UP014
+
+
+@dataclass
+class Account:
+    balance: int = 0
+
+
+@dataclass
+class WithFees(Account):
+    fees: int = 0
+
+
+@dataclass
+class WithId(Account):
+    id: uuid.UUID = field(default_factory=uuid.uuid4)
+
+
+class Bank(Parts):
+    def __init__(self) -> None:
+        self.accounts = Dict[str, Account]()
+
+    @oarlock.command
+    def open(self, who: str) -> None:
+        account = self.accounts[who] = Account()
+        account.balance += 100
+
+    @oarlock.query
+    def balance(self, who: str) -> int:
+        return self.accounts[who].balance
+
+
+class Charging(Bank):
+    def __init__(self) -> None:
+        self.accounts = Dict[str, WithFees]()
+
+    @oarlock.command
+    def open(self, who: str) -> None:
+        self.accounts[who] = WithFees(95, 5)
+
+
+def test_a_new_field_with_its_logic_does_not_change_what_was_acknowledged(tmp_path: Path) -> None:
+    def alone(cluster: Deployment) -> None:
+        start_alone(cluster, Bank)
+        cluster.submit("a", Bank.open, "ann")
+        try:
+            cluster.deploy("a", Charging)
+        except Refusal as error:
+            if not (cluster.kill and "stop it cleanly" in str(error)):
+                raise
+            cluster.deploy("a", Bank)
+            cluster.deploy("a", Charging, kill=False)
+        assert cluster.call("a", "query", Bank.balance, "ann") == 100
+        cluster.stop("a")
+
+    def with_peers(cluster: Deployment) -> None:
+        cluster.start("abc", Bank)
+        cluster.submit("a", Bank.open, "ann")
+        cluster.deploy("a", Charging)
+        assert cluster.ask_all(Bank.balance, "ann") == [100] * 3
+
+    run(tmp_path, alone, with_peers)
+
+
+def test_a_small_state_gets_a_snapshot_when_writes_pause(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=True) as cluster:
+        start_alone(cluster, Bank)
+        cluster.submit("a", Bank.open, "ann")
+        cluster.until("a", lambda status: status.snapshot.index)
+    with pytest.raises(oarlock.IncompatibleCode, match=r"\(open\) leave another state.* in accounts.balance"):
+        oarlock.replay(Charging(), tmp_path / "a")
+
+
+class Patch(pydantic.BaseModel):
+    name: str = ""
+    due: datetime | None = None
+
+
+@dataclass
+class Order:
+    def __post_init__(self) -> None:
+        self.history: list[int] = []
+
+
+class Shop(oarlock.StateMachine, caches=["asked"]):
+    patches: list[Patch]
+    by_id: dict[int, Order]
+    by_name: dict[str, Order]
+    ids: itertools.count
+    visits: defaultdict[str, int]
+
+    def __init__(self) -> None:
+        self.patches, self.by_id, self.by_name = [], {}, {}
+        self.ids, self.visits, self.asked = itertools.count(1), defaultdict(int), 0
+
+    @oarlock.command
+    def step(self, patch: Patch) -> list[int]:
+        self.patches.append(patch)
+        self.by_id.setdefault(1, self.by_name.setdefault("ann", Order())).history.append(next(self.ids))
+        return self.by_name["ann"].history
+
+    @oarlock.command
+    def draw(self) -> uuid.UUID:
+        return uuid.uuid4()  # as with `list(a_set)`, each process has another result
+
+    @oarlock.query
+    def first(self) -> Patch:
+        self.asked += 1 + self.visits["nobody"]
+        return self.patches[0]
+
+
+def test_a_restart_of_unchanged_code_changes_nothing(tmp_path: Path) -> None:
+    def scenario(cluster: Deployment) -> None:
+        with closing(PortReservation()) as ports:
+            cluster.options["serve"] = url = f"http://{HOST}:{ports.take()}"
+            start_alone(cluster, Shop)
+            with connect(Shop, url, request_timeout=PATIENCE) as client:
+                for history in ([1], [1, 2]):
+                    assert client.submit(Shop.step, Patch(due=datetime(2030, 1, 1, tzinfo=zone))) == history
+                    found = client.query(Shop.first)
+                    assert (found.model_fields_set, found.due.tzinfo) == ({"due"}, zone)
+                    cluster.call("a", "snapshot")
+                    client.submit(Shop.draw)
+                    cluster.deploy("a", Shop)
+
+    zone = ZoneInfo("Europe/Oslo")
+    run(tmp_path, scenario)
+
+
+class Forgetful(oarlock.StateMachine):
+    def __init__(self) -> None:
+        self.rows, self.ids = [], itertools.count(1)
+
+    @oarlock.command
+    def add(self) -> list[int]:
+        self.rows.append(next(self.ids))
+        return self.rows
+
+    def snapshot(self) -> list[int]:
+        return self.rows
+
+    def restore(self, rows: list[int]) -> None:
+        self.rows = rows
+
+
+def test_a_forgotten_attribute_is_named_by_the_log_the_doctor_and_a_backup(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        start_alone(cluster, Forgetful)
+        cluster.submit("a", Forgetful.add)
+        cluster.until("a", lambda status: "attribute ids" in str(diagnose({"a": status})))
+        assert "attribute ids" in cluster.log("a")
+        cluster.deploy("a", Forgetful)
+        assert cluster.submit("a", Forgetful.add) == [1, 2]
+        assert "attribute ids" in cli("replica", "backup", tmp_path / "a", tmp_path / "backup")
+
+
+@pytest.mark.parametrize(
+    ("value", "new", "reason"),
+    [
+        (Status.PAID, Renumbered, "PAID would be read as NEW"),
+        (Size(1, 2), Turned, "'width' has another position"),
+        (Account(), WithId, "its own default for the new field WithId.id"),
+    ],
+)
+def test_code_that_would_misread_a_value_does_not_start(
+    tmp_path: Path, value: Any, new: Any, reason: str
+) -> None:
+    def scenario(cluster: Deployment) -> None:
+        start_alone(cluster, old := Dict[int, type(value)])
+        cluster.submit("a", Dict.set, 1, value)
+        refuses(cluster, "a", Dict[int, new], reason)
+        cluster.deploy("a", old)
+        assert cluster.call("a", "query", Dict.get, 1) == value
+
+    run(tmp_path, scenario)
+
+
+def test_an_older_client_gets_one_default_and_erases_no_field(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=True) as cluster, closing(PortReservation()) as ports:
+        cluster.start("bc", Dict[int, WithId])
+        cluster.options["serve"] = url = f"http://{HOST}:{ports.take()}"
+        cluster.start("a", Dict[int, WithId])
+        with connect(Dict[int, Account], url, request_timeout=PATIENCE) as client:
+            session = client.session()
+            session.submit(Dict.set, 1, Account(5))
+            client.resume_session(session.id, 1).submit(Dict.set, 1, Account(5))  # a retry
+            assert len({each.id for each in cluster.ask_all(Dict.get, 1)}) == 1
+            with pytest.raises(oarlock.WrongVersion, match="could erase the field 'id'"):
+                client.submit(Dict.set, 1, client.query(Dict.get, 1))
+            client.submit(Dict.pop, 1)
+
+
+class Unstorable(oarlock.StateMachine):
+    total: int = 0
+
+    @oarlock.command
+    def add(self, amount: float) -> float:
+        self.total += amount
+        return self.total
+
+
+def test_a_member_catches_up_although_no_derived_snapshot_verifies(tmp_path: Path) -> None:
+    often = oarlock.SnapshotPolicy(entries=10, ratio=0, trailing_entries=0)
+    with Deployment(tmp_path, kill=True, snapshots=often) as cluster:
+        cluster.start("abc", Unstorable)
+        cluster.submit("c", Unstorable.add, 0.5)
+        cluster.stop("c", kill=False)
+        for _ in range(30):
+            cluster.submit("a", Unstorable.add, 1)
+        cluster.start("c", Unstorable)
+        assert cluster.submit("c", Unstorable.add, 1) == 31.5

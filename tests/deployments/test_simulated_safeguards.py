@@ -1,0 +1,85 @@
+"""Comparison and repair under faults, and the planted bugs that the simulator has to find in them.
+
+For many seeds: ``python -m tests.deployments.test_simulated_safeguards FIRST COUNT``.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+
+import pytest
+from msgspec.structs import replace
+
+from oarlock.library.consistency.repair import Repair
+from oarlock.library.consistency.replica_check import ReplicaCheck
+from oarlock.machine import state_sums
+from oarlock.machine.graph import Checksums
+from oarlock.sim.plan import draw
+from oarlock.sim.simulation import Report, Simulation
+from oarlock.sim.workloads.safeguards import SafeguardsWorkload
+from tests.raft.mutation import Mutation, broken
+from tests.settings import scaled, seed_or
+
+
+def simulate(seed: int, *, calm: bool = False) -> tuple[Report, int]:
+    plan = draw(seed, workload="safeguards")
+    if calm:
+        plan = replace(plan, faults=(), parameters=replace(plan.parameters, members=3, safety_seconds=4.0))
+    return Simulation(plan, workload=(workload := SafeguardsWorkload())).run(), workload.repairs
+
+
+def test_a_drifting_canary_is_repaired_under_faults() -> None:
+    runs = [simulate(seed_or(0) + number) for number in range(scaled(3, nightly=100))]
+    assert [report.failure for report, _ in runs if report.failure] == []
+    assert any(repairs for _, repairs in runs)
+    assert simulate(seed_or(0))[0].digest == runs[0][0].digest
+
+
+PLANTED = [
+    Mutation(
+        "another_shape_is_equal",
+        "common columns count",
+        state_sums.comparable,
+        'if "#" in column',
+        'if "" in column',
+    ),
+    Mutation(
+        "attributes_not_walked", "fields count", Checksums._split, "if read else ()", "if not path else ()"
+    ),
+    Mutation(
+        "majority_repaired",
+        "only the minority is repaired",
+        ReplicaCheck._add_state,
+        "if verdict is Verdict.WRONG:",
+        "if differing and sources:",
+    ),
+    Mutation("source_in_the_minority", "the majority is the source", ReplicaCheck._majority, "==", "!="),
+    Mutation(
+        "no_newer_snapshot",
+        "the offer is newer than the state",
+        Repair.serve,
+        "await runtime.submit(encode_close(0))",
+        "pass",
+    ),
+]
+
+
+@pytest.mark.parametrize("mutation", PLANTED, ids=lambda mutation: mutation.name)
+def test_a_planted_bug_is_found(mutation: Mutation) -> None:
+    with broken(mutation):
+        seed = next(seed for seed in range(20) if simulate(seed, calm=True)[0].failure)
+    assert simulate(seed, calm=True)[0].passed
+
+
+if __name__ == "__main__":
+    logging.disable()
+    first, count = map(int, sys.argv[1:])
+    failed = repaired = 0
+    for seed in range(first, first + count):
+        report, repairs = simulate(seed)
+        failed, repaired = failed + bool(report.failure), repaired + repairs
+        if report.failure:
+            print(f"seed {seed}: {report.failure}", flush=True)
+    print(f"{failed} of {count} seeds have failed, with {repaired} repairs")
+    sys.exit(bool(failed))

@@ -1,0 +1,121 @@
+"""Snapshots that are derived from annotations, and the stored form of feature level 2."""
+
+from __future__ import annotations
+
+import enum
+import threading
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from oarlock import StateMachine, command
+from oarlock.batteries import Dict
+from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
+from tests.machine.test_snapshot import apply, copied
+
+
+def enabled(machine: Any) -> Any:
+    adapter = MachineAdapter(machine)
+    adapter.extensions.enable(2)
+    return adapter
+
+
+class Kind(enum.Enum):
+    CALL = enum.auto()
+
+
+@dataclass
+class Event:
+    when: datetime
+    kind: Kind = Kind.CALL
+
+
+class Diary(StateMachine, caches=["memo", "wakeup"]):
+    events: list[Event]
+    latest: Event | None = None
+
+    def __init__(self) -> None:
+        self.events, self.counts = [], Dict[str, int]()
+        self.memo, self.wakeup = {}, threading.Event()
+
+    @command
+    def add(self, event: Event) -> int:
+        self.latest = event
+        self.events.append(event)
+        self.counts["all"] = len(self.events)
+        return len(self.events)
+
+
+EVENT = Event(datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Oslo"), fold=1))
+
+
+def test_a_stored_snapshot_of_format_4_opens_whole() -> None:
+    """The file never changes. It has an epoch, a session with one outcome, a schema and details."""
+    adapter = MachineAdapter(diary := Diary())
+    adapter.install(adapter.prepare([Path(__file__).with_name("format-4.snapshot").read_bytes()]), 3)
+    assert (adapter.extensions.level, adapter.extensions.epoch.number) == (2, 1000)
+    assert apply(adapter, encode_call(Diary.add, (EVENT,), {}, session=1002, serial=1, lowest=1)) == [1]
+    assert (repr(diary.events), diary.counts.copy()) == (repr([EVENT]), {"all": 1})
+    assert diary.latest is diary.events[0]
+
+
+def test_a_snapshot_resets_what_it_lacks_and_the_caches() -> None:
+    target = enabled(diary := Diary())
+    apply(target, encode_call(Diary.add, (EVENT,), {}))
+    diary.memo["a"], wakeup = 1, diary.wakeup
+    copied(enabled(Diary()), target)
+    assert (diary.events, diary.latest, len(diary.counts), diary.memo, diary.wakeup) == (
+        [],
+        None,
+        0,
+        {},
+        wakeup,
+    )
+
+
+def test_a_derived_snapshot_never_omits_anything_and_waits_for_all_members() -> None:
+    adapter = enabled(diary := Diary())
+    diary.surprise = 1
+    with pytest.raises(CaptureFailed, match="attribute surprise"):
+        adapter.capture()
+    with pytest.raises(CaptureFailed, match="upgrade"):
+        MachineAdapter(Diary()).capture()
+
+
+def test_a_class_whose_annotations_miss_its_state_keeps_its_log() -> None:
+    class Partly(StateMachine):
+        LIMIT: int = 5
+
+        def __init__(self) -> None:
+            self.count = 0
+
+    class InTheClass(StateMachine):
+        items: list[int] = []  # noqa: RUF012
+
+    for make, reason in ((Partly, "count is neither annotated"), (InTheClass, "items belongs to the class")):
+        adapter = MachineAdapter(make())
+        assert not adapter.can_snapshot
+        assert reason in adapter.no_snapshots
+
+
+def test_commands_reach_a_battery_that_restore_has_replaced() -> None:
+    class Replacing(StateMachine):
+        def __init__(self) -> None:
+            self.restore({})
+
+        def snapshot(self) -> dict[str, int]:
+            return self.stock.copy()
+
+        def restore(self, stock: dict[str, int]) -> None:
+            self.stock = Dict[str, int]()
+            self.stock.update(stock)
+
+    source, target = enabled(Replacing()), enabled(machine := Replacing())
+    source.machine.stock["oar"] = 1
+    copied(source, target)
+    apply(target, encode_call(Dict.set, ("sail", 2), {}, machine.stock, prefix="stock."))
+    assert machine.snapshot() == {"oar": 1, "sail": 2}
