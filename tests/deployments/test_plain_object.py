@@ -248,3 +248,28 @@ def test_a_member_catches_up_although_no_derived_snapshot_verifies(tmp_path: Pat
             cluster.submit("a", Unstorable.add, 1)
         cluster.start("c", Unstorable)
         assert cluster.submit("c", Unstorable.add, 1) == 31.5
+
+
+class Doubling(Unstorable):
+    @oarlock.command
+    def add(self, amount: float) -> float:
+        self.total += 2 * amount / 2
+        return self.total
+
+
+class Unannotated(Unstorable):
+    def __init__(self) -> None:
+        self.more = 0
+
+
+def test_a_class_whose_snapshots_fail_can_be_changed_and_a_missing_annotation_is_named(
+    tmp_path: Path,
+) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        start_alone(cluster, Unstorable)
+        cluster.call("a", "wait_for_leader")
+        refuses(cluster, "a", Unannotated, "the attribute more is neither annotated")
+        cluster.deploy("a", Unstorable)
+        cluster.submit("a", Unstorable.add, 0.5)
+        cluster.deploy("a", Doubling)
+        assert cluster.submit("a", Doubling.add, 1) == 1.5

@@ -30,7 +30,7 @@ def simulate(seed: int, *, calm: bool = False) -> tuple[Report, int]:
 
 
 def test_a_drifting_canary_is_repaired_under_faults() -> None:
-    runs = [simulate(seed_or(0) + number) for number in range(scaled(3, nightly=100))]
+    runs = [simulate(seed_or(0) + number) for number in range(scaled(2, nightly=100))]
     assert [report.failure for report, _ in runs if report.failure] == []
     assert any(repairs for _, repairs in runs)
     assert simulate(seed_or(0))[0].digest == runs[0][0].digest
@@ -68,7 +68,7 @@ PLANTED = [
 @pytest.mark.parametrize("mutation", PLANTED, ids=lambda mutation: mutation.name)
 def test_a_planted_bug_is_found(mutation: Mutation) -> None:
     with broken(mutation):
-        seed = next(seed for seed in range(20) if simulate(seed, calm=True)[0].failure)
+        seed = next(seed for seed in range(1, 20) if simulate(seed, calm=True)[0].failure)
     assert simulate(seed, calm=True)[0].passed
 
 

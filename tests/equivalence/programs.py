@@ -115,7 +115,7 @@ IDIOMS = {
         **DERIVED,
     ),
     "counter": Idiom("dict[int, int]", "Counter()", "X.update([v, 1]); return X.most_common(1)[0][0]"),
-    "lru": Idiom("dict[int, int]", "OrderedDict()", "X[v % 4] = v; X.move_to_end(v % 4)"),
+    "lru": Idiom("dict[int, int]", "OrderedDict()", "X[-1] = X[v] = v; X.move_to_end(-1)"),
     "deque": Idiom("deque[int]", "deque(maxlen=2)", "X.append(v)", **DERIVED),
     "count": Idiom("itertools.count", "itertools.count(1)", "return next(X)", **DERIVED),
     "generator": Idiom("random.Random", "random.Random(1)", "return X.randrange(99)", view="0", styles=""),

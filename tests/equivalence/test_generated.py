@@ -218,7 +218,8 @@ class Run:
                 self.swap(0)
             await self.compare_after_deployment()
         if not self.doubtful:
-            assert not [each for each in _said.get() if "restore" in each], "a false alarm"
+            alarms = [each for each in _said.get() if "restore" in each]
+            assert not alarms, f"a false alarm: {alarms[0]}"
 
     async def compare_after_deployment(self) -> None:
         if self.doubtful and any("the code of deposit" in each for each in _said.get()):
@@ -264,7 +265,8 @@ class Run:
             with suppress(oarlock.Stopped):  # it may have stopped by itself
                 await self.stop("c", self.dice.choice(["clean", "crash"]))
             await replica.close()
-            await self.start("c", 0)
+            with suppress(oarlock.Busy):
+                await self.start("c", 0)
         async with asyncio.timeout(PATIENCE):
             while not await self.agrees("c"):  # noqa: ASYNC110 - other logic may have to be repaired
                 await asyncio.sleep(0.1)

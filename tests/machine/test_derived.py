@@ -14,6 +14,7 @@ import pytest
 
 from oarlock import StateMachine, command
 from oarlock.batteries import Dict
+from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
 from tests.machine.test_snapshot import apply, copied
 
@@ -119,3 +120,9 @@ def test_commands_reach_a_battery_that_restore_has_replaced() -> None:
     copied(source, target)
     apply(target, encode_call(Dict.set, ("sail", 2), {}, machine.stock, prefix="stock."))
     assert machine.snapshot() == {"oar": 1, "sail": 2}
+
+
+def test_checksums_cover_an_attribute_that_one_member_has_never_set() -> None:
+    one, other = enabled(Diary()), enabled(Diary())
+    other.machine.latest = EVENT
+    assert state_sums(one)["|latest"] != state_sums(other)["|latest"]

@@ -28,7 +28,6 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.extensions import BUILT_IN, NotEnabled
 from oarlock.machine.fingerprints import Fingerprints
-from oarlock.machine.graph import TooLarge
 from oarlock.machine.loans import Loans, current_loans
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, CaptureFailed, Command
@@ -130,7 +129,7 @@ class MachineAdapter:
         self._loans = Loans(lambda: self.extensions.level > 1)
         self._initial_sums: dict[str, int] = {}
         if self._methods is None:
-            with suppress(TooLarge):
+            with suppress(Exception):  # see `capture_state`
                 self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
         self._sessions = Sessions()
         self._applied_index = 0

@@ -13,6 +13,7 @@ from typing import Any
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.generics import hints_of
 from oarlock.machine.graph import attributes, caches_of
+from oarlock.machine.round_trip import ATOMS
 
 _CONTAINERS = (defaultdict, OrderedDict, Counter, deque)
 
@@ -59,6 +60,16 @@ class DerivedPair:
     def snapshot(self, machine: Any) -> dict[str, Any]:
         own = attributes(machine)
         return {name: _stored(own[name]) for name in self._names if name in own}
+
+    def fill(self, twin: Any) -> Any:
+        """Give a copy its class's defaults as attributes, so that checksums cover them."""
+        for name in self._names if twin is not None else ():
+            if (
+                name not in attributes(twin)
+                and type(default := inspect.getattr_static(twin, name, self)) in ATOMS
+            ):
+                vars(twin)[name] = default
+        return twin
 
     def restore(self, machine: Any, state: dict[str, Any]) -> None:
         initial, own = attributes(self._initial()), dict(attributes(machine))

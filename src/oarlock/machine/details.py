@@ -41,6 +41,8 @@ class Details(msgspec.Struct, omit_defaults=True):
     """The attributes with plain data that decoding would omit or reset."""
     container: str | int | None = None
     """The class of a dictionary, the factory of a `defaultdict`, or the `maxlen` of a `deque` (-1: none)."""
+    order: list[int] | None = None
+    """The decoded position of each key of an `OrderedDict`, whose encoding ignores `move_to_end`."""
     shared: int = 0
     """A number that all occurrences of one object have in common."""
 
@@ -86,6 +88,9 @@ class _Finder:
             pairs = _object(found, value, read(value), read(decoded))
         elif kind in (SEQUENCE, MAP) and len(value) == len(decoded):
             found.container = None if cls is type(decoded) else _container(value)
+            if cls is OrderedDict and [*value] != [*decoded] and value.keys() == decoded.keys():
+                places = {key: place for place, key in enumerate(decoded)}
+                found.order, decoded = [places[key] for key in value], {key: decoded[key] for key in value}
             if not ATOMS.issuperset(map(type, items := _items(value))):
                 pairs = list(zip(range(len(items)), items, _items(decoded), strict=True))
         if pairs:
@@ -175,6 +180,8 @@ def _apply(value: Any, details: Details, shared: dict[int, Any], trusted: bool) 
         for name, each in new.items():
             value = _with_attribute(value, name, each)
     elif cls in (list, tuple, dict):
+        if details.order and cls is dict and sorted(details.order) == [*range(len(value))]:
+            value = dict(map([*value.items()].__getitem__, details.order))
         if inner:
             items = _items(value)
             for step, each in inner.items():

@@ -176,8 +176,10 @@ class SnapshotMethods:
         copied = bool(own_attributes(machine)) if self._incremental else not parts
         self._initial = snapshot_verification.clone(machine) if copied else None
         self._initial_sums: dict[str, int] = {}
-        with suppress(TooLarge):
-            self._initial_sums = columns_of(self._initial, {}, _VALUES_MAX)
+        with suppress(Exception):  # the first checksum reports it
+            self._initial_sums = columns_of(
+                self._pair.fill(snapshot_verification.clone(self._initial)), {}, _VALUES_MAX
+            )
         self._needs_details = False
         try:
             initial = self.snapshot()
@@ -214,11 +216,11 @@ class SnapshotMethods:
         """Derive both methods from the annotations in the class body. Raises `UsageError` with the reason."""
         try:
             pair = DerivedPair(machine, lambda: snapshot_verification.clone(methods._initial))
+            methods: SnapshotMethods = SnapshotMethods(machine, derived=pair)
         except NameError as error:
             raise UsageError(f"{error}: import the type outside `if TYPE_CHECKING`") from None
-        except (TypeError, AttributeError, SyntaxError) as error:
+        except Exception as error:  # the class works without snapshots, whatever its annotations are
             raise UsageError(str(error)) from None
-        methods: SnapshotMethods = SnapshotMethods(machine, derived=pair)
         if methods._initial is None:
             raise UsageError("it holds a resource that is not one of its caches")
         return methods
@@ -348,7 +350,10 @@ class SnapshotMethods:
             decoded = with_details(decoded, details)
         self._pair.restore(twin, decoded)
         comparison = Comparison()
-        found = comparison.differences(self._machine, twin, self._path)
+        try:
+            found = comparison.differences(self._machine, twin, self._path)
+        except Exception as error:  # for example, another thread changes an attribute that is not state
+            found = [Difference(self._path, f"it cannot be compared: {error!r}")]
         if (found or comparison.unset_differs) and inspection.detailed and not detailed:
             self._needs_details = True  # finding them is slow, and most states have none
             return self._read_back(state, encoded, inspection)
@@ -414,7 +419,9 @@ class SnapshotMethods:
                 sums[self.key] = unordered(typed, self._schema.optional)
                 yield
                 if part.twin is not None:
-                    columns = columns_of(part.twin, self._initial_sums, _VALUES_MAX) | {BYTES: crc32(state)}
+                    columns = columns_of(self._pair.fill(part.twin), self._initial_sums, _VALUES_MAX) | {
+                        BYTES: crc32(state)
+                    }
             else:
                 walk, whole = Checksums(_VALUES_MAX), checksum(state.head)
                 walk.add([raw := whole])
@@ -630,6 +637,7 @@ class _OwnPair:
     """Calls the methods that a class defines. See `DerivedPair`."""
 
     snapshot = staticmethod(lambda machine: machine.snapshot())
+    fill = staticmethod(lambda twin: twin)
     restore = staticmethod(lambda machine, state: machine.restore(state))
 
 

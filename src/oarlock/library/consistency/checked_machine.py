@@ -25,7 +25,7 @@ from oarlock.machine.bytes_adapter import BytesAdapter, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED
 from oarlock.machine.ports import Steps, TakesLong, run_steps
 from oarlock.machine.snapshot import OMISSION_ADVICE
-from oarlock.machine.state_sums import StateSums
+from oarlock.machine.state_sums import LOSSY, StateSums
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.datadir import DataDir, unusable
 
@@ -177,6 +177,8 @@ class CheckedMachine:
         self.replay.restart()
 
     def close(self) -> None:
+        if self.snapshot_problem:
+            self.record(self.applied_index, {LOSSY: 1})
         if self.files is not None:
             self.files.close()
 

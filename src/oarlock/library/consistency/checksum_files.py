@@ -24,7 +24,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.library.consistency.code_identity import Code
 from oarlock.machine.fingerprints import SUM_BYTES
-from oarlock.machine.state_sums import StateSums
+from oarlock.machine.state_sums import LOSSY, StateSums
 
 _log = logging.getLogger("oarlock.library")
 
@@ -75,7 +75,9 @@ def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
             if kind == _RESULTS and index > found.last:
                 found.add_results(index, data)
             elif kind == _STATE:
-                found.states[index] = msgspec.msgpack.decode(data, type=StateSums)
+                sums = msgspec.msgpack.decode(data, type=StateSums)
+                # A failed snapshot adds its mark to the checksums that are known.
+                found.states[index] = found.states.get(index, {}) | sums if [*sums] == [LOSSY] else sums
             elif kind == _CODE:
                 found.code = _decode_code(data)
     return found

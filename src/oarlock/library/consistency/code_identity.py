@@ -88,8 +88,9 @@ class _Reach:
         while left:
             name, value = left.pop()
             value = _unwrapped(value)
-            if not isinstance(value, FunctionType | type | ModuleType):
-                texts.add(_constant(name, value))
+            if not issubclass(type(value), FunctionType | type | ModuleType):  # `isinstance` wakes proxies
+                with suppress(Exception):
+                    texts.add(_constant(name, value))
             elif seen.setdefault(id(value), marker := [value]) is marker:
                 left += self._follow(value, texts, names, scopes)
             if not left:
@@ -161,7 +162,9 @@ def _constant(name: str, value: Any) -> str:
     """Describe a value that is a leaf, or data with the name of a constant; return "" for anything else."""
     if _is_leaf(value):
         return f"{name}={token(value)!r}"
-    if name.isupper() and (layout(type(value)).kind is not OBJECT or hasattr(value, "__dataclass_fields__")):
+    if name.isupper() and (
+        layout(type(value)).kind is not OBJECT or hasattr(type(value), "__dataclass_fields__")
+    ):
         with suppress(TooLarge):
             (walk := Checksums(_CONSTANT_VALUES_MAX)).add([value])
             return f"{name}={sorted(each for each in walk.by_column().items() if '#' not in each[0])}"

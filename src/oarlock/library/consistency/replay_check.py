@@ -190,11 +190,12 @@ class ReplayCheck:
                 f"when they were first applied{where and f', in {where}'}"
             )
             self._differs(*(self._other_result or (text, 0)))
-        elif before.keys() == now.keys() or (self._earlier is None and before.keys() <= now.keys()):
-            if self._other_result is None or LOSSY not in recorded:
+        elif before and before.keys() <= now.keys():
+            complete = before.keys() == now.keys() or not self._changed()
+            if complete and (self._other_result is None or LOSSY not in recorded):
                 self.restart()
-        elif not self._changed():
-            self.restart()
+        elif before and self._earlier is None:  # compat: 0.2
+            self._report("the type of the state has changed, so the checksums of Oarlock 0.2 do not cover it")
 
     def _differs(self, text: str, index: int = 0) -> None:
         if not self.is_unchanged:

@@ -290,10 +290,13 @@ class ReplicaCheck:
             return
         began, self._summed_at = self._cpu_time(), self._clock()
         self._summed_change, self._publish_at = changed_at, index if requested else 0
-        with suppress(CaptureFailed):  # the next snapshot reports it
+        try:
             if (capture := self._machine.capture_state()) is not None:
                 self._summing = True
                 self._captured.put_nowait((index, changed_at, capture, extension_sums(self._machine)))
+        except CaptureFailed as error:
+            if error.__cause__ is not None:
+                self._checked.note([str(error)])
         self._cost = self._cpu_time() - began
 
     async def _sum_states(self) -> None:
@@ -311,7 +314,7 @@ class ReplicaCheck:
                 capture.close()
             self._sums = changed_at, sums
             self._checked.record(index, sums)
-            if capture.verified or capture.omissions:
+            if changed_at and (capture.verified or capture.omissions):  # a new cluster has no level at first
                 self._checked.note(capture.omissions)
             if capture.verified and self._cost <= _SMALL_SECONDS:
                 self.restorable = changed_at

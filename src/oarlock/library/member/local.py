@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from oarlock.errors import DataLost, RequestTimeout, Stopped, UsageError
+from oarlock.errors import DataLost, IncompatibleCode, RequestTimeout, Stopped, StorageError, UsageError
 from oarlock.host import LoopAffinity
 from oarlock.host.loop_affinity import running_loop
 from oarlock.library.access import (
@@ -134,7 +134,12 @@ class LocalAccess(MemberAccess):
     async def _open(self, parts: AsyncExitStack) -> tuple[Runtime, CheckedMachine]:
         checked = CheckedMachine(self._machine, self._assembly.data_dir)
         parts.callback(checked.close)
-        return await self._assembly.start(checked, parts, self.more_metrics), checked
+        try:
+            return await self._assembly.start(checked, parts, self.more_metrics), checked
+        except StorageError as error:
+            if self._machine.no_snapshots and "`restore`" in str(error):
+                raise IncompatibleCode(f"{error}, because {self._machine.no_snapshots}") from None
+            raise
 
     def refuse(self) -> None:
         if self._runtime is not None and not self._closed:

@@ -98,7 +98,8 @@ class ReplicaUnderTest:
 
     @property
     def can_snapshot(self) -> bool:
-        return self.adapter.can_snapshot
+        # A member verifies each derived snapshot in full, and keeps its log if that fails.
+        return self.adapter.can_snapshot and not self.adapter.is_derived
 
     def close(self) -> None:
         self.adapter.close()
