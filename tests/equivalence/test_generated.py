@@ -182,6 +182,8 @@ class Run:
         await self.compare("a")
 
     def must_work(self, how: str) -> bool:
+        if how == "crash" and "list_of_set" in self.idioms:
+            return False  # without a later checksum of the state, new code cannot tell why a result differs
         return not self.doubtful and all(how in CHANGES[name].works for name in self.changes)
 
     async def deploy(self, name: str, release: int, how: str, *, must_work: bool) -> bool:

@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import enum
+import json
+import secrets
 import threading
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
+from msgspec.structs import replace
 
-from oarlock import StateMachine, command
+from oarlock import StateMachine, UsageError, command
 from oarlock.batteries import Dict
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
+from oarlock.machine.calls import decode_call, encode_decoded
+from oarlock.machine.clock import QueryClock
+from oarlock.machine.details import Details
+from oarlock.machine.schema import Schema
 from tests.machine.test_snapshot import apply, copied
 
 
@@ -126,3 +133,45 @@ def test_checksums_cover_an_attribute_that_one_member_has_never_set() -> None:
     one, other = enabled(Diary()), enabled(Diary())
     other.machine.latest = EVENT
     assert state_sums(one)["|latest"] != state_sums(other)["|latest"]
+
+
+class Till(StateMachine):
+    currency: str
+    memo: dict[str, int]
+
+    def __init__(self, currency: str = "EUR") -> None:
+        self.currency, self.memo = currency, {}
+
+
+def test_an_attribute_that_a_query_changes_is_named_and_not_compared() -> None:
+    adapter = enabled(till := Till())
+    assert "|memo" in state_sums(adapter)
+    adapter.read(lambda: till.memo.setdefault("a", 1), QueryClock(0))
+    assert "|memo" not in state_sums(adapter)
+    assert "a query changes the attribute memo" in str(adapter.surprises)
+
+
+def test_a_setting_that_a_snapshot_overrides_is_named_and_the_advice_works() -> None:
+    class Declared(Till, caches=["currency"]):
+        pass
+
+    copied(enabled(Till()), adapter := enabled(Till("NOK")))
+    assert "currency has a new initial value" in str(adapter.surprises)
+    copied(adapter, enabled(till := Declared("NOK")))
+    assert till.currency == "NOK"
+
+
+def test_deep_details_are_not_admitted() -> None:
+    call = decode_call(encode_call(Diary.add, (EVENT,), {}))
+    deep = replace(call, details=[Details(extra={"note": json.loads("[" * 300 + "]" * 300)})])
+    with pytest.raises(UsageError, match="nested more than"):
+        enabled(Diary()).commands.admit(encode_decoded(deep), 1)
+
+
+def test_a_default_from_a_module_is_not_taken_for_a_constant() -> None:
+    @dataclass
+    class Key:
+        text: str = field(default_factory=lambda: "".join(secrets.choice("ab") for _ in range(8)))
+        tags: list[str] = field(default_factory=lambda: ["new"])
+
+    assert Schema(Key).types[0].fresh == ["text"]

@@ -28,9 +28,11 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.extensions import BUILT_IN, NotEnabled
 from oarlock.machine.fingerprints import Fingerprints
+from oarlock.machine.graph import caches_of
 from oarlock.machine.loans import Loans, current_loans
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, CaptureFailed, Command
+from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.sessions import (
     CLOSE,
     FAILED,
@@ -43,7 +45,15 @@ from oarlock.machine.sessions import (
     checksum_of,
 )
 from oarlock.machine.snapshot import DecodedSnapshot, SnapshotMethods
-from oarlock.machine.state_sums import LIVE, LIVE_VALUES_MAX, Checkable, KnownSums, columns_of
+from oarlock.machine.state_sums import (
+    LIVE,
+    LIVE_VALUES_MAX,
+    Checkable,
+    KnownSums,
+    StateSums,
+    attribute_of,
+    columns_of,
+)
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
@@ -124,6 +134,8 @@ class MachineAdapter:
                 self._methods = SnapshotMethods.derive(machine)
             except UsageError as error:
                 self.no_snapshots = str(error)
+        self._local: set[str] = set()
+        self._queried = False
         self.provisional: list[str] = []
         self.surprises: dict[str, str] = {}
         self._loans = Loans(lambda: self.extensions.level > 1)
@@ -183,11 +195,31 @@ class MachineAdapter:
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query, treating all deadlines up to the time of `clock` as expired."""
-        before = query_clock.set(clock)
+        before, own = query_clock.set(clock), vars(self.machine)
+        outline, self._queried = _outline(own), True
         try:
             return self.ask(query)
         finally:
             query_clock.reset(before)
+            if (after := _outline(own)) != outline:
+                self._note_local(name for name in after if after[name] != outline.get(name, ()))
+
+    def _note_local(self, names: Iterable[str]) -> None:
+        for name in names:
+            if name not in self._local and name not in caches_of(type(self.machine)):
+                self._local.add(name)
+                self.surprises[f".{name}"] = (
+                    f"a query changes the attribute {name}, so the members do not compare it: let queries "
+                    f'only read it (a defaultdict with `get`), or declare caches=["{name}"]'
+                )
+
+    def without_local(self, sums: StateSums) -> StateSums:
+        """Remove the checksums of the attributes that queries have changed on this member."""
+        kept = {
+            key: each for key, each in sums.items() if attribute_of(key.removeprefix("|")) not in self._local
+        }
+        # Without snapshots, a difference cannot be repaired, and the class may not know of `caches`.
+        return kept | {LIVE: 1} if self.is_derived and not self.snapshots_enabled else kept
 
     def _as_machine(self, method: Callable[[], T]) -> T:
         """Run the state machine's `snapshot` or `restore` method, with direct calls to commands allowed."""
@@ -318,7 +350,13 @@ class MachineAdapter:
         self.last_run.clear()
 
     def _restore(self, prepared: DecodedSnapshot, applied_index: int) -> None:
-        self._as_machine(lambda: self._require_methods().restore(prepared))
+        methods, used = self._require_methods(), bool(self._applied_index or self._queried)
+        for name in methods.outdated_settings(prepared):
+            self.surprises[f".{name}"] = (
+                f"the attribute {name} has a new initial value, but keeps the stored one: if it is a "
+                f'setting, declare caches=["{name}"]'
+            )
+        self._as_machine(lambda: methods.restore(prepared, used=used))
 
     def _require_methods(self) -> SnapshotMethods:
         invariant(
@@ -572,6 +610,18 @@ class MachineAdapter:
         return (
             encoded if command.request is call else self.commands.find(call.name).spec.decode_result(encoded)
         )
+
+
+def _outline(attributes: dict[str, Any]) -> dict[str, Any]:
+    """Return what is cheap to see of each attribute: its size, or its value if it is a scalar."""
+    return {
+        name: len(each)
+        if isinstance(each, (dict, list, set))
+        else each
+        if type(each) in ATOMS
+        else type(each)
+        for name, each in attributes.items()
+    }
 
 
 def skip_advice(command: Command) -> str:

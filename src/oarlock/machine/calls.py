@@ -176,6 +176,8 @@ class MethodSignature:
             if next(self.unknown_fields(raw), None) is not None:
                 return encode_value((name, raw))
         details = [*map(details_of, args, received)] if self._schema.has_details else []
+        if any(details) and are_too_deep(details):
+            raise UsageError(f"{self._qualname}: an argument is nested more than {DEPTH_MAX} levels deep")
         if not any(details) and self._is_nameless:
             return encode_value((name, raw))
         return encode_decoded(
@@ -351,6 +353,14 @@ def split_result(encoded: bytes) -> tuple[bytes, Details | None]:
         return encoded, None
     plain, details = _decode_detailed(encoded[1:])
     return bytes(plain), details
+
+
+def are_too_deep(details: list[Details | None] | None) -> bool:
+    """Like `is_too_deep`, for the details of a call."""
+    try:
+        return bool(details) and is_too_deep(msgspec.Raw(encode_value(details)))
+    except RecursionError:
+        return True
 
 
 def is_too_deep(raw: msgspec.Raw) -> bool:

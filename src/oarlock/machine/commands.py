@@ -18,6 +18,7 @@ from oarlock.machine.calls import (
     DEPTH_MAX,
     Call,
     MethodSignature,
+    are_too_deep,
     decode_call,
     encode_decoded,
     is_too_deep,
@@ -129,7 +130,7 @@ class CommandTable:
         if self.declared.retired:
             self.check_retired(call.name, version)
         name, _, spec = self.find(call.name)
-        if any(map(is_too_deep, call.arguments)):
+        if any(map(is_too_deep, call.arguments)) or are_too_deep(call.details):
             raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
         arguments = spec.arguments_of(call)
         if self.extensions.level < 2 and name.count(".") > 1:

@@ -118,3 +118,11 @@ def _like(blank: Any, value: Any) -> Any:
     if type(blank) is defaultdict and type(value) is dict:
         return defaultdict(blank.default_factory, value)
     return value
+
+
+class OwnPair:
+    """Calls the methods that a class defines. See `DerivedPair`."""
+
+    snapshot = staticmethod(lambda machine: machine.snapshot())
+    fill = staticmethod(lambda twin: twin)
+    restore = staticmethod(lambda machine, state: machine.restore(state))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Iterator
 from decimal import Decimal
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 from zlib import crc32
 
@@ -170,8 +171,20 @@ def _varies(factory: Any) -> bool:
         fields = getattr(factory, "__dataclass_fields__", None) or getattr(factory, "__pydantic_fields__", {})
         if any(_varies(each.default_factory) for each in fields.values()):
             return True
-    names = getattr(getattr(factory, "__code__", None), "co_names", ())
+    names, scope = _names_in(getattr(factory, "__code__", None)), getattr(factory, "__globals__", {})
+    # A factory that calls into a module or another function is not known to be constant.
+    if any(
+        type(scope.get(name)) in (ModuleType, FunctionType, BuiltinFunctionType, MethodType)
+        for name in names
+        if name not in ("collections", "decimal")
+    ):
+        return True
     return not _VARYING.isdisjoint((getattr(factory, "__name__", ""), *names))
+
+
+def _names_in(code: Any) -> list[str]:
+    inner = (name for each in getattr(code, "co_consts", ()) for name in _names_in(each))
+    return [*getattr(code, "co_names", ()), *inner]
 
 
 def _default_checksums(field: types.Field) -> list[int]:

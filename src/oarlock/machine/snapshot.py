@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import cache, partial
 from itertools import islice
-from types import SimpleNamespace
 from typing import Any
 from zlib import crc32
 
@@ -26,7 +25,7 @@ from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageE
 from oarlock.machine import snapshot_verification
 from oarlock.machine.compatibility import SILENT, Types, checksum, may_be_silent, mismatches, names_in
 from oarlock.machine.declare import StateMachine, kind_of
-from oarlock.machine.derived import DerivedPair
+from oarlock.machine.derived import DerivedPair, OwnPair
 from oarlock.machine.details import Details, decode_details, details_of, with_details
 from oarlock.machine.extensions import Extensions, StoredExtensions
 from oarlock.machine.generics import hints_of
@@ -37,7 +36,6 @@ from oarlock.machine.graph import (
     Difference,
     TooLarge,
     attributes,
-    caches_of,
     layout,
 )
 from oarlock.machine.incremental import FrozenState, freeze, is_incremental, own_attributes
@@ -45,6 +43,7 @@ from oarlock.machine.parts import Parts, keeping_parts, parts_of
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.pydantic_models import encode_value, fields_of, from_fields
 from oarlock.machine.round_trip import (
+    ATOMS,
     compare_models,
     comparison_for,
     has_annotated_dates,
@@ -150,7 +149,7 @@ class SnapshotMethods:
         self._name = type(machine).__qualname__
         self._declared = declared or declared_by(type(machine))
         self._path, self.is_derived = path, derived is not None
-        self._pair: Any = derived or _OwnPair
+        self._pair: Any = derived or OwnPair
         self.snapshot: Callable[[], Any] = partial(self._pair.snapshot, machine)
         if derived is None:
             type_ = _type_of_state(machine, _method(machine, "snapshot", 0), _method(machine, "restore", 1))
@@ -295,7 +294,7 @@ class SnapshotMethods:
     def _pieces(self, inspection: Inspection) -> list[bytes | CapturedPart]:
         self._checked.clear()
         if self._incremental:
-            own, blank = (_own_state(each) for each in (self._machine, self._initial))
+            own, blank = (snapshot_verification.own_state(each) for each in (self._machine, self._initial))
             self._omit(Comparison().differences(own, blank, self._path), inspection)
             return [CapturedPart(self, *freeze(self._machine))]
         if not self._parts:
@@ -537,12 +536,22 @@ class SnapshotMethods:
         sessions = Sessions.from_records(stored.now, stored.sessions)
         return DecodedSnapshot(sessions, state, stored.version, stored.defaults, stored.extensions)
 
-    def restore(self, restored: DecodedSnapshot) -> None:
+    def outdated_settings(self, restored: DecodedSnapshot) -> list[str]:
+        """Return the annotated scalars that were stored with an initial value that they no longer have."""
+        state = restored.state if self.is_derived else {}
+        stored = {name: checksum(each) for name, each in state.items() if type(each) in ATOMS}
+        return [
+            name
+            for name, each in stored.items()
+            if each in restored.defaults.get(name, ()) and each != self._fields.get(name, each)
+        ]
+
+    def restore(self, restored: DecodedSnapshot, *, used: bool = True) -> None:
         """Set the state. Raises `StorageError` if `restore` fails or drops a field."""
         state = restored.state
         given = dict(state) if self._fields and not self._parts and isinstance(state, dict) else {}
         try:
-            for each in self._leaves():
+            for each in self._leaves() if used else ():  # an unused machine has no stale caches
                 snapshot_verification.reset_caches(each._machine, each._initial)
             with keeping_parts(self._machine):
                 self._pair.restore(self._machine, state)
@@ -560,7 +569,9 @@ class SnapshotMethods:
 
         def drop(name: str, value: Any) -> None:
             harmless = not {checksum(value), _ANY_VALUE}.isdisjoint(defaults.get(name, ()))
-            if not harmless and not self._declared.is_retired(name, version):
+            if not (
+                harmless or (self.is_derived and name in self._declared.caches)
+            ) and not self._declared.is_retired(name, version):
                 raise IncompatibleCode(
                     f"the snapshot has the field or part {name!r:.100}, which {self._name} does not have. "
                     "Run code that has it, or declare it as retired to delete it permanently"
@@ -633,24 +644,8 @@ class SnapshotMethods:
         return total == crc32(encoded)
 
 
-class _OwnPair:
-    """Calls the methods that a class defines. See `DerivedPair`."""
-
-    snapshot = staticmethod(lambda machine: machine.snapshot())
-    fill = staticmethod(lambda twin: twin)
-    restore = staticmethod(lambda machine, state: machine.restore(state))
-
-
 def _ignore(name: str, value: Any) -> None:
     pass
-
-
-def _own_state(battery: Any) -> SimpleNamespace:
-    """Return the attributes that a subclass adds to a battery, without its caches."""
-    names = () if battery is None else own_attributes(battery)
-    return SimpleNamespace(
-        **{name: vars(battery)[name] for name in names if name not in caches_of(type(battery))}
-    )
 
 
 def check_header(stored: SnapshotContent, name: str, declared: VersionDeclaration) -> None:

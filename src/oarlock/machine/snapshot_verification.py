@@ -11,10 +11,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from copy import deepcopy
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 from oarlock.machine.derived import count_arguments
 from oarlock.machine.graph import OBJECT, Comparison, Difference, caches_of, layout
+from oarlock.machine.incremental import own_attributes
 from oarlock.machine.pydantic_models import encode_value
 from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.unordered_checksum import unordered
@@ -71,3 +73,11 @@ def distortion(stored: Any, restored: Any, found: Iterable[Difference]) -> str:
             return f"{each.what}: annotate it as {each.classes[0].__name__}"
     same = unordered(encode_value(stored)) == unordered(encode_value(restored))
     return "" if same else "it has other values"
+
+
+def own_state(battery: Any) -> SimpleNamespace:
+    """Return the attributes that a subclass adds to a battery, without its caches."""
+    names = () if battery is None else own_attributes(battery)
+    return SimpleNamespace(
+        **{name: vars(battery)[name] for name in names if name not in caches_of(type(battery))}
+    )

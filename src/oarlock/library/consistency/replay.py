@@ -145,7 +145,9 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
     checked = CheckedMachine(adapter, None)
     checked.expect(ReplayCheck(adapter, recorded))
     try:
-        apply_inline(checked, commands, commands[-1].index if commands else adapter.applied_index)
+        apply_inline(
+            checked, commands, max(recorded.last, commands[-1].index if commands else adapter.applied_index)
+        )
     except ReplayDiffers as error:
         offending = [describe(each) for each in commands if each.index == error.index]
         raise IncompatibleCode(": ".join([error.difference, *offending])) from None

@@ -181,7 +181,7 @@ class ReplayCheck:
         self._seconds += monotonic() - began
         before, now = comparable({0: recorded, 1: sums}, ordered=bool(self._changed())).values()
         if keys := [key for key, value in before.items() if now.get(key, value) != value]:
-            if LIVE in recorded and not self._changed():
+            if LIVE in recorded and not (self._is_edited and self._changed()):
                 return  # a query may have filled a cache
             where = ", ".join([*filter(None, dict.fromkeys(map(describe, keys)))][:NAMES_MAX])
             names = ", ".join(self._ran()[:NAMES_MAX])
@@ -238,4 +238,4 @@ def state_sums(machine: MachineAdapter) -> StateSums:
         with closing(capture):
             for _ in capture.add_checksums(sums):
                 pass
-    return sums
+    return machine.without_local(sums)

@@ -303,7 +303,7 @@ class ReplicaCheck:
         while True:
             index, changed_at, capture, built_in = await self._captured.get()
             try:
-                sums = await in_thread(self._sum, capture) | built_in
+                sums = self._machine.without_local(await in_thread(self._sum, capture)) | built_in
             except CaptureFailed as error:
                 if str(error) not in self._known and len(self._known) < _REPORTS_MAX:
                     self._known.add(str(error))

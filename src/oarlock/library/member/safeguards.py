@@ -18,7 +18,7 @@ from oarlock.library.consistency.replay_check import ReplayDiffers
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.admin_requests import serve_requests
-from oarlock.machine.extensions import BUILT_IN
+from oarlock.machine.extensions import BUILT_IN, ENABLE
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
@@ -153,6 +153,8 @@ class Safeguards:
             changed = any(
                 index > covered and not name.startswith(BUILT_IN) for name, index in adapter.last_run.items()
             )
+            # A snapshot of 0.2 has no types, which protect it from a later class.
+            changed |= adapter.last_run.get(ENABLE, 0) > covered > 0
             sound = self._machine.is_verified and self.check.trusted.is_set() and self.peers.known
             if changed and sound and seen == before == self.check.restorable and self._may_snapshot():
                 self.check.restorable = 0  # one attempt is enough
