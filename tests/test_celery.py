@@ -137,12 +137,40 @@ def test_a_standby_that_is_stopped_by_a_signal_delays_nobody(app: App, caplog: A
         assert lock.token
 
 
-def test_a_task_that_returns_to_the_schedule_starts_afresh(app: App) -> None:
+def test_a_task_that_is_absent_during_a_rollback_keeps_its_last_run(app: App) -> None:
     for schedule in (app.conf.beat_schedule, {}, app.conf.beat_schedule):
         app.conf.beat_schedule = schedule
         with closing(Scheduler(app)) as scheduler:
-            app.run(scheduler, 4)
-    assert not app.sent
+            app.run(scheduler, 2)
+    assert [at.hour for at, *_ in app.sent] == [7]
+
+
+def test_an_overdue_task_is_sent_once_after_a_long_outage(app: App) -> None:
+    def down(*_: Any) -> None:
+        raise OutcomeUnknown("the connection was lost")
+
+    with closing(Scheduler(app)) as scheduler:
+        scheduler._stored.replace = down
+        app.run(scheduler, 11)
+        del scheduler._stored.replace
+        app.run(scheduler, 6)
+    assert [at.hour for at, task, _ in app.sent if task == "poll"] == [13, 18]
+
+
+def test_a_claimed_run_is_sent_although_a_signal_stops_the_scheduler(app: App) -> None:
+    def stop(*_: object) -> None:
+        raise SystemExit
+
+    def signalled(*args: Any, **kwargs: Any) -> Any:
+        signal.raise_signal(signal.SIGTERM)
+        return Scheduler.apply_async(scheduler, *args, **kwargs)
+
+    with closing(Scheduler(app)) as scheduler, ExitStack() as stack:
+        stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, stop))
+        scheduler.apply_async = signalled
+        with pytest.raises(SystemExit):
+            app.run(scheduler, 5)
+    assert len(app.sent) == 1
 
 
 PROJECT = """

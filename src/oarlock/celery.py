@@ -8,7 +8,9 @@ sent, so a scheduler that has not yet noticed the loss of the lock cannot repeat
 from __future__ import annotations
 
 import logging
-from contextlib import ExitStack, suppress
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from typing import Any
 
@@ -34,6 +36,21 @@ class _Run(msgspec.Struct, frozen=True):
     """Lets a scheduler recognize its own claim after a lost response."""
 
 
+@contextmanager
+def _postponing_signals() -> Iterator[None]:
+    """Delay Celery's signal handlers, which raise `SystemExit`. A repeated signal is handled immediately."""
+
+    def postpone(number: int, _: object) -> None:
+        afterwards.callback(signal.raise_signal, number)
+        handlers.close()
+
+    with ExitStack() as afterwards, ExitStack() as handlers:
+        with suppress(ValueError):  # only the main thread handles signals
+            for number in (signal.SIGTERM, signal.SIGINT):
+                handlers.callback(signal.signal, number, signal.signal(number, postpone))
+        yield
+
+
 class Scheduler(beat.Scheduler):  # type: ignore[misc]
     """Sends an app's periodic tasks while this process holds a lock, and otherwise stands by.
 
@@ -48,8 +65,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._runs: dict[str, _Run] = {}
         self._holding = ExitStack()
         self._lock: ReplicaLock | None = None
-        self._unsent: tuple[Any, _Run] | None = None
-        """The due entry and its claim, until the outcome of the claim is known."""
+        self._unsent: Any = None
+        """The due entry, until the outcome of its claim is known."""
         self._state = ""
         self._ticking = False
         super().__init__(app, *args, **kwargs)
@@ -68,7 +85,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         """Send a due task, or try to get the lock. Return the seconds until the next call."""
         try:
             self._ticking = True
-            self._send()
+            self._resume()
             (self._lock or self._take_over()).check()
             self._report(logging.INFO, "is active")
             return float(super().tick(*args, **kwargs) or 0)
@@ -84,15 +101,24 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
 
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
         """Claim a due run, and send its task."""
-        self._unsent = entry, self._last_run(self.schedule[entry.name])
-        self._send()
+        name, run = entry.name, self._last_run(self.schedule[entry.name])
+        with _postponing_signals():
+            self._unsent = entry
+            claimed = self._stored.replace(name, self._runs.get(name), run)
+            if not claimed and (found := self._stored.get(name)) and found.owner == run.owner:
+                claimed = self._stored.replace(name, found, run)  # an earlier attempt was applied
+            self._unsent = None
+            if not claimed:
+                raise LockLost(f"another scheduler has sent {name}")
+            self._runs[name] = run
+            super().apply_entry(entry, self.producer)
 
     def close(self) -> None:
         """Release the lock, so that another scheduler takes over immediately."""
         if self._ticking:
             return  # in Celery's signal handler, which ends the tick; Celery then calls this method again
         with suppress(LockLost, RequestError):
-            self._send()  # a signal may have interrupted a claim
+            self._resume()
         self._release()
         self._cluster.close()
         super().close()
@@ -104,8 +130,6 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._lock = self._holding.enter_context(lock)
         self._owner = lock.owner
         runs = self._runs = self._stored.copy()
-        for name in runs.keys() - self.schedule.keys():
-            self._stored.replace(name, runs.pop(name), None)
         for name, entry in self.schedule.items():
             if name not in runs:
                 runs[name] = self._stored.setdefault(name, self._last_run(entry))
@@ -119,18 +143,11 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
     def _last_run(self, entry: Any) -> _Run:
         return _Run(entry.last_run_at.isoformat(), entry.total_run_count, self._owner)
 
-    def _send(self) -> None:
-        """Send the due task, unless another scheduler has claimed its run."""
-        if self._unsent is None:
-            return
-        entry, run = self._unsent
-        name = entry.name
-        claimed = self._stored.replace(name, self._runs.get(name), run) or self._stored.get(name) == run
-        self._unsent = None
-        if not claimed:
-            raise LockLost(f"another scheduler has sent {name}")
-        self._runs[name] = run
-        super().apply_entry(entry, self.producer)
+    def _resume(self) -> None:
+        """Repeat a claim whose outcome is unknown."""
+        if self._unsent is not None:
+            self.reserve(self._unsent)  # with the old time, the task could be overdue again at once
+            self.apply_entry(self._unsent)
 
     def _release(self) -> None:
         self._lock = None
