@@ -13,8 +13,10 @@ import pytest
 
 from oarlock import sync
 from oarlock.client import Client, LeaseLost
+from oarlock.client.login import AUTHENTICATE
 from oarlock.errors import NotLeader, UsageError
 from oarlock.host import clock
+from oarlock.rpc.grpc import Channel
 from tests.polling import PATIENCE, eventually
 from tests.server.api.single import SingleMember
 from tests.settings import seed_or
@@ -224,3 +226,35 @@ async def test_threads_loops_and_forks_share_a_client_under_stress(member: Singl
         await client.auth_enable()
     program = str(Path(__file__).with_name("stress.py"))
     assert await output_of(program, member.endpoint, str(seed_or(1)), "25") == "exact\n"
+
+
+async def test_all_loops_share_one_login(member: SingleMember, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with member.client() as client:
+        await client.user_add("root", "secret")
+        await client.user_grant_role("root", "root")
+        await client.auth_enable()
+    paths, unary = [], Channel.unary
+
+    def recorded(channel: Channel, path: str, *args: Any, **kwargs: Any) -> Any:
+        paths.append(path)
+        return unary(channel, path, *args, **kwargs)
+
+    monkeypatch.setattr(Channel, "unary", recorded)
+    async with Client(member.endpoint, user="root", password="secret", timeout=PATIENCE) as client:
+        await asyncio.gather(*(in_another_run(lambda: client.get("k")) for _ in range(4)))
+    assert paths.count(AUTHENTICATE) == 1
+
+
+async def test_a_lock_is_released_although_its_task_is_cancelled_at_every_await(member: SingleMember) -> None:
+    async def hold() -> None:
+        async with client.lock("k", ttl=3600):
+            cancel(asyncio.current_task())
+            await asyncio.Event().wait()
+
+    def cancel(task: Any) -> None:
+        if task.cancel():
+            task.get_loop().call_soon(cancel, task)
+
+    async with member.client() as client:
+        await in_another_run(lambda: asyncio.wait([asyncio.create_task(hold())]))
+        assert not (await client.get("k", prefix=True)).kvs

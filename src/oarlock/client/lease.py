@@ -24,6 +24,7 @@ from oarlock.client.errors import LeaseLost
 from oarlock.client.results import LeaseGrantResponse, LeaseTimeToLiveResponse, header
 from oarlock.errors import OarlockError, UsageError
 from oarlock.host import LoopAffinity
+from oarlock.host.cleanups import resumes, uninterrupted
 from oarlock.host.clock import suspended
 
 RENEWALS_PER_TTL = 3
@@ -113,6 +114,8 @@ class Lease:
     async def _end(self, kind: type[BaseException] | None) -> None:
         for guard in self._guards:
             guard.cancel()
+        if self._ours and self._lost is None:
+            await uninterrupted(self._revoke(self.id))
         await asyncio.wait(self._guards)
         if self._lost is not None:
             if self._ours:
@@ -122,11 +125,18 @@ class Lease:
             cancelled = kind is not None and issubclass(kind, asyncio.CancelledError)
             if cancelled and still <= self._cancels_before:
                 raise self._lost from self._lost.__cause__
-        elif self._ours:
+
+    async def _revoke(self, lease: int) -> None:
+        try:
             try:
-                await self._calls.lease_revoke(self.id)
-            except OarlockError:
-                self._calls._abandoned.append(self.id)
+                await self._calls.lease_revoke(lease)
+            except asyncio.CancelledError:
+                if not resumes():
+                    raise
+                async with asyncio.timeout(1):  # the loop is ending
+                    await self._calls.lease_revoke(lease)
+        except (OarlockError, TimeoutError):
+            self._calls._abandoned.append(lease)
 
     def _guard(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a background task that monitors the lease until the `async with` block exits."""

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 from oarlock.host.clock import monotonic
 from oarlock.rpc.etcd_pb import rpc_pb2
@@ -23,7 +26,7 @@ Token = tuple[tuple[str, str | bytes], ...]
 class Login:
     """A user name and password, and the token that the server issued for that user.
 
-    All event loops share the token. A race between them costs at most another login.
+    All event loops share the token.
 
     Attributes:
         token: The token to send with every call, as gRPC metadata; empty if there is none.
@@ -33,21 +36,26 @@ class Login:
     def __init__(self, user: str, password: str, token: str = "") -> None:
         self._request = rpc_pb2.AuthenticateRequest(name=user, password=password).SerializeToString()
         self._since = 0.0
+        self._logging_in: dict[int, object] = {}
+        """The login in progress, by process: a forked child must not wait for its parent's."""
         self.has_user = bool(user)
         self.needed = self.has_user
         self.token: Token = (("token", token),) if token else ()
 
     async def renew(self, channel: Channel, timeout: float, turn: asyncio.Lock) -> None:
-        """Log in; calls with the same `turn` share one login, because password checks are expensive.
+        """Log in; concurrent calls share one login, because password checks are expensive.
 
         Raises:
             RpcError: The server rejects the login.
         """
-        async with turn:
+        deadline = monotonic() + timeout
+        async with turn, self._among_loops(deadline - timeout / 2):
             if not self.needed:
                 return
             try:
-                data = await channel.unary(AUTHENTICATE, self._request, timeout=timeout)
+                data = await channel.unary(
+                    AUTHENTICATE, self._request, timeout=max(deadline - monotonic(), 0.001)
+                )
                 self.token = (("token", rpc_pb2.AuthenticateResponse.FromString(data).token),)
             except RpcError as error:
                 if error.message != NOT_ENABLED:
@@ -56,6 +64,20 @@ class Login:
                 self.token = ()  # this server requires no login
             self._since = monotonic()
             self.needed = False
+
+    @asynccontextmanager
+    async def _among_loops(self, until: float) -> AsyncIterator[None]:
+        """Wait for another loop's login, but not indefinitely, because that loop may be blocked."""
+        process, ours = os.getpid(), object()
+        try:
+            while self.needed and self._logging_in.setdefault(process, ours) is not ours:
+                await asyncio.sleep(0.01)
+                if monotonic() > until:
+                    self._logging_in[process] = ours
+            yield
+        finally:
+            if self._logging_in.get(process) is ours:
+                self._logging_in.pop(process, None)
 
     def invalidate(self, token: Token) -> None:
         """Record that the server rejected this token."""

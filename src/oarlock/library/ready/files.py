@@ -158,7 +158,7 @@ def _replace(path: Path, text: str) -> None:
     descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
         _write(descriptor, text)
-        with suppress(AttributeError, PermissionError):  # Windows has no `chown`
+        with suppress(PermissionError):
             if hasattr(os, "chown"):  # Windows lacks it
                 os.chown(temporary, old.st_uid, old.st_gid)
             os.chmod(temporary, old.st_mode)

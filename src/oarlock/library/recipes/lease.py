@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
 from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
+from oarlock.host.cleanups import resumes, uninterrupted
 from oarlock.host.clock import suspended
 from oarlock.host.loop_affinity import running_loop
 from oarlock.library.durations import Duration, in_seconds
@@ -39,16 +40,8 @@ _TIMER_SECONDS = 0.001
 _CHECK_SECONDS = 0.5
 """How often a holder looks for a suspend or a restore, which no timer announces."""
 
-_cleanups: set[asyncio.Task[Any]] = set()
 observers: list[Callable[[Lease], None]] = []
 """Called with each lease that is acquired. The pytest fixture uses this to take leases away."""
-
-
-def uninterrupted(cleanup: Coroutine[Any, Any, R]) -> Awaitable[R]:
-    """Run a cleanup that continues if its caller is cancelled again, as anyio does at every `await`."""
-    _cleanups.add(task := asyncio.create_task(cleanup))
-    task.add_done_callback(_cleanups.discard)
-    return asyncio.shield(task)
 
 
 class Handle(Protocol):
@@ -208,9 +201,8 @@ class Lease(ABC):
                     except OUTAGE as error:
                         await pause_after(error)
         except asyncio.CancelledError:
-            if (task := asyncio.current_task()) is None or task not in _cleanups or task.uncancel():
+            if not resumes():
                 raise
-        # At its end, `asyncio.run` cancels all tasks, and waits for them.
         return await self._retry(request, min(deadline, self._loop.time() + ABANDON_SECONDS))
 
     async def _abandon(self, cleanup: Coroutine[Any, Any, None]) -> None:

@@ -1,0 +1,26 @@
+"""Cleanups that survive the cancellation of their caller."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Coroutine
+from typing import Any, TypeVar
+
+R = TypeVar("R")
+
+_cleanups: set[asyncio.Task[Any]] = set()
+
+
+def uninterrupted(cleanup: Coroutine[Any, Any, R]) -> Awaitable[R]:
+    """Run a cleanup that continues if its caller is cancelled again, as anyio does at every `await`."""
+    _cleanups.add(task := asyncio.create_task(cleanup))
+    task.add_done_callback(_cleanups.discard)
+    return asyncio.shield(task)
+
+
+def resumes() -> bool:
+    """Take back the cancellation of the current task if it is a cleanup, and return whether it may continue.
+
+    At its end, `asyncio.run` cancels all tasks, and waits for them.
+    """
+    return (task := asyncio.current_task()) is not None and task in _cleanups and not task.uncancel()
