@@ -16,7 +16,7 @@ import pytest
 import oarlock.sync
 from oarlock.cli import run
 from oarlock.client.status_pages import open_page
-from oarlock.library.config_files import ClientFile, read_file
+from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, insist
 from tests.server.test_unit_files import our_unit, start
@@ -159,3 +159,16 @@ def test_the_data_of_a_class_survives_a_start_without_it(host: Host) -> None:
     edit(MEMBER, "# machine =", "machine =")
     with host.serving():
         assert host.cli(call) == "10\n"
+
+
+def test_the_first_member_of_a_grown_cluster_does_not_bootstrap_again(host: Host) -> None:
+    host.init()
+    with host.serving():
+        assert f"{MEMBER} to its host again" in host.cli(
+            f"replica add b=127.0.0.77:{host.ports[7102]} --config {ADMIN}"
+        )
+    file = read_file(MEMBER, MemberFile)
+    assert not file.initial_cluster
+    assert file.join == [read_file(STATE / "b.toml", MemberFile).peer_url]
+    with host.serving():  # with its data, it needs nobody
+        host.cli(f"replica remove b --config {ADMIN}")

@@ -29,6 +29,7 @@ _PORT_STEP = 100
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _PEM = re.compile(r"-----BEGIN .*-----END [A-Z ]+-----\n?", re.DOTALL)
 _ENDPOINTS = re.compile(r"""^endpoints\s*=\s*\[("[^"]*"|'[^']*'|#.*|[\s,])*+\]""", re.MULTILINE)
+_SOLE_MEMBER = re.compile(r"""^initial_cluster\s*=\s*["'][^,="']+=([^,"']+)["']""", re.MULTILINE)
 
 
 def peer_url_of(serve: Address) -> str:
@@ -145,6 +146,17 @@ def change_endpoints(directory: Path, tls: str, *, add: str = "", remove: str = 
             _replace(
                 path, _ENDPOINTS.sub(f"endpoints = {json.dumps(urls, ensure_ascii=False)}", read_text(path))
             )
+
+
+def end_sole_bootstrap(path: Path, join: str) -> bool:
+    """Make the file of a cluster's only initial member join the peer URL `join`. Return whether it changed.
+
+    That member knows nobody to ask, so after the loss of its disk it would bootstrap a second cluster.
+    """
+    text, count = _SOLE_MEMBER.subn(rf'join = ["{join}"]\npeer_url = "\1"', read_text(path))
+    if count:
+        _replace(path, text)
+    return bool(count)
 
 
 def write_new(path: Path, text: str) -> None:
