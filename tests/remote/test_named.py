@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import threading
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from queue import SimpleQueue
 from random import Random
 from zoneinfo import ZoneInfo
 
@@ -20,6 +25,7 @@ from oarlock.library.named import structures
 from oarlock.library.named.structures import ITEM_BYTES, Structures
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.extensions import LEVEL
+from oarlock.sync.in_memory import InMemoryMember
 from tests.polling import PATIENCE
 from tests.remote.test_parts import Shop
 
@@ -244,3 +250,39 @@ def test_the_blocking_client_works_in_jupyter(oarlock_member, tmp_path, monkeypa
     with run_kernel() as kernel:
         reply = kernel.execute_interactive(cell, timeout=PATIENCE)["content"]
     assert (reply["status"], cluster.counter("n").get("a")) == ("ok", 1)
+
+
+def test_replace_does_not_delete_a_value_that_differs_in_an_unknown_field(oarlock_member):
+    cluster.dict("unread", NewMail).set("a", NewMail("ann", {"x": 1}))
+    with pytest.raises(oarlock.WrongVersion):
+        cluster.dict("unread", Mail).replace("a", Mail("ann"), None)
+
+
+@dataclass
+class NumberedMail:
+    to: str
+    id: uuid.UUID = field(default_factory=uuid.uuid4)
+
+
+def test_replace_refuses_a_comparison_that_can_never_succeed(oarlock_member):
+    cluster.dict("numbered", Mail).set("a", Mail("ann"))
+    new = cluster.dict("numbered", NumberedMail)
+    with pytest.raises(oarlock.UsageError, match="constant default"):
+        new.replace("a", new.get("a"), NumberedMail("bob"))
+
+
+def test_a_worker_that_outlives_its_test_takes_nothing_from_another_cluster(oarlock_member):
+    jobs, taken, proceed = cluster.queue("outlived", str), SimpleQueue(), threading.Event()
+    jobs.put("real")
+
+    def handle(job):
+        taken.put(job.item)
+        proceed.wait(PATIENCE)
+
+    with ThreadPoolExecutor() as pool:
+        with closing(InMemoryMember(Structures)):
+            jobs.put("test")
+            pool.submit(jobs.take(timeout=0).run, handle)
+            assert taken.get(timeout=PATIENCE) == "test"
+        proceed.set()
+    assert taken.empty()

@@ -11,6 +11,7 @@ from oarlock.host.background import post
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.recipes import lease
+from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.lock import Lock
 from oarlock.library.remote.client import RemoteAccess, from_environment
 from oarlock.library.remote.failover import Endpoints
@@ -83,6 +84,9 @@ class InMemoryMember:
 
     async def _close(self) -> None:
         lease.observers.remove(self._leases.append)
+        for each in self._leases:
+            if isinstance(each, Job) and each._in_run:
+                each.stop()  # or it would take its next item from the real cluster
         for access in list(from_environment):
             await access.redirect(self._before.get(access) or find_endpoints(None, None, None))
         await self.client._client.close()

@@ -146,8 +146,14 @@ class DictCalls(Named, Generic[V]):
         ):
             # Members compare bytes, but an equal value may have another encoding. The read cannot be stale.
             stored = await self._query("get", key, None)
-            if self._read(key, stored, None) != expected:
+            if (found := self._read(key, stored, None)) != expected:
+                if expected is not None and found != self._read(key, stored, None):
+                    raise UsageError(
+                        f"the value of {key!r:.100} in {self.name!r} cannot be compared, because two reads "
+                        "are unequal: give new fields a constant default, and avoid NaN"
+                    )
                 return False
+            self._values.check_write(self.name, key, self._retired)
         return True
 
     @_Either

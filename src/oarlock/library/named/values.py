@@ -17,7 +17,7 @@ from oarlock.machine.details import Details, details_of, with_details
 from oarlock.machine.schema import Schema
 
 _PARTIAL_MAX = 10_000
-"""How many keys with unknown fields a process remembers per type. Beyond that, all keys count as such."""
+"""How many keys with unknown fields a process remembers per type. Beyond that, it remembers structures."""
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -42,7 +42,7 @@ class Values:
         self._written = (
             msgspec.msgpack.encode(self._types) if any(each.names for each in self._types) else b""
         )
-        self._partial: dict[tuple[str, str] | None, set[str]] = {}
+        self._partial: dict[tuple[str, str] | str, set[str]] = {}
         """The fields that the latest read has dropped, by structure and key."""
 
     def encode(self, value: object, name: str) -> bytes:
@@ -65,7 +65,10 @@ class Values:
     def note_read(self, encoded: bytes | None, name: str, key: str) -> None:
         """Remember whether this type lacks fields of a key's value."""
         if fields := encoded and {each.field for each in self._mismatches(_decode(encoded), Problem.DROPPED)}:
-            self._partial[(name, key) if len(self._partial) < _PARTIAL_MAX else None] = fields
+            if len(self._partial) < _PARTIAL_MAX or (name, key) in self._partial:
+                self._partial[name, key] = fields
+            else:
+                self._partial[name] = fields | self._partial.get(name, set())
         elif self._partial:
             self._partial.pop((name, key), None)
 
@@ -77,7 +80,7 @@ class Values:
 
     def check_write(self, name: str, key: str, retired: Collection[str]) -> None:
         """Raise `WrongVersion` if writing a key would erase fields that this process could not read."""
-        dropped = self._partial.get((name, key)) or self._partial.get(None, set())
+        dropped = self._partial.get((name, key)) or self._partial.get(name, set())
         if fields := sorted(each for each in dropped if each not in retired):
             raise WrongVersion(
                 f"the value of {key!r:.100} in {name!r} has fields that this {self._label} lacks, and would "
