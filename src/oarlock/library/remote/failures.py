@@ -15,10 +15,11 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock import errors
 from oarlock.batteries.battery import Full
-from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed
+from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, ResultTooLarge
 from oarlock.library.type_reference import module_of
 from oarlock.machine import Refused
 
@@ -67,10 +68,14 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     """The exception that a command raised."""
     index: int = 0
     """The member's applied index. A command that fails may have changed the state."""
+    subclass: str = ""
+    """The exact class, if 0.2 lacks it and must not fall back on `CommandFailed`."""
 
     @classmethod
     def of(cls, error: BaseException) -> Failure:
         """Describe an exception."""
+        if type(error) is ResultTooLarge:
+            return replace(cls.of(errors.OarlockError(*error.args)), subclass=type(error).__name__)
         cause = error.__cause__ if isinstance(error, CommandFailed) else None
         return cls(
             module_of(type(error)),
@@ -82,7 +87,7 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
 
     def exception(self, find: FindClass = any_imported) -> Exception:
         """Rebuild the exception, or return a `CommandFailed` if `find` does not accept its class."""
-        kind = find(self.module, self.name)
+        kind = find(self.module, self.subclass or self.name)
         error: Exception | None = None
         accepted = isinstance(kind, type) and issubclass(kind, Exception)
         if accepted and not issubclass(kind, StopIteration | StopAsyncIteration):  # they would end a loop
