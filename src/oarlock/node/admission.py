@@ -92,7 +92,7 @@ _CONFLICTS = {
     HistoryRelation.OTHER: "the two members belong to different histories: see `oarlock doctor`",
     HistoryRelation.FORKED: "the two members have different committed entries: see `oarlock doctor`",
 }
-TOO_OLD = "one of the two members runs Oarlock 0.1: upgrade to 0.2 first"
+TOO_OLD = "one of the two members runs Oarlock 0.1: upgrade to 0.2 first, or upgrade all members at once"
 _ONE_IS_EMPTY = "one of the two members has started without its data, and needs a new ID"
 
 
