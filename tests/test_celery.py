@@ -145,6 +145,14 @@ def test_a_task_that_is_absent_during_a_rollback_keeps_its_last_run(app: App) ->
     assert [at.hour for at, *_ in app.sent] == [7]
 
 
+def test_a_task_that_returns_after_a_day_starts_afresh(app: App) -> None:
+    for schedule in (app.conf.beat_schedule, {}, app.conf.beat_schedule):
+        app.conf.beat_schedule = schedule
+        with closing(Scheduler(app)) as scheduler:
+            app.run(scheduler, 4 if schedule else 25)
+    assert "poll" not in [task for _, task, _ in app.sent]
+
+
 def test_an_overdue_task_is_sent_once_after_a_long_outage(app: App) -> None:
     def down(*_: Any) -> None:
         raise OutcomeUnknown("the connection was lost")

@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 from celery import beat  # type: ignore[import-untyped]
+from msgspec.structs import replace
 
 from oarlock.errors import LockHeld, LockLost, RequestError
 from oarlock.sync import Cluster, ReplicaLock, connect
@@ -25,6 +26,8 @@ __all__ = ["Scheduler"]
 _log = logging.getLogger(__name__)
 _TTL_SECONDS = 10.0
 _RETRY_SECONDS = 1.0
+_ABSENCE_SECONDS = 86400.0
+"""A task that is absent for longer was removed on purpose, not by a rollback, and starts afresh."""
 
 
 class _Run(msgspec.Struct, frozen=True):
@@ -34,6 +37,8 @@ class _Run(msgspec.Struct, frozen=True):
     count: int
     owner: str
     """Lets a scheduler recognize its own claim after a lost response."""
+    absent_since: float | None = None
+    """When a scheduler without this task took over."""
 
 
 @contextmanager
@@ -102,6 +107,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
         """Claim a due run, and send its task."""
         name, run = entry.name, self._last_run(self.schedule[entry.name])
+        producer = self.producer  # connecting may take long
         with _postponing_signals():
             self._unsent = entry
             claimed = self._stored.replace(name, self._runs.get(name), run)
@@ -111,7 +117,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
             if not claimed:
                 raise LockLost(f"another scheduler has sent {name}")
             self._runs[name] = run
-            super().apply_entry(entry, self.producer)
+            super().apply_entry(entry, producer)
 
     def close(self) -> None:
         """Release the lock, so that another scheduler takes over immediately."""
@@ -130,6 +136,15 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._lock = self._holding.enter_context(lock)
         self._owner = lock.owner
         runs = self._runs = self._stored.copy()
+        now = self.app.now()
+        for name, run in runs.items():
+            if run.absent_since is None and name not in self.schedule:
+                runs[name] = replace(run, absent_since=now.timestamp())
+            elif run.absent_since is not None and name in self.schedule:
+                afresh = now.timestamp() - run.absent_since > _ABSENCE_SECONDS
+                runs[name] = replace(run, at=now.isoformat() if afresh else run.at, absent_since=None)
+            if runs[name] != run and not self._stored.replace(name, run, runs[name]):
+                raise LockLost(f"another scheduler has changed {name}")
         for name, entry in self.schedule.items():
             if name not in runs:
                 runs[name] = self._stored.setdefault(name, self._last_run(entry))
