@@ -6,6 +6,7 @@ import asyncio
 import gc
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ import pytest
 from oarlock import sync
 from oarlock.client import Client, LeaseLost
 from oarlock.client.login import AUTHENTICATE
-from oarlock.errors import NotLeader, UsageError
+from oarlock.errors import LockHeld, NotLeader, UsageError
 from oarlock.host import clock
 from oarlock.rpc.grpc import Channel
 from tests.polling import PATIENCE, eventually
@@ -258,3 +259,49 @@ async def test_a_lock_is_released_although_its_task_is_cancelled_at_every_await(
     async with member.client() as client:
         await in_another_run(lambda: asyncio.wait([asyncio.create_task(hold())]))
         assert not (await client.get("k", prefix=True)).kvs
+
+
+@pytest.mark.parametrize("gone", [True, False])
+async def test_a_block_that_outlasts_its_lease_without_an_await_asks_whether_it_is_lost(member, gone):
+    async with member.client() as client:
+        with pytest.raises(LeaseLost) if gone else nullcontext():
+            async with client.lease(3600) as lease:
+                if gone:
+                    await client.lease_revoke(lease.id)
+                lease.expires -= 3600
+        assert (await client.lease_time_to_live(lease.id)).ttl == -1
+
+
+async def test_a_loss_is_raised_although_the_block_swallows_its_cancellation(member):
+    async def hold():
+        async with client.lock("k") as lock:
+            with suppress(asyncio.CancelledError):
+                await client.delete(lock.key)
+                await asyncio.Event().wait()
+
+    async with member.client() as client:
+        with pytest.raises(LeaseLost):
+            await hold()
+
+
+async def test_a_blocking_lock_with_a_timeout_of_zero_tries_once(member):
+    def twice():
+        with sync.Client(member.endpoint) as client, client.lock("k", timeout=0):
+            with pytest.raises(LockHeld), client.lock("k", timeout=0):
+                pass
+            assert len(client.get("k", prefix=True).kvs) == 1
+
+    await asyncio.to_thread(twice)
+
+
+async def test_a_watch_logs_in_again_if_its_token_has_expired(member):
+    async with member.client() as client:
+        await client.user_add("root", "secret")
+        await client.user_grant_role("root", "root")
+        await client.auth_enable()
+    async with Client(member.endpoint, user="root", password="secret") as client:
+        await client.get("k")
+        member.replica.cluster_time += 301_000
+        async with client.watch("k") as watch:
+            await client.put("k", "v")
+            assert (await anext(watch)).kv.value == b"v"

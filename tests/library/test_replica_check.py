@@ -145,6 +145,7 @@ async def test_a_state_that_differs_is_found_although_the_results_are_equal() ->
         await replicas[0].submit(Raffle.swap)
         await holds(lambda: replicas[2].status().snapshot.index > 0 and bool(replicas[2].health()))
         assert sorted(replicas[2].machine.drawn) == ["1", "2"]
+        await holds(lambda: all(replica.status().difference for replica in replicas))
         for replica in replicas:
             found = replica.status().difference
             assert found is not None

@@ -144,3 +144,22 @@ async def test_sigterm_ends_an_idle_worker(members):
     worker.terminate()
     await asyncio.wait_for(worker.communicate(), PATIENCE / 2)
     assert worker.returncode == -signal.SIGTERM
+
+
+async def test_closing_a_client_waits_for_the_release_of_a_cancelled_job(members, monkeypatch):
+    monkeypatch.setattr("oarlock.library.handle.ABANDON_SECONDS", PATIENCE)
+    replica = await members.start(kind=Queue[str])
+    await replica.submit(Queue.put, "x")
+
+    def cancel(task):  # at every `await`, as anyio does
+        if task.cancel():
+            task.get_loop().call_soon(cancel, task)
+
+    async def work():
+        async with members.connect(kind=Queue[str]) as client, client.take(ttl=LONG):
+            cancel(asyncio.current_task())
+            await asyncio.Event().wait()
+
+    await asyncio.wait([asyncio.create_task(work())])
+    async with replica.take(timeout=PATIENCE) as job:
+        assert job.attempt == 1

@@ -178,7 +178,12 @@ class Calls:
                     data = await stream.receive()
                 if data is None:
                     raise RpcError(StatusCode.UNAVAILABLE, f"{method} ended without a response")
-                return stream, decoded(method, data, response)
+                first = decoded(method, data, response)
+                reason = getattr(first, "cancel_reason", "").rpartition("desc = ")[2]  # a watch's status
+                error = RpcError(StatusCode.CANCELLED, reason)
+                if self._login.has_user and classify(error, write=False) is RetryDecision.LOG_IN:
+                    raise error
+                return stream, first
             except TimeoutError:
                 stream.cancel()
                 raise RpcError(

@@ -114,8 +114,14 @@ class Lease:
     async def _end(self, kind: type[BaseException] | None) -> None:
         for guard in self._guards:
             guard.cancel()
-        if self._ours and self._lost is None:
-            await uninterrupted(self._revoke(self.id))
+        try:
+            if kind is None and self._lost is None and _now() >= self._deadline:
+                await self._calls.lease_renew(self.id)  # the block kept the loop from renewing
+        except OarlockError as error:
+            raise LeaseLost(f"lease {self.id:x} could not be renewed in time") from error
+        finally:
+            if self._ours and self._lost is None:
+                await uninterrupted(self._revoke(self.id))
         await asyncio.wait(self._guards)
         if self._lost is not None:
             if self._ours:
@@ -123,7 +129,7 @@ class Lease:
             # As in `asyncio.timeout`: only this lease's own cancellation is converted to an error.
             still = self._body.uncancel() if self._body else 0
             cancelled = kind is not None and issubclass(kind, asyncio.CancelledError)
-            if cancelled and still <= self._cancels_before:
+            if kind is None or (cancelled and still <= self._cancels_before):
                 raise self._lost from self._lost.__cause__
 
     async def _revoke(self, lease: int) -> None:

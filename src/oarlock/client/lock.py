@@ -34,7 +34,7 @@ from oarlock.client.lease import RENEWALS_PER_TTL, Lease, Leases
 from oarlock.client.results import txn_done
 from oarlock.client.txn import Transactions
 from oarlock.client.watch import Watches
-from oarlock.errors import OarlockError, RequestTimeout
+from oarlock.errors import LockHeld, OarlockError, RequestTimeout
 from oarlock.rpc.etcd_pb import rpc_pb2
 
 
@@ -55,13 +55,14 @@ def _deleted(lock: Lock) -> str:
 class WaitQueues(Keys, Transactions, Watches, Leases):
     """The part of `Client` that implements the wait queue behind locks and elections."""
 
-    async def _wait_in_queue(self, name: Key, value: Key, lease: Lease) -> Lock:
+    async def _wait_in_queue(self, name: Key, value: Key, lease: Lease, *, wait: bool = True) -> Lock:
         """Join the wait queue by putting a key attached to `lease`, and return once that key is the oldest.
 
         After this method returns, deleting the key has the same effect as losing the lease.
 
         Raises:
             LeaseLost: The key was deleted.
+            LockHeld: `wait` is false, and another key is older.
         """
         queue = to_bytes(name) + b"/"
         key = queue + b"%x" % lease.id
@@ -74,7 +75,9 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
         done = txn_done(await self.call("KV/Txn", enqueue, rpc_pb2.TxnResponse))
         first_try = done.responses[0] if not done.succeeded else None
         token = first_try.kvs[0].create_revision if first_try is not None else done.header.revision
-        while True:
+        if not wait and (await self.get(queue, prefix=True, max_create_revision=token - 1, limit=1)).kvs:
+            raise LockHeld(0, outcome_unknown=False)
+        while wait:
             with suppress(RequestTimeout, Compacted):  # keep waiting: the lease detects a long outage
                 if not await self._wait_for_predecessor(queue, token):
                     break

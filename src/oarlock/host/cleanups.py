@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 R = TypeVar("R")
@@ -24,3 +24,20 @@ def resumes() -> bool:
     At its end, `asyncio.run` cancels all tasks, and waits for them.
     """
     return (task := asyncio.current_task()) is not None and task in _cleanups and not task.uncancel()
+
+
+def after_cleanups(close: Callable[[], Awaitable[None]], seconds: float) -> Awaitable[None]:
+    """Call `close` once this loop's cleanups, which may need what it closes, have finished or timed out."""
+    loop = asyncio.get_running_loop()
+    pending = [task for task in _cleanups.copy() if task.get_loop() is loop]
+
+    async def wait_and_close() -> None:
+        try:
+            await asyncio.wait(pending, timeout=seconds)
+        except asyncio.CancelledError:
+            if not resumes():
+                raise
+            await asyncio.wait(pending, timeout=seconds)
+        await close()
+
+    return uninterrupted(wait_and_close()) if pending else close()

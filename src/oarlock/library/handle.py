@@ -11,9 +11,11 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.host.callbacks import require_blocking
+from oarlock.host.cleanups import after_cleanups
 from oarlock.library.access import WRITE_SECONDS, Access
 from oarlock.library.changes import StateChanges
 from oarlock.library.members import change_with_new_voters, id_of, ids_of, new_member
+from oarlock.library.recipes.lease import ABANDON_SECONDS
 from oarlock.library.requests import Requests
 from oarlock.library.session import Session, check_session_numbers
 from oarlock.machine import Machine, StateMachine, encode_open
@@ -238,6 +240,9 @@ class ClusterHandle(Requests[M]):
         return id_of(await self._access.configuration(), who)
 
     async def _close(self) -> None:
+        await after_cleanups(self._close_now, ABANDON_SECONDS)
+
+    async def _close_now(self) -> None:
         self._access.refuse()
         for session in list(self._sessions):
             with suppress(UsageError):  # it belongs to the parent process

@@ -106,7 +106,7 @@ class Client:
 
         Args:
             ttl: Seconds after which the lock is released if this process dies.
-            timeout: Seconds to wait for the lock before `RequestTimeout` is raised; None: no limit.
+            timeout: Seconds to wait before `RequestTimeout` is raised; 0: try once; None: no limit.
             on_lost: A function to call if the lock is lost. The callback runs in a separate thread.
 
         Example::

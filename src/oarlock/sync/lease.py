@@ -112,12 +112,15 @@ class Lock(Lease):
         on_lost: OnLost | None = None,
     ) -> None:
         """Called by `Client`."""
-        super().__init__(client, ttl, timeout=timeout, on_lost=on_lost)
+        super().__init__(client, ttl, timeout=timeout or None, on_lost=on_lost)
+        self._waits = timeout != 0
         self._name = name
         self._value = value
 
     async def _acquire(self) -> None:
-        self._place = await self._client()._wait_in_queue(self._name, self._value, self._lease)
+        self._place = await self._client()._wait_in_queue(
+            self._name, self._value, self._lease, wait=self._waits
+        )
         self.key, self.token = self._place.key, self._place.token
 
 
