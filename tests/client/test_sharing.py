@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import nullcontext, suppress
@@ -305,3 +306,10 @@ async def test_a_watch_logs_in_again_if_its_token_has_expired(member):
         async with client.watch("k") as watch:
             await client.put("k", "v")
             assert (await anext(watch)).kv.value == b"v"
+
+
+async def test_a_snapshot_is_complete_when_it_is_synced(member, tmp_path, monkeypatch):
+    synced = []
+    async with member.client() as client:
+        monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_size))
+        assert await client.snapshot(tmp_path / "backup") == synced[-1]

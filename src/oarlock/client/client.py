@@ -11,6 +11,7 @@ from oarlock.client.cluster import Cluster
 from oarlock.client.election import Elections
 from oarlock.client.lock import Locks
 from oarlock.client.maintenance import Maintenance
+from oarlock.host.cleanups import after_cleanups
 
 
 class Client(Locks, Elections, Cluster, Auth, Maintenance):
@@ -50,4 +51,4 @@ class Client(Locks, Elections, Cluster, Auth, Maintenance):
 
     async def close(self) -> None:
         """Close all connections of this process. In-flight calls fail. Idempotent."""
-        await self._pool.close()
+        await after_cleanups(self._pool.close, 1)

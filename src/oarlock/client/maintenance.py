@@ -110,6 +110,7 @@ class Maintenance(Calls):
                 if end != digest.digest():
                     raise RpcError(StatusCode.DATA_LOSS, "the snapshot was corrupted in transit")
                 if part != target:
+                    await asyncio.to_thread(file.flush)
                     await asyncio.to_thread(os.fsync, file.fileno())
             if part != target:
                 part.replace(target)
@@ -125,4 +126,6 @@ def _paths(path: str | os.PathLike[str]) -> tuple[Path, Path]:
     if os.path.exists(path) and not os.path.isfile(path):
         return Path(path), Path(path)
     target = Path(os.path.realpath(path))  # write through a symlink instead of replacing it
+    if target.parent == Path("/dev/fd"):  # on macOS, these are no symlinks
+        return target, target
     return target.with_name(f"{target.name}.part"), target

@@ -179,7 +179,7 @@ class RealFile:
         self.fdatasync()
 
     def fdatasync(self) -> None:
-        if hasattr(os, "fdatasync"):
+        if _FULL_SYNC is None and hasattr(os, "fdatasync"):
             os.fdatasync(self._fd)
         else:
             _sync(self._fd)

@@ -7,6 +7,7 @@ import errno
 import socket
 import ssl
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, cast
 
 from oarlock.errors import WireError
@@ -248,4 +249,5 @@ def set_socket_options(transport: asyncio.BaseTransport) -> None:
     )
     for level, name, value in options:
         if hasattr(socket, name):  # not every system has all of these options
-            raw.setsockopt(level, getattr(socket, name), value)
+            with suppress(OSError):  # macOS refuses once the peer has reset the connection
+                raw.setsockopt(level, getattr(socket, name), value)

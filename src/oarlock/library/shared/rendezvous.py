@@ -35,7 +35,8 @@ _BACKLOG = 1024
 
 _PROGRAM = (
     "import os, sys; os.fork() and os._exit(0); os.setsid(); "
-    "os.closerange(3, int(sys.argv[2])); os.closerange(int(sys.argv[3]) + 1, os.sysconf('SC_OPEN_MAX')); "
+    "os.closerange(3, int(sys.argv[2])); "
+    "os.closerange(int(sys.argv[3]) + 1, min(os.sysconf('SC_OPEN_MAX'), 1 << 20)); "  # macOS has no cap
     "sys.path[:] = sys.argv[4:]; from oarlock.library.shared.process import main; main()"
 )
 """Starts the member's process as a daemon, because the worker might exit or wait for its children.
