@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from queue import SimpleQueue
 from random import Random
+from typing import ClassVar
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -19,11 +20,13 @@ import pytest
 
 import oarlock
 from oarlock import sync
-from oarlock.batteries import Full
+from oarlock.batteries import Full, List
 from oarlock.library.member import waits
 from oarlock.library.named import structures
 from oarlock.library.named.structures import ITEM_BYTES, Structures
+from oarlock.library.named.values import Values
 from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine.calls import spec_of
 from oarlock.machine.extensions import LEVEL
 from oarlock.sync.in_memory import InMemoryMember
 from tests.polling import PATIENCE
@@ -286,3 +289,25 @@ def test_a_worker_that_outlives_its_test_takes_nothing_from_another_cluster(oarl
             assert taken.get(timeout=PATIENCE) == "test"
         proceed.set()
     assert taken.empty()
+
+
+class TimeLimit(Exception):
+    pass
+
+
+@dataclass
+class Interruptible:
+    signals: ClassVar[list[Exception]] = []
+
+    def __post_init__(self):
+        if self.signals:
+            raise self.signals.pop()
+
+
+def test_an_exception_from_a_signal_handler_is_not_mistaken_for_an_unreadable_value():
+    spec, values = spec_of(List.pop, List[Interruptible]()), Values(Interruptible)
+    stored = values.encode(Interruptible(), "name")
+    for decode in (lambda: spec.decode_result(b"\x80"), lambda: values.decode(stored, "name")):
+        Interruptible.signals.append(TimeLimit())
+        with pytest.raises(TimeLimit):
+            decode()

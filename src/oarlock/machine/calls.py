@@ -334,14 +334,22 @@ class MethodSignature:
     def decode_result(self, encoded: bytes) -> Any:
         """Decode a result. Raises `UsageError` if the result does not match its annotation."""
         try:
-            if encoded[:1] != _WITH_DETAILS:
-                return self._result.decode(encoded)
-            encoded, details = split_result(encoded)
-            return with_details(self._result.decode(encoded), details)
+            return self._decode_result(encoded)
         except MemoryError:
             raise
         except Exception as error:
+            if was_interrupted(self._decode_result, encoded):
+                raise
+            if encoded[:1] == _WITH_DETAILS:
+                with suppress(Exception):
+                    encoded = split_result(encoded)[0]
             raise UnreadableResult(str(self._wrong_result(error)), encoded) from None
+
+    def _decode_result(self, encoded: bytes) -> Any:
+        if encoded[:1] != _WITH_DETAILS:
+            return self._result.decode(encoded)
+        encoded, details = split_result(encoded)
+        return with_details(self._result.decode(encoded), details)
 
     def _wrong_result(self, error: Exception) -> UsageError:
         return UsageError(f"{self._qualname} ran, but its result cannot be returned: {_reason(error)}")
@@ -378,6 +386,15 @@ def is_too_deep(raw: msgspec.Raw) -> bool:
         if not containers:
             return False
         level = [item for each in containers for item in (each.values() if type(each) is dict else each)]
+    return True
+
+
+def was_interrupted(decode: Callable[[bytes], object], encoded: bytes) -> bool:
+    """Return whether a failed decoding succeeds now, so that its exception came from a signal handler."""
+    try:
+        decode(encoded)
+    except Exception:
+        return False
     return True
 
 

@@ -11,7 +11,7 @@ import msgspec
 from oarlock.batteries import List
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError, WrongVersion
-from oarlock.machine.calls import spec_of
+from oarlock.machine.calls import spec_of, was_interrupted
 from oarlock.machine.compatibility import Mismatch, Problem, Types, mismatches
 from oarlock.machine.details import Details, details_of, with_details
 from oarlock.machine.schema import Schema
@@ -55,12 +55,17 @@ class Values:
 
     def decode(self, encoded: bytes, name: str) -> Any:
         try:
-            stored = _decode(encoded)
-            for each in self._mismatches(stored, Problem.MISREAD):
-                raise ValueError(each.text)
-            return with_details(self._spec.decoders[0](stored.value), stored.details, trusted=False)
+            return self._decode(encoded)
         except Exception as error:  # a validator can raise anything
+            if was_interrupted(self._decode, encoded):
+                raise
             raise UsageError(f"{name!r} has a value that is no {self._label}: {error}") from error
+
+    def _decode(self, encoded: bytes) -> Any:
+        stored = _decode(encoded)
+        for each in self._mismatches(stored, Problem.MISREAD):
+            raise ValueError(each.text)
+        return with_details(self._spec.decoders[0](stored.value), stored.details, trusted=False)
 
     def note_read(self, encoded: bytes | None, name: str, key: str) -> None:
         """Remember whether this type lacks fields of a key's value."""
