@@ -306,7 +306,9 @@ class MethodSignature:
         try:
             received = self.decode_result(self.encode_result(result))
             return unordered(self.encode_result(received), self._optional) if self._optional else received
-        except UsageError:
+        except MemoryError:
+            raise
+        except Exception:  # the caller's own decoding reports it
             return result
 
     def exact_result(self, result: Any, encoded: bytes) -> bytes:

@@ -47,7 +47,9 @@ def main() -> None:
     for descriptor in (lock, listener):
         os.set_inheritable(descriptor, False)
         keep_from_children(descriptor)
-    start = decode_start(sys.stdin.buffer.read())
+    if not (encoded := sys.stdin.buffer.read()):
+        return  # the worker has exited meanwhile, and the next one starts another process
+    start = decode_start(encoded)
     directory = Path(os.fsdecode(start.data_dir))
     try:
         machine: MachineAdapter | UsageError = _build(start)
