@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
 from oarlock.host.cleanups import resumes, uninterrupted
@@ -22,8 +22,6 @@ from oarlock.host.loop_affinity import running_loop
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.watch import OUTAGE, Watch, pause_after
 from oarlock.machine.clock import SECONDS_MAX
-
-R = TypeVar("R")
 
 RENEW_AFTER = 1 / 3
 """The fraction of the TTL after which a lease is renewed."""
