@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import sys
 import threading
@@ -15,7 +16,7 @@ import pytest
 
 import oarlock
 from oarlock.machine import CaptureFailed, Command, TakesLong
-from oarlock.machine.bytes_adapter import ChunkSource
+from oarlock.machine.backends.bytes import ChunkSource
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sim import storm
 from tests.deployments.processes import Deployment
@@ -186,3 +187,31 @@ async def test_a_machine_has_long_commands_batches_remote_clients_and_locks(tmp_
                 async with client.lock("report") as lock:
                     tokens.append(lock.token)
         assert tokens == [1, 2]
+
+
+class Orders(Database):
+    def __init__(self) -> None:
+        super().__init__(Path(os.environ["ORDERS"]))
+
+
+@pytest.mark.processes
+async def test_processes_share_a_machine_that_only_the_member_opens(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ORDERS", str(tmp_path / "sql"))
+    with closing(PortReservation()) as ports:
+        peers = {"a": f"http://{HOST}:{ports.take()}"}
+        options = {"name": "a", "data_dir": tmp_path / "a", "initial_cluster": peers, "shared": True}
+        with closing(Database()) as instance, pytest.raises(oarlock.UsageError, match="pass the class"):
+            oarlock.Replica(instance, **options)
+        async with oarlock.Replica(Orders, request_timeout=PATIENCE, **options) as one:
+            await one.submit(transaction(CREATE, (CHANGE, "oar", 1)))
+            files = sorted((tmp_path / "sql").rglob("*"))
+            async with (
+                oarlock.Replica(Orders, request_timeout=PATIENCE, **options) as other,
+                other.lock("stock"),
+            ):
+                assert sorted((tmp_path / "sql").rglob("*")) == files
+                assert await other.query(Orders.select, "select count from stock") == [(1,)]
+                with pytest.raises(oarlock.CommandFailed, match="no such table"):
+                    await other.submit(transaction(["select * from absent"]))

@@ -107,7 +107,7 @@ def test_a_class_whose_annotations_miss_its_state_keeps_its_log() -> None:
     for make, reason in ((Partly, "count is neither annotated"), (InTheClass, "items belongs to the class")):
         adapter = MachineAdapter(make())
         assert not adapter.can_snapshot
-        assert reason in adapter.no_snapshots
+        assert reason in adapter.backend.no_snapshots
 
 
 def test_commands_reach_a_battery_that_restore_has_replaced() -> None:
@@ -148,7 +148,7 @@ def test_an_attribute_that_a_query_changes_is_named_and_not_compared() -> None:
     assert "|memo" in state_sums(adapter)
     adapter.read(lambda: till.memo.setdefault("a", 1), QueryClock(0))
     assert "|memo" not in state_sums(adapter)
-    assert "a query changes the attribute memo" in str(adapter.surprises)
+    assert "a query changes the attribute memo" in str(adapter.backend.surprises)
 
 
 def test_a_setting_that_a_snapshot_overrides_is_named_and_the_advice_works() -> None:
@@ -156,7 +156,7 @@ def test_a_setting_that_a_snapshot_overrides_is_named_and_the_advice_works() -> 
         pass
 
     copied(enabled(Till()), adapter := enabled(Till("NOK")))
-    assert "currency has a new initial value" in str(adapter.surprises)
+    assert "currency has a new initial value" in str(adapter.backend.surprises)
     copied(adapter, enabled(till := Declared("NOK")))
     assert till.currency == "NOK"
 

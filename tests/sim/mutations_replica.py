@@ -6,7 +6,7 @@ clients that compare answers.
 
 from __future__ import annotations
 
-from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.dispatcher import MachineAdapter
 from oarlock.machine.sessions import Sessions, _Session
 from oarlock.machine.snapshot import SnapshotMethods
 from oarlock.node import quarantine, rules

@@ -55,9 +55,10 @@ class Methods:
                 spec = spec_of(function, each)
                 for name in (spec.name, *spec.former_names):
                     self._by_name[prefix + name] = _Method(prefix, each, function, spec)
-        for function in queries_of(type(adapter.served)) if adapter.served is not adapter.machine else ():
+        served = adapter.backend.machine
+        for function in queries_of(type(served)) if served is not adapter.machine else ():
             with suppress(UsageError):  # a local call reports it
-                self._by_name[function.__name__] = _Method("", adapter.served, function, spec_of(function))
+                self._by_name[function.__name__] = _Method("", served, function, spec_of(function))
 
     def decoder(self, name: str) -> Callable[[bytes], Any]:
         """Return the function that decodes a method's results. It raises `UsageError` for a wrong type."""

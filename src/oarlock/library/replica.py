@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 
@@ -26,7 +26,7 @@ from oarlock.library.members import (
 from oarlock.library.recipes.leadership import ReplicaLeadership
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
-from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
+from oarlock.machine.backends.bytes import is_machine, stand_in
 from oarlock.monitoring.health import Health
 from oarlock.raft import Config
 from oarlock.raft.types import NOBODY
@@ -68,7 +68,8 @@ class Replica(ClusterHandle[M]):
     Args:
         machine: The state machine, in its initial state. On startup, its state is restored from the snapshot
             and the log. From then on, only commands may change the state machine. An
-            `oarlock.machine.Machine` may keep its state on disk.
+            `oarlock.machine.Machine` may keep its state on disk. With ``shared=True``, pass its class, so
+            that only the member's process opens the files.
         name: The name of this member, which cannot be changed.
         data_dir: The directory for this member's data, created if it does not exist. None keeps everything in
             memory, which is only for tests. An in-memory member must not be restarted, because it forgets its
@@ -132,7 +133,7 @@ class Replica(ClusterHandle[M]):
 
     def __init__(
         self,
-        machine: M,
+        machine: M | type[M],
         *,
         name: str,
         data_dir: Path | str | None,
@@ -163,8 +164,8 @@ class Replica(ClusterHandle[M]):
     ) -> None:
         if not request_timeout > 0:
             raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
-        check_unused(machine)
-        self._adapter = adapter_for(machine)
+        self._adapter = _adapter_for(machine, shared)
+        machine = cast(M, self._adapter.backend.machine)
         self._name = name
         origin = BootstrapArguments.of(
             name, either_token(token, cluster_token), initial_cluster, join, peer_url
@@ -351,11 +352,19 @@ class Replica(ClusterHandle[M]):
         return f"{leader_id:x}" if member is None else member.name
 
 
+def _adapter_for(machine: Any, shared: bool) -> MachineAdapter:
+    if shared and is_machine(machine):
+        raise UsageError(
+            f"with shared=True, pass the class {type(machine).__name__}, not an instance: only the member's "
+            "process may open the files of a Machine"
+        )
+    check_unused(machine)
+    return MachineAdapter((shared and isinstance(machine, type) and stand_in(machine)) or machine)
+
+
 def _access(machine: MachineAdapter, assembly: Assembly, shared: bool) -> MemberAccess:
     if not shared:
         return LocalAccess(machine, assembly)
-    if isinstance(machine, BytesAdapter):
-        raise UsageError("a shared Replica needs a StateMachine: run a Machine in one process, with serve=…")
     require_unix("a shared Replica")
     from oarlock.library.shared.access import SharedAccess  # on first use, because it needs Unix
 

@@ -18,7 +18,7 @@ from oarlock.library.recipes.lock import Lock
 from oarlock.library.recipes.watch import Watch
 from oarlock.library.session import TakesBytes
 from oarlock.machine import Machine, StateMachine, encode_query, name_of_part
-from oarlock.machine.bytes_adapter import encode_bytes
+from oarlock.machine.backends.bytes import encode_bytes
 from oarlock.machine.calls import MethodSignature, spec_of_command
 from oarlock.machine.extensions import LOCKS
 

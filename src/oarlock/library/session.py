@@ -42,7 +42,7 @@ from oarlock.machine import (
     encode_keep_alive,
     name_of_part,
 )
-from oarlock.machine.bytes_adapter import encode_bytes
+from oarlock.machine.backends.bytes import encode_bytes
 from oarlock.machine.calls import decode_call, encode_decoded, spec_of_command
 
 M = TypeVar("M", bound=StateMachine | Machine)

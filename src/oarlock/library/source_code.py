@@ -26,7 +26,7 @@ def code_of(files: Iterable[Path]) -> int:
 
 def source_files(machine: MachineAdapter) -> list[Path]:
     """Return the files of the program's modules that a state machine uses."""
-    kinds = [kind for each in (machine.served, *machine.parts) for kind in type(each).__mro__]
+    kinds = [kind for each in (machine.backend.machine, *machine.parts) for kind in type(each).__mro__]
     defining = {kind.__module__ for kind in kinds}
     packages = {_package(name) for name in defining}
     found: dict[str, Path] = {}

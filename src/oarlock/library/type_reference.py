@@ -8,6 +8,7 @@ imports the program under another name, as `multiprocessing` does, so the code b
 from __future__ import annotations
 
 import importlib
+import inspect
 import os
 import sys
 import types
@@ -19,7 +20,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.machine import StateMachine
+from oarlock.machine import Machine, StateMachine
 from oarlock.machine.round_trip import ATOMS
 
 _MAIN, _MAIN_ELSEWHERE = "__main__", "__mp_main__"
@@ -40,7 +41,7 @@ class TypeReference(msgspec.Struct, frozen=True):
         return f"{self.name}{inner}"
 
     @classmethod
-    def of(cls, machine: StateMachine) -> TypeReference:
+    def of(cls, machine: StateMachine | Machine) -> TypeReference:
         """Return a reference to the class of a state machine, which must be in its initial state.
 
         Raises:
@@ -65,6 +66,9 @@ class TypeReference(msgspec.Struct, frozen=True):
                 "file"
             )
         try:
+            if not isinstance(machine, StateMachine):  # its constructor would open the member's files
+                inspect.signature(kind).bind()
+                return blueprint
             initial = kind()
         except Exception as error:
             raise UsageError(

@@ -57,12 +57,14 @@ class CommandTable:
         UsageError: The declarations contradict each other, or a parameter cannot be stored.
     """
 
-    def __init__(self, machine: StateMachine, parts: Mapping[str, StateMachine]) -> None:
-        self.label = type(machine).__name__
+    def __init__(
+        self, machine: StateMachine, parts: Mapping[str, StateMachine], label: str, lowest_level: int
+    ) -> None:
+        self.label = label
         self.declared = declared_by(type(machine))
         self.by_name: dict[str, BoundCommand] = {}
         self.queries: dict[str, MethodSignature] = {}
-        self.lowest_level = 1
+        self.lowest_level = lowest_level
         self.upgrades: list[tuple[int, Callable[[], Any]]] = []
         self.machines: dict[str, StateMachine] = {}
         self._unusable: dict[str, str] = {}

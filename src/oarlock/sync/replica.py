@@ -54,7 +54,7 @@ class Replica(ClusterHandle[M]):
 
     def __init__(
         self,
-        machine: M,
+        machine: M | type[M],
         *,
         name: str,
         data_dir: Path | str | None,

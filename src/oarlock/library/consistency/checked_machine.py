@@ -21,7 +21,7 @@ from oarlock.library.consistency.checksum_files import (
 from oarlock.library.consistency.code_identity import identify
 from oarlock.library.consistency.replay_check import ReplayCheck
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
-from oarlock.machine.bytes_adapter import BytesAdapter, ChunkSource
+from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED
 from oarlock.machine.ports import Steps, TakesLong, run_steps
 from oarlock.machine.snapshot import OMISSION_ADVICE
@@ -107,20 +107,22 @@ class CheckedMachine:
         """Return how the replicated object may differ from a plain one."""
         label = self.adapter.commands.label
         then = (
-            "so none is written" if self.adapter.is_derived else "and a restart or a backup would lose that"
+            "so none is written"
+            if self.adapter.backend.is_derived
+            else "and a restart or a backup would lose that"
         )
         omitted = (
             f"a snapshot does not restore {label}: {each}, {then}. {OMISSION_ADVICE}"
             for each in self.omissions
         )
-        return (*omitted, *self.adapter.surprises.values())
+        return (*omitted, *self.adapter.backend.surprises.values())
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
             self.open()
         self.replay.check_meaning(commands)
         first = self.adapter.applied_index + 1
-        if self._stops or applied_index - first >= REMEMBERED or type(self.adapter) is BytesAdapter:
+        if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.stage is not None:
             return run_steps(self._steps(commands, applied_index))
         results = self.adapter.apply(commands, applied_index)
         self._check(first, applied_index)
@@ -186,8 +188,8 @@ class CheckedMachine:
         """Read the checksums, once the newest snapshot is installed. Idempotent."""
         if self._opened:
             return
-        if isinstance(self.adapter, BytesAdapter) and not self.applied_index:
-            self._rewind(self.adapter.inner)
+        if isinstance(self.adapter.backend, BytesBackend) and not self.applied_index:
+            self._rewind(self.adapter.backend.machine)
         self._opened = True
         if self._data_dir is not None:
             self._read_checksums(self._data_dir)

@@ -44,14 +44,16 @@ class Code(msgspec.Struct, frozen=True):
 
 def identify(adapter: MachineAdapter) -> Code:
     """Describe the code of a state machine that is still in its initial state."""
-    machines = [adapter.served, *adapter.parts]
-    reach = _Reach([*map(type, machines), *adapter.classes()])
+    served = adapter.backend.machine
+    machines = [served, *adapter.parts]
+    given = [cls for each in adapter.commands.by_name.values() for cls in each.spec.classes]
+    reach = _Reach([*map(type, machines), *adapter.backend.classes(), *given])
     commands = {
         name: reach.checksum(each.method.__func__, each.method.__self__)  # type: ignore[attr-defined]
         for name, each in adapter.commands.by_name.items()
     }
-    if adapter.served is not adapter.machine:
-        commands["apply"] = reach.checksum(adapter.served.apply, None)
+    if served is not adapter.machine:
+        commands["apply"] = reach.checksum(served.apply, None)
     others = [type(each).__init__ for each in machines] + [each for _, each in adapter.commands.upgrades]
     python = f"{platform.python_implementation()} {'.'.join(platform.python_version_tuple()[:2])}"
     whole = (
@@ -63,8 +65,8 @@ def identify(adapter: MachineAdapter) -> Code:
     )
     parameters = {name: each for name, each in adapter.schema.parameters.items() if name in commands}
     total = crc32(msgspec.msgpack.encode(whole))
-    has_file = hasattr(sys.modules.get(type(adapter.served).__module__), "__file__")
-    named = crc32(f"{sources} {type(adapter.served).__qualname__} {adapter.schema_checksum}".encode())
+    has_file = hasattr(sys.modules.get(type(served).__module__), "__file__")
+    named = crc32(f"{sources} {type(served).__qualname__} {adapter.schema_checksum}".encode())
     return Code(python, total, named if has_file else total, adapter.code_version, commands, parameters)
 
 

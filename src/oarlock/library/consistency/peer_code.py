@@ -117,7 +117,7 @@ class PeerCode:
         names = {
             member: {*each.names} for member, each in self._schemas.items() if each is not own and each.state
         }
-        self._machine.provisional = [
+        self._machine.backend.provisional = [
             name[-1]
             for name in own.names
             if self._is_quorum(each for each in names if name not in names[each])

@@ -16,7 +16,7 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import DIRECTORY, RecordedChecksums, read_checksums
 from oarlock.library.consistency.replay_check import ReplayCheck, ReplayDiffers
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
-from oarlock.machine.bytes_adapter import adapter_for, apply_inline
+from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.calls import decode_call
 from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.machine.versions import encode_switch, mark_of
@@ -127,7 +127,7 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
             the class. The error message names the first incompatible command.
         StorageError: The files cannot be read.
     """
-    path, adapter = Path(path), adapter_for(machine)
+    path, adapter = Path(path), MachineAdapter(machine)
     commands: list[Command] = []
     recorded = RecordedChecksums()
     if path.is_dir():

@@ -11,8 +11,8 @@ import traceback
 
 from oarlock.host.threads import start_thread, unpatched
 from oarlock.machine import MachineAdapter
-from oarlock.machine.adapter import skip_advice
 from oarlock.machine.calls import decode_call
+from oarlock.machine.dispatcher import skip_advice
 
 _log = logging.getLogger("oarlock.library")
 

@@ -85,7 +85,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             bootstrap=origin.bootstrap,
             join=origin.join,
             peers=origin.members or (Member(0, origin.name, (origin.peer_url,)),),
-            config=msgspec.structs.replace(self.config, keep_uncovered=machine.adapter.is_derived),
+            config=msgspec.structs.replace(self.config, keep_uncovered=machine.adapter.backend.is_derived),
             own=self.own,
             policy=self.policy,
             limits=self.limits,

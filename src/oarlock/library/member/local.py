@@ -137,8 +137,8 @@ class LocalAccess(MemberAccess):
         try:
             return await self._assembly.start(checked, parts, self.more_metrics), checked
         except StorageError as error:
-            if self._machine.no_snapshots and "`restore`" in str(error):
-                raise IncompatibleCode(f"{error}, because {self._machine.no_snapshots}") from None
+            if self._machine.backend.no_snapshots and "`restore`" in str(error):
+                raise IncompatibleCode(f"{error}, because {self._machine.backend.no_snapshots}") from None
             raise
 
     def refuse(self) -> None:
@@ -259,7 +259,7 @@ class LocalAccess(MemberAccess):
         if not self._machine.can_snapshot:
             raise UsageError(
                 f"{self.commands.label} needs annotated attributes, or the methods `snapshot` and `restore`, "
-                f"for this: {self._machine.no_snapshots}"
+                f"for this: {self._machine.backend.no_snapshots}"
             )
         if backup is not None:
             check_target(backup)

@@ -80,7 +80,7 @@ class Safeguards:
             IncompatibleCode: The replay has failed.
         """
         runtime = self._runtime
-        if why := self._machine.adapter.no_snapshots:
+        if why := self._machine.adapter.backend.no_snapshots:
             _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
         self.spawn(parts, self.peers.run)
         self.spawn(parts, self._take_peer_states)
@@ -141,7 +141,7 @@ class Safeguards:
 
     def _may_snapshot(self) -> bool:
         """Whether an optional snapshot is useful. One that the majority cannot read hinders a rollback."""
-        return self._machine.adapter.snapshots_enabled and not self._machine.adapter.provisional
+        return self._machine.adapter.snapshots_enabled and not self._machine.adapter.backend.provisional
 
     async def _snapshot_in_pauses(self) -> None:
         """Write a snapshot of a small state when writes pause, so that a killed member replays little."""

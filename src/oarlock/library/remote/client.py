@@ -22,7 +22,7 @@ from oarlock.library.remote.link import Seen
 from oarlock.library.remote.messages import EncodeCall, GetConfiguration, decode_configuration
 from oarlock.library.remote.settings import find_endpoints
 from oarlock.machine import Machine, MachineAdapter, StateMachine
-from oarlock.machine.bytes_adapter import client_adapter
+from oarlock.machine.backends.bytes import stand_in
 from oarlock.raft import Configuration
 from oarlock.tls import Certificates
 
@@ -186,8 +186,9 @@ def connect(
     if machine is None or (endpoints is None and isinstance(machine, str | os.PathLike | list | tuple)):
         machine, endpoints = Structures, endpoints if machine is None else cast(Target, machine)
     known = find_endpoints(endpoints, tls, token_file)
-    if (adapter := client_adapter(machine)) is not None:
-        return RemoteClient(RemoteAccess(adapter, known, request_timeout), adapter.served, request_timeout)
+    if (backend := stand_in(machine)) is not None:
+        access = RemoteAccess(MachineAdapter(backend), known, request_timeout)
+        return RemoteClient(access, backend.machine, request_timeout)
     instance: Any = machine if isinstance(machine, StateMachine) else _instantiate(machine)
     check_unused(instance)
     access = RemoteAccess(MachineAdapter(instance), known, request_timeout)

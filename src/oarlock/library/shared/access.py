@@ -135,7 +135,9 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         if assembly.data_dir is None:
             raise UsageError("a shared Replica needs a data_dir, in which the processes find its member")
         self._directory = assembly.data_dir
-        greeting = Hello.of(TypeReference.of(machine.machine), assembly, code_of(source_files(machine)))
+        greeting = Hello.of(
+            TypeReference.of(machine.backend.machine), assembly, code_of(source_files(machine))
+        )
         self._start = Start(os.fsencode(self._directory), greeting, Program.current())
         self._removals: Removals = {}
         super().__init__(machine, assembly.limits.request_timeout)

@@ -26,8 +26,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.machine import Command, StateMachine
-from oarlock.machine.bytes_adapter import adapter_for
+from oarlock.machine import Command, MachineAdapter, StateMachine
 from oarlock.sim.machine_tests.canonical_form import Canonical, digest
 from oarlock.sim.machine_tests.execution_history import (
     CAUSES,
@@ -255,7 +254,7 @@ def main() -> None:
 
 
 def _mismatches(make: Make, runs: list[list[ReplayStep]]) -> Iterator[Mismatch]:
-    adapter_for(example := make()).close()
+    MachineAdapter(example := make()).close()
     modules = modules_of(type(example))
     for number, steps in enumerate(runs):
         # Use the same random numbers for each run, so that a seed that fails among many also fails alone.

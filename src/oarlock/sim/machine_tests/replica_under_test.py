@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from oarlock.errors import CommandFailed, OarlockError
-from oarlock.machine import Capture, CaptureFailed, Command, StateMachine, run_query
-from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for, apply_inline
+from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter, StateMachine, run_query
+from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.declare import queries_of
 from oarlock.machine.extensions import LEVEL
 from oarlock.machine.round_trip import changed_type
@@ -85,7 +85,7 @@ class ReplicaUnderTest:
         self._check = check
         with self.environment.entered():
             self.machine = make()
-        self.adapter = adapter_for(self.machine)
+        self.adapter = MachineAdapter(self.machine)
         self.adapter.extensions.enable(LEVEL)  # as in a new cluster
 
     @property
@@ -99,7 +99,7 @@ class ReplicaUnderTest:
     @property
     def can_snapshot(self) -> bool:
         # A member verifies each derived snapshot in full, and keeps its log if that fails.
-        return self.adapter.can_snapshot and not self.adapter.is_derived
+        return self.adapter.can_snapshot and not self.adapter.backend.is_derived
 
     def close(self) -> None:
         self.adapter.close()
@@ -160,7 +160,7 @@ class ReplicaUnderTest:
         """Return the replicated state: the result of `snapshot` if available, or the object's attributes."""
         overlap = self._limit()
         with self.environment.entered():
-            if overlap is None and not self.can_snapshot and not isinstance(self.adapter, BytesAdapter):
+            if overlap is None and not self.can_snapshot and isinstance(self.machine, StateMachine):
                 return canonical(self.machine)
             try:
                 if overlap is None:
@@ -174,7 +174,7 @@ class ReplicaUnderTest:
 
         For a low-level `Machine`, return the results of its parameterless queries instead.
         """
-        if not isinstance(self.adapter, BytesAdapter):
+        if isinstance(self.machine, StateMachine):
             return self.adapter.state()
         queries = [
             each for each in queries_of(type(self.machine)) if len(inspect.signature(each).parameters) == 1

@@ -22,8 +22,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import OarlockError, UsageError
-from oarlock.machine import Machine, StateMachine
-from oarlock.machine.bytes_adapter import adapter_for
+from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.sim.engine.event_log import EventLog
 from oarlock.sim.machine_tests.canonical_form import show
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
@@ -173,7 +172,7 @@ def _example(make: Any) -> Any:
         raise UsageError(
             f"give storm a class of state machines, or a function that makes one, not {show(make)}"
         )
-    adapter_for(made).close()
+    MachineAdapter(made).close()
     return made
 
 

@@ -38,7 +38,7 @@ class CommonState:
         self._old_version, self._has_switch = old.code_version, new.code_version > old.code_version
         self._parts = {key.rpartition(":")[0] for key in {*old.state_keys} & {*new.state_keys}}
         self._attributes = vars(old.machine).keys() & vars(new.machine).keys()
-        self._derived = old.is_derived or new.is_derived
+        self._derived = old.backend.is_derived or new.backend.is_derived
         theirs = new.commands.by_name
         self._reshaped = {
             name

@@ -21,12 +21,13 @@ from oarlock.machine import (
     Capture,
     Command,
     Machine,
+    MachineAdapter,
     StateMachine,
     encode_call,
     encode_in_session,
     encode_open,
 )
-from oarlock.machine.bytes_adapter import adapter_for, encode_bytes
+from oarlock.machine.backends.bytes import encode_bytes
 from oarlock.machine.declare import kind_of
 from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.runtime import Runtime
@@ -97,7 +98,7 @@ class MachineWorkload:
         self._overlap = None if self.upgrade is None else self.upgrade.overlap
         self._atomic = atomic
         self._example = make()
-        adapter_for(self._example).close()
+        MachineAdapter(self._example).close()
         machine = type(self._example)
         self.ledger = ExecutionHistory(machine.__name__)
         self.found: Finding | UsageError | None = None

@@ -1,12 +1,11 @@
-"""`MachineAdapter`: lets the runtime replicate a `StateMachine`, whose commands are Python methods."""
+"""`MachineAdapter`: dispatches log entries to a state backend, with sessions, clock, versions and locks."""
 
 from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -17,9 +16,11 @@ from oarlock.errors import (
     RequestError,
     UsageError,
     WrongVersion,
-    invariant,
 )
 from oarlock.machine._compat import state_at
+from oarlock.machine.backends.base import Backend, Returned
+from oarlock.machine.backends.bytes import BytesBackend, is_machine
+from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.calls import Call, MethodSignature, decode_call
 from oarlock.machine.clock import CommandClock, QueryClock, query_clock
 from oarlock.machine.commands import CommandTable
@@ -28,11 +29,9 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.extensions import BUILT_IN, NotEnabled
 from oarlock.machine.fingerprints import Fingerprints
-from oarlock.machine.graph import caches_of
 from oarlock.machine.loans import Loans, current_loans
 from oarlock.machine.parts import parts_by_path
-from oarlock.machine.ports import Capture, CaptureFailed, Command
-from oarlock.machine.round_trip import ATOMS
+from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
 from oarlock.machine.sessions import (
     CLOSE,
     FAILED,
@@ -44,16 +43,8 @@ from oarlock.machine.sessions import (
     Sessions,
     checksum_of,
 )
-from oarlock.machine.snapshot import DecodedSnapshot, SnapshotMethods
-from oarlock.machine.state_sums import (
-    LIVE,
-    LIVE_VALUES_MAX,
-    Checkable,
-    KnownSums,
-    StateSums,
-    attribute_of,
-    columns_of,
-)
+from oarlock.machine.snapshot import DecodedSnapshot
+from oarlock.machine.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
@@ -65,7 +56,7 @@ class Skipped(Exception):
 
 
 class MachineAdapter:
-    """Executes the commands in the log by calling the methods of a `StateMachine`.
+    """Executes the commands in the log on a `StateMachine` or a low-level `Machine`.
 
     The adapter stores nothing on disk: after a restart, `applied_index` is 0, and the state is rebuilt from a
     snapshot and the log.
@@ -80,7 +71,8 @@ class MachineAdapter:
     the entry. After `IncompatibleCode`, the state is undefined until a snapshot is installed.
 
     Attributes:
-        served: The application's object: `machine`, or a low-level `Machine`.
+        backend: Holds the state.
+        machine: The `StateMachine` whose methods the log entries name.
         commands: The commands of `machine` and of its nested state machines.
         extensions: The built-in locks and the TTLs of keys.
         on_change: A callback that receives the name and arguments of each executed command. When a snapshot
@@ -93,26 +85,22 @@ class MachineAdapter:
         replaced_at: The index of the latest snapshot that replaced the state, or 0.
         changed_at: The index of the latest change, by a command or by a snapshot.
         fingerprints: The checksums of the results of recent commands.
-        no_snapshots: Why no `snapshot` and `restore` could be derived for a class that has none, or "".
-        provisional: The fields, parts and enum members of the state that the majority's code lacks.
-        surprises: How commands have behaved unlike plain Python, by command: see `Loans.settle`.
 
     Raises:
         UsageError: `machine` is not a state machine, or its parameters or state cannot be serialized.
     """
 
-    def __init__(self, machine: StateMachine) -> None:
-        if not isinstance(machine, StateMachine):
-            what = f"the class {machine.__name__}" if isinstance(machine, type) else repr(machine)[:100]
-            raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
-        self.machine = machine
-        self.served: Any = machine
-        parts = parts_by_path(machine)
+    def __init__(self, machine: StateMachine | Machine | Backend) -> None:
+        self.backend = backend = _backend_of(machine)
+        self.machine = backend.declarations
+        parts = parts_by_path(self.machine)
         self.parts: Sequence[Any] = list(parts.values())
         self.inside = False
         self.last_run: dict[str, int] = {}
         self.replaced_at = self.changed_at = 0
-        self.commands = CommandTable(machine, parts)
+        self.commands = CommandTable(
+            self.machine, parts, type(backend.machine).__name__, backend.lowest_level
+        )
         self.extensions = self.commands.extensions
         self.extensions.on_epoch = self._end_sessions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
@@ -123,26 +111,11 @@ class MachineAdapter:
         self._shortcuts = {
             name: (*target, target.spec.decoders)
             for name, target in self.commands.by_name.items()
-            if not (self._excludes or target.spec.converts_result)
+            if not (self._excludes or backend.stage or target.spec.converts_result)
         }
         """The commands that `_apply_all` may call directly, with the decoders of their arguments."""
         self._version = ClusterVersion()
-        self._methods = SnapshotMethods.of(machine)
-        self.no_snapshots = ""
-        if self._methods is None:
-            try:
-                self._methods = SnapshotMethods.derive(machine)
-            except UsageError as error:
-                self.no_snapshots = str(error)
-        self._local: set[str] = set()
-        self._queried = False
-        self.provisional: list[str] = []
-        self.surprises: dict[str, str] = {}
         self._loans = Loans(lambda: self.extensions.level > 1)
-        self._initial_sums: dict[str, int] = {}
-        if self._methods is None:
-            with suppress(Exception):  # see `capture_state`
-                self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
         self._sessions = Sessions()
         self._applied_index = 0
         self.fingerprints = Fingerprints()
@@ -162,6 +135,9 @@ class MachineAdapter:
         return self._declared.version
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        return self.backend.apply(self._dispatch, commands, applied_index)
+
+    def _dispatch(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         self.inside = True
         before, lending = current_version.set(self._version), current_loans.set(self._loans)
         try:
@@ -173,7 +149,7 @@ class MachineAdapter:
             self.running = None
             current_loans.reset(lending)
             current_version.reset(before)
-        self._applied_index = applied_index
+        self._applied_index = applied_index or self._applied_index
         self.fingerprints.reach(applied_index)
         return results
 
@@ -195,31 +171,18 @@ class MachineAdapter:
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query, treating all deadlines up to the time of `clock` as expired."""
-        before, own = query_clock.set(clock), vars(self.machine)
-        outline, self._queried = _outline(own), True
+        before, version = query_clock.set(clock), current_version.set(self._version)
         try:
-            return self.ask(query)
+            return self.backend.read(query)
         finally:
+            current_version.reset(version)
             query_clock.reset(before)
-            if (after := _outline(own)) != outline:
-                self._note_local(name for name in after if after[name] != outline.get(name, ()))
-
-    def _note_local(self, names: Iterable[str]) -> None:
-        for name in names:
-            if name not in self._local and name not in caches_of(type(self.machine)):
-                self._local.add(name)
-                self.surprises[f".{name}"] = (
-                    f"a query changes the attribute {name}, so the members do not compare it: let queries "
-                    f'only read it (a defaultdict with `get`), or declare caches=["{name}"]'
-                )
 
     def without_local(self, sums: StateSums) -> StateSums:
         """Remove the checksums of the attributes that queries have changed on this member."""
-        kept = {
-            key: each for key, each in sums.items() if attribute_of(key.removeprefix("|")) not in self._local
-        }
+        kept = self.backend.without_local(sums)
         # Without snapshots, a difference cannot be repaired, and the class may not know of `caches`.
-        return kept | {LIVE: 1} if self.is_derived and not self.snapshots_enabled else kept
+        return kept | {LIVE: 1} if self.backend.is_derived and not self.snapshots_enabled else kept
 
     def _as_machine(self, method: Callable[[], T]) -> T:
         """Run the state machine's `snapshot` or `restore` method, with direct calls to commands allowed."""
@@ -230,7 +193,7 @@ class MachineAdapter:
             self.inside = inside
 
     def close(self) -> None:
-        pass
+        self.backend.close()
 
     def guard(self) -> None:
         """Reject direct calls to the state machine's commands, which would bypass the log."""
@@ -244,37 +207,28 @@ class MachineAdapter:
 
     @property
     def can_snapshot(self) -> bool:
-        """Whether the machine's class has `snapshot` and `restore`, or annotations from which they derive."""
-        return self._methods is not None
-
-    @property
-    def is_derived(self) -> bool:
-        return self._methods is not None and self._methods.is_derived
+        return self.backend.can_snapshot
 
     @property
     def snapshots_enabled(self) -> bool:
         """Whether all members could read a snapshot. Oarlock 0.2 cannot read a derived one."""
-        return self.can_snapshot and (self.extensions.level > 1 or not self.is_derived)
+        return self.can_snapshot and (self.extensions.level > 1 or not self.backend.is_derived)
 
     def state(self) -> Any:
-        """Return the result of `snapshot`."""
-        return self._as_machine(self._require_methods().snapshot)
-
-    def classes(self) -> list[type]:
-        """Return the classes with fields that the state and the arguments may contain."""
-        stored = [] if self._methods is None else self._methods.classes()
-        return stored + [cls for each in self.commands.by_name.values() for cls in each.spec.classes]
+        """Return the result of a `StateMachine`'s `snapshot`."""
+        return self._as_machine(cast(ObjectBackend, self.backend).methods.snapshot)
 
     @cached_property
     def schema(self) -> ClassSchema:
         specs = {name: each.spec for name, each in self.commands.by_name.items()} | self.commands.queries
         specs = {name: each for name, each in specs.items() if not name.startswith(BUILT_IN)}
+        state, names = self.backend.describe()
         return ClassSchema(
             {name: each.parameter_types for name, each in specs.items()},
             {name: each.result_types for name, each in specs.items()},
-            {} if self._methods is None else self._methods.types(),
+            state,
             self._declared.retired,
-            [] if self._methods is None else sorted(self._methods.names()),
+            names,
         )
 
     @cached_property
@@ -284,36 +238,28 @@ class MachineAdapter:
     @property
     def has_sums(self) -> bool:
         """Whether checksums of the state can be computed as a snapshot would restore it."""
-        return self._methods is not None
+        return self.backend.has_sums
 
     @property
     def state_keys(self) -> list[str]:
         """The names under which the state's checksums are reported: see `StateSums`."""
-        return [] if self._methods is None else self._methods.all_keys()
+        backend = self.backend
+        return backend.methods.all_keys() if isinstance(backend, ObjectBackend) and self.can_snapshot else []
 
     def capture(self, *, whole: bool = False) -> Capture:
         """Capture the current state: see `SnapshotMethods.capture`. Raises `CaptureFailed`."""
-        methods = self._require_methods()
-        if not self.snapshots_enabled:
+        if self.can_snapshot and not self.snapshots_enabled:
             raise CaptureFailed(
                 f"Oarlock 0.2 cannot read a snapshot of {self.commands.label}, which has no `restore`: call "
                 "`upgrade()` once all members run this release"
             ) from NotEnabled("derived snapshots")
         return self._as_machine(
-            lambda: methods.capture(
-                self._sessions, self.version, self.extensions, whole=whole, provisional=self.provisional
-            )
+            lambda: self.backend.capture(self._sessions, self.version, self.extensions, whole)
         )
 
     def capture_state(self) -> Checkable | None:
         """Capture the state for checksumming, or return None if unsupported. Raises `CaptureFailed`."""
-        if (methods := self._methods) is not None:
-            return self._as_machine(lambda: methods.capture_state(self.extensions.level))
-        try:
-            columns = columns_of(self.machine, self._initial_sums, LIVE_VALUES_MAX)
-        except Exception:  # too large, or it holds objects that other threads change
-            return None
-        return KnownSums(lambda: {f"|{name}": each for name, each in columns.items()} | {LIVE: 1})
+        return self._as_machine(lambda: self.backend.capture_state(self.extensions.level))
 
     def state_at(self, index: int) -> bytes | None:
         """Return the encoded state as of a log index, without the client sessions. Raises `CaptureFailed`.
@@ -323,17 +269,16 @@ class MachineAdapter:
         """
         return state_at(self, index)
 
-    def _encoded_state(self) -> bytes:
-        return self._as_machine(self._require_methods().encoded_state)
-
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         """Decode a snapshot. Raises `StorageError` if the snapshot does not match the machine's class."""
-        return self._require_methods().decode(chunks)
+        return self.backend.prepare(chunks)
 
     def install(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         """Replace the state. Raises `StorageError`, which is fatal, if `restore` fails."""
         self._version.number = prepared.version
-        self._restore(prepared, applied_index)
+        self._as_machine(
+            lambda: self.backend.install(prepared, applied_index, used=bool(self._applied_index))
+        )
         self._replace(prepared, applied_index)
 
     def _replace(self, prepared: DecodedSnapshot, applied_index: int) -> None:
@@ -346,23 +291,10 @@ class MachineAdapter:
 
     def reset(self) -> None:
         """Reset to the initial state, for a member that restarts with an empty log."""
-        self.install(self._require_methods().blank(), 0)
+        self._version.number = 1
+        self._as_machine(self.backend.reset)
+        self._replace(DecodedSnapshot(Sessions(), None), 0)
         self.last_run.clear()
-
-    def _restore(self, prepared: DecodedSnapshot, applied_index: int) -> None:
-        methods, used = self._require_methods(), bool(self._applied_index or self._queried)
-        for name in methods.outdated_settings(prepared):
-            self.surprises[f".{name}"] = (
-                f"the attribute {name} has a new initial value, but keeps the stored one: if it is a "
-                f'setting, declare caches=["{name}"]'
-            )
-        self._as_machine(lambda: methods.restore(prepared, used=used))
-
-    def _require_methods(self) -> SnapshotMethods:
-        invariant(
-            self._methods is not None, "snapshot requested from a state machine without snapshot support"
-        )
-        return self._methods  # type: ignore[return-value]
 
     # ---- Commands
 
@@ -457,12 +389,15 @@ class MachineAdapter:
             raise
         except Exception as error:  # model validators can raise anything
             raise self._incompatible(command, str(error)) from error
+        if (stage := self.backend.stage) is not None and not name.startswith(BUILT_IN):
+            stage(command, arguments)
         self.last_run[name] = self.changed_at = index
         self._loans.direct = spec.is_built_in
         try:
             result = method(*arguments)
         except (Exception, SystemExit) as error:
-            raise self._failure(error, name, command) from error
+            failure = self._failure(error, name, command)
+            raise failure from failure.__cause__
         finally:
             if self._loans.stored:
                 self._settle(name)
@@ -474,7 +409,7 @@ class MachineAdapter:
 
     def _settle(self, name: str) -> None:
         if problem := self._loans.settle():
-            self.surprises[name] = f"the command {name} {problem}"
+            self.backend.surprises[name] = f"the command {name} {problem}"
 
     def _failure(self, error: Exception | SystemExit, name: str, command: Command) -> CommandFailed:
         """Return the result of a command that raised an exception.
@@ -486,6 +421,8 @@ class MachineAdapter:
                 f"The command {name} at index {command.index} has stopped this member. {skip_advice(command)}"
             )
             raise error
+        if type(error) is Returned:
+            error = cast(Exception, error.__cause__)
         # The failure is deterministic. Its class does not count, because new code may raise a subclass.
         self.fingerprints.add(
             command.index, name, "" if self.extensions.level > 1 else type(error).__qualname__
@@ -612,16 +549,10 @@ class MachineAdapter:
         )
 
 
-def _outline(attributes: dict[str, Any]) -> dict[str, Any]:
-    """Return what is cheap to see of each attribute: its size, or its value if it is a scalar."""
-    return {
-        name: len(each)
-        if isinstance(each, (dict, list, set))
-        else each
-        if type(each) in ATOMS
-        else type(each)
-        for name, each in attributes.items()
-    }
+def _backend_of(machine: Any) -> Backend:
+    if isinstance(machine, Backend):
+        return machine
+    return BytesBackend(machine) if is_machine(machine) else ObjectBackend(machine)
 
 
 def skip_advice(command: Command) -> str:

@@ -1,7 +1,7 @@
-"""`BytesAdapter`: adds client sessions, locks and checksums to a user's `Machine`.
+"""`BytesBackend`: keeps the state in a user's `Machine`, whose commands are bytes.
 
 Sessions and locks are stored in memory and in snapshots, not in the user's state machine. On every start, the
-adapter therefore resets the machine to the latest snapshot and replays the log. As a result, the machine
+member therefore resets the machine to the latest snapshot and replays the log. As a result, the machine
 never has to fsync its own files.
 """
 
@@ -18,10 +18,10 @@ from typing import Any, cast
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
-from oarlock.machine.adapter import MachineAdapter, failure_of
-from oarlock.machine.calls import Call, MethodSignature, decode_call, encode_call
+from oarlock.machine.backends.base import Backend, Dispatch, Returned
+from oarlock.machine.calls import decode_call, encode_call
 from oarlock.machine.declare import StateMachine, command, kind_of
-from oarlock.machine.extensions import BUILT_IN, StoredExtensions
+from oarlock.machine.extensions import Extensions, StoredExtensions
 from oarlock.machine.ports import (
     Capture,
     CaptureFailed,
@@ -55,11 +55,17 @@ class _Head(msgspec.Struct, array_like=True):
 _decode_head = msgspec.msgpack.Decoder(_Head).decode
 
 
-class _BytesStateMachine(StateMachine):
-    """A placeholder `StateMachine` that defines the log encoding of a low-level `Machine`'s commands."""
+class MachineCommands(StateMachine):
+    """Declares the one command that the log has for a `Machine`, and hands over its staged result."""
+
+    staged: Any = None
 
     @command
-    def apply(self, data: bytes) -> Any: ...
+    def apply(self, data: bytes) -> Any:
+        result, self.staged = self.staged, None
+        if isinstance(result, Exception):
+            raise Returned from result
+        return result
 
 
 @dataclass
@@ -70,21 +76,16 @@ class ChunkSource:
     close: Callable[[], None]
 
 
-def adapter_for(machine: StateMachine | Machine) -> MachineAdapter:
-    """Return the right adapter for a `StateMachine` or a low-level `Machine`. Raises `UsageError`."""
-    is_machine = not isinstance(machine, StateMachine | type) and all(
-        hasattr(machine, each) for each in _METHODS
-    )
-    return BytesAdapter(cast(Machine, machine)) if is_machine else MachineAdapter(cast(StateMachine, machine))
+def is_machine(machine: object) -> bool:
+    """Whether an object implements the low-level `Machine`."""
+    return not isinstance(machine, StateMachine | type) and all(hasattr(machine, each) for each in _METHODS)
 
 
-def client_adapter(machine: Any) -> BytesAdapter | None:
-    """Return a client's adapter if given a `Machine` or its class, whose constructor is not run."""
-    cls = machine if isinstance(machine, type) else type(machine)
-    is_machine = not issubclass(cls, StateMachine) and all(
-        hasattr(cls, each) for each in ("apply", "install")
-    )
-    return BytesAdapter(object.__new__(cls)) if is_machine else None
+def stand_in(machine: object) -> BytesBackend | None:
+    """Return a backend without a state if given a `Machine` or its class, whose constructor is not run."""
+    cls: Any = machine if isinstance(machine, type) else type(machine)
+    fits = not issubclass(cls, StateMachine) and all(hasattr(cls, each) for each in ("apply", "install"))
+    return BytesBackend(object.__new__(cls)) if fits else None
 
 
 def encode_bytes(machine: object, data: bytes, *more: object) -> bytes:
@@ -93,25 +94,22 @@ def encode_bytes(machine: object, data: bytes, *more: object) -> bytes:
         raise UsageError(f"a command of {type(machine).__name__} is one of its methods, not bytes")
     if any(more):
         raise UsageError("a Machine command takes no arguments: encode them in its bytes")
-    return encode_call(_BytesStateMachine.apply, (data,), {})
+    return encode_call(MachineCommands.apply, (data,), {})
 
 
-class BytesAdapter(MachineAdapter):
-    """Applies log entries by calling `apply` on a user's `Machine`.
+class BytesBackend(Backend):
+    """Executes commands by calling `apply` on a user's `Machine`, in batches and threads if it wants."""
 
-    Attributes:
-        inner: The user's machine.
-    """
+    machine: Machine
+    lowest_level = 0
 
-    def __init__(self, inner: Machine) -> None:
-        super().__init__(_BytesStateMachine())
-        self.inner = self.served = inner
-        self.no_snapshots = ""
-        self.commands.label = type(inner).__name__
-        self._shortcuts.clear()  # every command has to pass `_execute`
-        self.commands.lowest_level = 0
+    def __init__(self, machine: Machine) -> None:
+        self._commands = MachineCommands()
+        super().__init__(machine, self._commands)
+        self.stage = self._stage
+        self._label = type(machine).__name__
         self._closed = False
-        self._checksum: Callable[[Capture], int] | None = getattr(inner, "checksum", None)
+        self._checksum: Callable[[Capture], int] | None = getattr(machine, "checksum", None)
         if (
             not callable(self._checksum)
             or kind_of(self._checksum)
@@ -119,48 +117,46 @@ class BytesAdapter(MachineAdapter):
         ):
             self._checksum = None  # the class has its own use for this name
         self._results: dict[int, Any] = {}
-        """The results that `inner` has returned and that are not dispatched yet, by index."""
+        """The results that the machine has returned and that are not dispatched yet, by index."""
         self._batch: list[Command] = []
-        """The commands that `inner` gets when the first of them is dispatched."""
+        """The commands that the machine gets when the first of them is dispatched."""
         self._busy = False
 
     @property
     def can_snapshot(self) -> bool:
-        return self.inner.can_snapshot
+        return self.machine.can_snapshot
 
     @property
     def has_sums(self) -> bool:
         return self._checksum is not None and self.can_snapshot
 
-    def capture_state(self) -> Checkable | None:
+    def capture_state(self, level: int) -> Checkable | None:
         if (checksum := self._checksum) is None or not self.can_snapshot:
             return None
-        capture = self._capture_inner()
+        capture = self._capture_machine()
 
         def compute() -> StateSums:
             try:
                 return {":machine": checksum(capture) % 2**63}
             except Exception as error:
-                raise CaptureFailed(f"{self.commands.label}.checksum failed: {error!r}") from error
+                raise CaptureFailed(f"{self._label}.checksum failed: {error!r}") from error
 
         return KnownSums(compute, capture.close)
 
-    def _capture_inner(self) -> Capture:
+    def _capture_machine(self) -> Capture:
         if self._busy:
             raise CaptureFailed("a long command is running")
-        return self.inner.capture()
+        return self.machine.capture()
 
     def close(self) -> None:
         if not self._closed:
             self._closed = True
-            self.inner.close()
+            self.machine.close()
 
-    def capture(self, *, whole: bool = False) -> Capture:
-        more = [msgspec.Raw(self.extensions.encode())] if self.extensions.level else []
-        head = msgspec.msgpack.encode(
-            (self._sessions.now, self._sessions.stored(self.extensions.level), *more)
-        )
-        capture = self._capture_inner()
+    def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:
+        more = [msgspec.Raw(extensions.encode())] if extensions.level else []
+        head = msgspec.msgpack.encode((sessions.now, sessions.stored(extensions.level), *more))
+        capture = self._capture_machine()
         first = (_EXTENDED_MAGIC if more else _MAGIC) + len(head).to_bytes(_SIZE_BYTES) + head
         return ChunkSource(lambda: chain([first], capture.chunks()), capture.close)
 
@@ -177,66 +173,53 @@ class BytesAdapter(MachineAdapter):
                 raise ValueError("it was written by a StateMachine or by a newer Oarlock")
             head = _decode_head(data[start:end])
         except DECODE_ERRORS as error:
-            raise IncompatibleCode(f"the snapshot is not a {self.commands.label} snapshot: {error}") from None
-        state = self.inner.prepare(filter(None, chain([bytes(data[end:])], left)))
+            raise IncompatibleCode(f"the snapshot is not a {self._label} snapshot: {error}") from None
+        state = self.machine.prepare(filter(None, chain([bytes(data[end:])], left)))
         return DecodedSnapshot(
             Sessions.from_records(head.now, head.sessions), state, extensions=head.extensions
         )
 
     def reset(self) -> None:
-        self._replace(DecodedSnapshot(Sessions(), None), 0)  # `inner` is rewound before the first entry
+        """Do nothing: the member rewinds the machine before the first entry."""
 
-    def _restore(self, prepared: DecodedSnapshot, applied_index: int) -> None:
-        self.inner.install(prepared.state, applied_index)
+    def install(self, prepared: DecodedSnapshot, applied_index: int, *, used: bool) -> None:
+        self.machine.install(prepared.state, applied_index)
         self._busy = False
 
-    def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        return run_steps(self._steps(commands, applied_index))
+    def apply(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        return run_steps(self._steps(dispatch, commands, applied_index))
 
-    def _steps(self, commands: Sequence[Command], applied_index: int) -> Steps:
+    def _steps(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> Steps:
         results: list[Any] = []
         self._busy = True
         for group, batch in self._groups(commands):
             self._batch = batch
             try:
-                results += super().apply(group, self.applied_index)
+                results += dispatch(group, 0)
             except TakesLong as long:  # dispatching a command again has no effect until it is executed
                 self._keep((yield TakesLong(partial(self._beside, long))))
-                results += super().apply(group, self.applied_index)
+                results += dispatch(group, 0)
         self._busy = False
-        return results + super().apply((), applied_index)
+        return results + dispatch((), applied_index)
 
     def _groups(self, commands: Sequence[Command]) -> Iterator[tuple[list[Command], list[Command]]]:
-        """Yield entries that are dispatched together, each group with its batch for `inner` if that is known.
+        """Yield entries that are dispatched together, each group with its batch if that is known.
 
         A command in a session is alone, because whether it is executed depends on the outcomes before it.
         """
-        batches = getattr(self.inner, "batches", False) is True
+        batches = getattr(self.machine, "batches", False) is True
         pairs = [(each, _unwrapped(each) if batches else None) for each in commands]
         for is_plain, group in groupby(pairs, lambda pair: pair[1] is not None):
             entries, batch = zip(*group, strict=True)
             yield from [([*entries], [*batch])] if is_plain else (([each], []) for each in entries)
 
-    def _execute(self, call: Call, command: Command) -> tuple[MethodSignature, Any]:
-        if call.name.startswith(BUILT_IN):
-            return super()._execute(call, command)
-        try:
-            name, _, spec = self.commands.find(call.name)
-            [data] = spec.check(call.arguments)
-        except UsageError as error:
-            raise self._incompatible(command, str(error)) from None
-        if (index := command.index) not in self._results:
-            self._batch = self._batch or [Command(index, command.term, data, None, command.time)]
+    def _stage(self, command: Command, arguments: list[Any]) -> None:
+        if command.index not in self._results:
+            [data] = arguments
+            self._batch = self._batch or [Command(command.index, command.term, data, None, command.time)]
             with self._as_failure():
-                self._keep(self.inner.apply(self._batch, self._batch[-1].index))
-        self.last_run[name] = self.changed_at = index
-        if self.on_change is not None:
-            self.on_change(name, (data,))
-        if isinstance(result := self._results.pop(index), Exception):
-            self.fingerprints.add(index, name, type(result).__qualname__)
-            raise failure_of(result) from result
-        self.fingerprints.add(index, name, result, spec.result_shape)
-        return spec, result
+                self._keep(self.machine.apply(self._batch, self._batch[-1].index))
+        self._commands.staged = self._results.pop(command.index)
 
     def _keep(self, results: list[Any]) -> None:
         self._results = {each.index: result for each, result in zip(self._batch, results, strict=True)}
@@ -257,7 +240,7 @@ class BytesAdapter(MachineAdapter):
             raise
         except Exception as error:
             # Never propagate `DiskFull`: the runtime would reapply the whole batch.
-            where = f"{self.commands.label}.apply failed at index {self._batch[0].index}"
+            where = f"{self._label}.apply failed at index {self._batch[0].index}"
             raise StorageError(f"{where}: {type(error).__name__}: {error}") from error
 
 

@@ -1,0 +1,1 @@
+"""The state backends of the dispatcher: `objects` for a `StateMachine`, and `bytes` for a `Machine`."""

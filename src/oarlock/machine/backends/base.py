@@ -1,0 +1,101 @@
+"""`Backend`: what the dispatcher needs from the holder of a state."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, TypeVar
+
+from oarlock.machine.compatibility import Types
+from oarlock.machine.declare import StateMachine
+from oarlock.machine.extensions import Extensions
+from oarlock.machine.ports import Capture, Command
+from oarlock.machine.sessions import Sessions
+from oarlock.machine.snapshot import DecodedSnapshot
+from oarlock.machine.state_sums import Checkable, StateSums
+
+T = TypeVar("T")
+Dispatch = Callable[[Sequence[Command], int], list[Any]]
+"""Applies entries, like `Machine.apply`. An index of 0 leaves the applied index as it is."""
+
+
+class Returned(Exception):
+    """Raised from an exception that a `Machine` has returned as a result, which never stops the member."""
+
+
+class Backend(ABC):
+    """Holds an application's state: executes its commands, and captures, restores and checksums it.
+
+    Attributes:
+        machine: The application's object.
+        declarations: The `StateMachine` whose methods the log entries name.
+        lowest_level: The feature level at which Oarlock 0.2 can apply the log.
+        stage: If set, it is called with each command of the application before its method runs. It may raise
+            `TakesLong`, and the command is then dispatched again.
+        is_derived: Whether `snapshot` and `restore` are derived from annotations.
+        no_snapshots: Why they could not be derived for a class that has neither, or "".
+        provisional: The fields, parts and enum members of the state that the majority's code lacks.
+        surprises: How the application has behaved unlike plain Python, by command or attribute.
+    """
+
+    lowest_level = 1
+    stage: Callable[[Command, list[Any]], None] | None = None
+    is_derived = False
+    no_snapshots = ""
+
+    def __init__(self, machine: Any, declarations: StateMachine) -> None:
+        self.machine, self.declarations = machine, declarations
+        self.provisional: list[str] = []
+        self.surprises: dict[str, str] = {}
+
+    @property
+    @abstractmethod
+    def can_snapshot(self) -> bool: ...
+
+    @property
+    @abstractmethod
+    def has_sums(self) -> bool:
+        """Whether checksums of the state can be computed as a snapshot would restore it."""
+
+    def apply(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        """Pass entries to the dispatcher, in groups that suit this backend."""
+        return dispatch(commands, applied_index)
+
+    def read(self, query: Callable[[], T]) -> T:
+        """Run a query."""
+        return query()
+
+    @abstractmethod
+    def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:
+        """Capture the state, and the dispatcher's, for a snapshot. Raises `CaptureFailed`."""
+
+    @abstractmethod
+    def capture_state(self, level: int) -> Checkable | None:
+        """Capture the state for checksums, or return None if it has none. Raises `CaptureFailed`."""
+
+    @abstractmethod
+    def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
+        """Decode a snapshot, in a worker thread. Raises `StorageError`."""
+
+    @abstractmethod
+    def install(self, prepared: DecodedSnapshot, applied_index: int, *, used: bool) -> None:
+        """Replace the state. `used` says whether any entry has been applied. Raises `StorageError`."""
+
+    @abstractmethod
+    def reset(self) -> None:
+        """Return to the initial state."""
+
+    def close(self) -> None:  # noqa: B027
+        """Release the state. Idempotent."""
+
+    def without_local(self, sums: StateSums) -> StateSums:
+        """Remove the checksums of what may differ between members."""
+        return sums
+
+    def describe(self) -> tuple[dict[str, Types], list[tuple[str, str, str]]]:
+        """Return `ClassSchema.state` and `ClassSchema.names`."""
+        return {}, []
+
+    def classes(self) -> list[type]:
+        """Return the classes with fields that the state may contain."""
+        return []

@@ -1,0 +1,133 @@
+"""`ObjectBackend`: keeps the state in the attributes of a `StateMachine`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from oarlock.errors import UsageError, invariant
+from oarlock.machine.backends.base import Backend
+from oarlock.machine.compatibility import Types
+from oarlock.machine.declare import StateMachine
+from oarlock.machine.extensions import Extensions
+from oarlock.machine.graph import caches_of
+from oarlock.machine.ports import Capture
+from oarlock.machine.round_trip import ATOMS
+from oarlock.machine.sessions import Sessions
+from oarlock.machine.snapshot import DecodedSnapshot, SnapshotMethods
+from oarlock.machine.state_sums import (
+    LIVE,
+    LIVE_VALUES_MAX,
+    Checkable,
+    KnownSums,
+    StateSums,
+    attribute_of,
+    columns_of,
+)
+
+T = TypeVar("T")
+
+
+class ObjectBackend(Backend):
+    """A state in memory, with the class's own `snapshot` and `restore`, derived ones, or none.
+
+    Raises:
+        UsageError: `machine` is not a state machine, or its state cannot be serialized.
+    """
+
+    def __init__(self, machine: StateMachine) -> None:
+        if not isinstance(machine, StateMachine):
+            what = f"the class {machine.__name__}" if isinstance(machine, type) else repr(machine)[:100]
+            raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
+        super().__init__(machine, machine)
+        self._methods = SnapshotMethods.of(machine)
+        self._initial_sums: dict[str, int] = {}
+        if self._methods is None:
+            try:
+                self._methods, self.is_derived = SnapshotMethods.derive(machine), True
+            except UsageError as error:
+                self.no_snapshots = str(error)
+                with suppress(Exception):  # see `capture_state`
+                    self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
+        self._local: set[str] = set()
+        """The attributes that queries have changed."""
+        self._queried = False
+
+    @property
+    def methods(self) -> SnapshotMethods:
+        invariant(self.can_snapshot, "snapshot requested from a state machine without snapshot support")
+        return self._methods  # type: ignore[return-value]
+
+    @property
+    def can_snapshot(self) -> bool:
+        return self._methods is not None
+
+    has_sums = can_snapshot
+
+    def read(self, query: Callable[[], T]) -> T:
+        own = vars(self.machine)
+        outline, self._queried = _outline(own), True
+        try:
+            return query()
+        finally:
+            if (after := _outline(own)) != outline:
+                self._note_local(name for name in after if after[name] != outline.get(name, ()))
+
+    def _note_local(self, names: Iterable[str]) -> None:
+        for name in names:
+            if name not in self._local and name not in caches_of(type(self.machine)):
+                self._local.add(name)
+                self.surprises[f".{name}"] = (
+                    f"a query changes the attribute {name}, so the members do not compare it: let queries "
+                    f'only read it (a defaultdict with `get`), or declare caches=["{name}"]'
+                )
+
+    def without_local(self, sums: StateSums) -> StateSums:
+        return {
+            key: each for key, each in sums.items() if attribute_of(key.removeprefix("|")) not in self._local
+        }
+
+    def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:
+        return self.methods.capture(sessions, version, extensions, whole=whole, provisional=self.provisional)
+
+    def capture_state(self, level: int) -> Checkable | None:
+        if self._methods is not None:
+            return self._methods.capture_state(level)
+        try:
+            columns = columns_of(self.machine, self._initial_sums, LIVE_VALUES_MAX)
+        except Exception:  # too large, or it holds objects that other threads change
+            return None
+        return KnownSums(lambda: {f"|{name}": each for name, each in columns.items()} | {LIVE: 1})
+
+    def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
+        return self.methods.decode(chunks)
+
+    def install(self, prepared: DecodedSnapshot, applied_index: int, *, used: bool) -> None:
+        for name in self.methods.outdated_settings(prepared):
+            self.surprises[f".{name}"] = (
+                f"the attribute {name} has a new initial value, but keeps the stored one: if it is a "
+                f'setting, declare caches=["{name}"]'
+            )
+        self.methods.restore(prepared, used=used or self._queried)
+
+    def reset(self) -> None:
+        self.install(self.methods.blank(), 0, used=True)
+
+    def describe(self) -> tuple[dict[str, Types], list[tuple[str, str, str]]]:
+        return ({}, []) if self._methods is None else (self._methods.types(), sorted(self._methods.names()))
+
+    def classes(self) -> list[type]:
+        return [] if self._methods is None else self._methods.classes()
+
+
+def _outline(attributes: dict[str, Any]) -> dict[str, Any]:
+    """Return what is cheap to see of each attribute: its size, or its value if it is a scalar."""
+    return {
+        name: len(each)
+        if isinstance(each, (dict, list, set))
+        else each
+        if type(each) in ATOMS
+        else type(each)
+        for name, each in attributes.items()
+    }
