@@ -151,14 +151,46 @@ def test_an_attribute_that_a_query_changes_is_named_and_not_compared() -> None:
     assert "a query changes the attribute memo" in str(adapter.backend.surprises)
 
 
-def test_a_setting_that_a_snapshot_overrides_is_named_and_the_advice_works() -> None:
-    class Declared(Till, caches=["currency"]):
+def test_a_member_keeps_its_own_settings() -> None:
+    copied(enabled(Till()), adapter := enabled(till := Till("NOK")))
+    assert (till.currency, adapter.backend.surprises) == ("NOK", {})
+
+
+def test_what_a_command_may_have_written_is_no_setting() -> None:
+    class Assigned(Till):
+        @command
+        def change(self, currency: str) -> None:
+            self.currency = currency
+
+    class ByName(Till):
+        @command
+        def change(self, name: str, value: str) -> None:
+            setattr(self, name, value)
+
+    for make in (Assigned, ByName):
+        copied(enabled(make()), enabled(till := make("NOK")))
+        assert till.currency == "EUR"
+    source = enabled(Till())
+    source.machine.currency = "SEK"  # as a function outside the class could
+    copied(source, enabled(till := Till("NOK")))
+    assert till.currency == "SEK"
+
+
+def test_a_mutable_setting_that_a_snapshot_overrides_is_named_and_the_advice_works() -> None:
+    class Rates(StateMachine):
+        count: int = 0
+        rates: dict[str, int]
+
+        def __init__(self, rate: int) -> None:
+            self.rates = {"EUR": rate}
+
+    class Declared(Rates, caches=["rates"]):
         pass
 
-    copied(enabled(Till()), adapter := enabled(Till("NOK")))
-    assert "currency has a new initial value" in str(adapter.backend.surprises)
-    copied(adapter, enabled(till := Declared("NOK")))
-    assert till.currency == "NOK"
+    copied(enabled(Rates(1)), adapter := enabled(Rates(2)))
+    assert "rates has a new initial value" in str(adapter.backend.surprises)
+    copied(adapter, enabled(machine := Declared(2)))
+    assert machine.rates == {"EUR": 2}
 
 
 def test_deep_details_are_not_admitted() -> None:
