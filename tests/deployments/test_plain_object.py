@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import enum
 import itertools
 import uuid
 from collections import defaultdict
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
@@ -18,6 +19,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts
+from oarlock.library.consistency.repair import Repair
 from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import connect
@@ -99,6 +101,66 @@ def test_a_new_field_with_its_logic_does_not_change_what_was_acknowledged(tmp_pa
         assert cluster.ask_all(Bank.balance, "ann") == [100] * 3
 
     run(tmp_path, alone, with_peers)
+
+
+class Visits(oarlock.StateMachine):
+    total: int = 0
+
+    @oarlock.command
+    def visit(self, who: str) -> None:
+        self.total += 1
+
+    @oarlock.query
+    def read(self) -> tuple[int, list[str]]:
+        return self.total, getattr(self, "guests", [])
+
+
+class WithGuests(Visits):
+    guests: list[str]
+
+    def __init__(self) -> None:
+        self.guests = []
+
+    @oarlock.command
+    def visit(self, who: str) -> None:
+        self.total += 1
+        self.guests.append(who)
+
+
+def test_a_new_attribute_that_commands_fill_during_the_rollout_is_the_same_on_all(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        cluster.start("abc", Visits)
+        cluster.submit("a", Visits.visit, "early")
+        for name in "cab":
+            cluster.call(name, "query", Visits.read)
+            cluster.deploy(name, WithGuests)
+            cluster.submit(name, Visits.visit, name)
+
+        def agree(_: object) -> bool:
+            with suppress(Refusal):  # during a repair
+                return cluster.ask_all(Visits.read) == [(4, ["c", "a", "b"])] * 3
+            return False
+
+        cluster.until("a", agree)
+        assert "new attribute guests" in cluster.log("a")
+
+
+def unwilling() -> WithGuests:
+    Repair.serve = lambda self: asyncio.Event().wait()
+    return WithGuests()
+
+
+def test_a_member_keeps_serving_if_the_one_with_the_older_attribute_goes_away(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        cluster.start("abc", Visits)
+        for name, make in (("c", unwilling), ("a", WithGuests)):
+            cluster.submit(name, Visits.visit, f"before {name}")
+            cluster.deploy(name, make)
+        cluster.until("a", lambda status: "fetching the state of c" in status.machine.halted)
+        cluster.stop("c", kill=True)
+        cluster.until("b", lambda status: status.leader and not cluster.call("a", "status").machine.halted)
+        cluster.submit("b", Visits.visit, "late")
+        assert cluster.call("a", "query", Visits.read) == (3, ["late"])
 
 
 def test_a_small_state_gets_a_snapshot_when_writes_pause(tmp_path: Path) -> None:

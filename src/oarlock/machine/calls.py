@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
-from oarlock.machine.compatibility import Node, checksum
+from oarlock.machine.compatibility import Node, Problem, checksum, mismatches
 from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.details import Details, completed, details_of, with_details
 from oarlock.machine.fingerprints import shape_bits
@@ -189,6 +189,17 @@ class MethodSignature:
     def unknown_fields(self, raw: Sequence[msgspec.Raw]) -> Iterator[tuple[str, Any]]:
         """Yield the name and value of each argument field that decoding would drop."""
         return self._schema.unknown_fields(encode_value(raw))
+
+    def omitted_field(self, raw: Sequence[msgspec.Raw]) -> str:
+        """Describe a field with a default that an object in the arguments lacks, or return ""."""
+        strict = [
+            replace(node, required=[name for name, sums in zip(node.names, node.values, strict=True) if sums])
+            if place and node.kind in ("record", "array")
+            else node
+            for place, node in enumerate(self.parameter_types)
+        ]
+        found = (each for each in mismatches(encode_value(raw), strict) if each.problem is Problem.REJECTED)
+        return next((f"{each.label}.{each.field}" for each in found if each.field), "")
 
     def arguments_of(self, call: Call) -> list[Any]:
         """Decode the arguments of a call, with their details. Raises `UsageError`."""

@@ -179,7 +179,7 @@ def _check_fields(value: Any, node: Node, meant: Node) -> Iterator[Mismatch]:
         node.names[len(value) :] if by_position else [each for each in node.names if each not in value]
     ):
         if name in node.required:
-            yield Mismatch(Problem.REJECTED, f"{label} needs a value for {name!r}")
+            yield Mismatch(Problem.REJECTED, f"{label} needs a value for {name!r}", name, label=label)
         elif name in node.fresh and meant.names and name not in meant.names:
             yield Mismatch(
                 Problem.INVENTED,

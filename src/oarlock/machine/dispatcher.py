@@ -83,6 +83,7 @@ class MachineAdapter:
             call commands directly.
         last_run: The log index at which each command last ran.
         replaced_at: The index of the latest snapshot that replaced the state, or 0.
+        added: The names of the parts and fields that this snapshot lacked: see `DecodedSnapshot`.
         changed_at: The index of the latest change, by a command or by a snapshot.
         fingerprints: The checksums of the results of recent commands.
 
@@ -98,6 +99,7 @@ class MachineAdapter:
         self.inside = False
         self.last_run: dict[str, int] = {}
         self.replaced_at = self.changed_at = 0
+        self.added: frozenset[str] = frozenset()
         self.commands = CommandTable(
             self.machine, parts, type(backend.machine).__name__, backend.lowest_level
         )
@@ -282,7 +284,7 @@ class MachineAdapter:
         self._replace(prepared, applied_index)
 
     def _replace(self, prepared: DecodedSnapshot, applied_index: int) -> None:
-        self._sessions = prepared.sessions
+        self._sessions, self.added = prepared.sessions, prepared.added
         self.fingerprints.restart(applied_index)
         self._applied_index = self.replaced_at = self.changed_at = applied_index
         self.extensions.install(prepared.extensions)

@@ -43,7 +43,6 @@ from oarlock.machine.parts import Parts, keeping_parts, parts_of
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.pydantic_models import encode_value, fields_of, from_fields
 from oarlock.machine.round_trip import (
-    ATOMS,
     compare_models,
     comparison_for,
     has_annotated_dates,
@@ -121,6 +120,8 @@ class DecodedSnapshot(msgspec.Struct, frozen=True):
     version: int = 1
     defaults: Defaults = {}
     extensions: StoredExtensions | None = None
+    added: frozenset[str] = frozenset()
+    """The names of the parts and fields that this code has, but the writer's did not."""
 
 
 class SnapshotMethods:
@@ -534,16 +535,20 @@ class SnapshotMethods:
                 "let the annotation of `restore` accept it"
             ) from error
         sessions = Sessions.from_records(stored.now, stored.sessions)
-        return DecodedSnapshot(sessions, state, stored.version, stored.defaults, stored.extensions)
+        written = {name for *_, name in names_in(stored.types)} | stored.defaults.keys()
+        added = frozenset(name for *_, name in self.names() if stored.types and name not in written)
+        return DecodedSnapshot(sessions, state, stored.version, stored.defaults, stored.extensions, added)
 
     def outdated_settings(self, restored: DecodedSnapshot) -> list[str]:
-        """Return the annotated scalars that were stored with an initial value that they no longer have."""
-        state = restored.state if self.is_derived else {}
-        stored = {name: checksum(each) for name, each in state.items() if type(each) in ATOMS}
+        """Return the annotated attributes that were stored with an initial value that they no longer have."""
+        state, written = restored.state if self.is_derived else {}, restored.defaults
         return [
             name
-            for name, each in stored.items()
-            if each in restored.defaults.get(name, ()) and each != self._fields.get(name, each)
+            for name, initial in self._fields.items()
+            if name in state
+            and initial not in written.get(name, ())
+            and checksum(state[name]) in written.get(name, ())
+            and state[name] != self._decoder.decode(self._blank)[name]  # the order of a set varies
         ]
 
     def restore(self, restored: DecodedSnapshot, *, used: bool = True) -> None:

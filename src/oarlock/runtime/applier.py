@@ -138,8 +138,17 @@ class Applier:
             return
         held = self._held
         self._install(snapshot)
+        self._add_held(held, snapshot.index)
+
+    def resume(self) -> None:
+        """Resume a halted member with the state that it has, unless a snapshot is about to replace that."""
+        if not (self._stopped or self._task or self.raft.snapshots.installing or self.fetching.offer):
+            held, self._held, self._held_bytes, self.halted = self._held, [], 0, None
+            self._add_held(held, 0)
+
+    def _add_held(self, held: list[Ready], after: int) -> None:
         for ready in held:
-            rest = tuple(entry for entry in ready.committed if entry.index > snapshot.index)
+            rest = tuple(entry for entry in ready.committed if entry.index > after)
             self.add(
                 msgspec.structs.replace(ready, committed=rest, install=None, fetch=None, take_snapshot=False)
             )

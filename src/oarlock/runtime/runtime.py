@@ -456,6 +456,10 @@ class Runtime:
         """Stop applying and serving until a snapshot replaces the state: see `oarlock.runtime.applier`."""
         self._applier.halt(error)
 
+    def resume(self) -> None:
+        """Try to undo `halt` for a state that is intact."""
+        self._applier.resume()
+
     def check_state(self) -> None:
         """Raise `Stopped` or `Busy` if this member is halted, because its state must not be read then."""
         if self._applier.halted is not None:

@@ -12,6 +12,8 @@ that member wait until its state is verified. If no checksum has a majority, all
 and continue.
 
 Members may run different code. They compare the attributes that both have (`oarlock.machine.state_sums`).
+An attribute that a deployment adds and that commands fill has no majority at first, because each member has
+filled it since its own restart. If nothing else differs, the member that has had it longest is followed.
 """
 
 from __future__ import annotations
@@ -86,6 +88,9 @@ class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
 
     index: int
     sums: StateSums
+    schema: int = 0
+    since: int = 0
+    """The index of the sender's snapshot, if that lacked some of the attributes of this schema."""
 
 
 Message = ResultChecksums | ChecksumRequest | StateChecksums
@@ -121,6 +126,7 @@ class ReplicaCheck:
         self._results: dict[NodeId, deque[ResultChecksums]] = {}
         self._waited = 0
         self._states: dict[int, dict[NodeId, StateSums]] = {}
+        self._latest_of: dict[NodeId, StateChecksums] = {}
         self._equal_at = 0
         """The latest index at which all running members had the same state."""
         self._wanted = 0
@@ -140,6 +146,8 @@ class ReplicaCheck:
         """After a result mismatch: its index, the deadline for verifying the state, and the majority."""
         self._wrong: list[NodeId] = []
         """The members of the majority whose state checksum differs from this member's."""
+        self._follows = False
+        """Whether `_wrong` is no majority, but has had the new attributes for longer than this member."""
         self._awake = asyncio.Event()
         self._latest = ""
         self._known: set[str] = set()
@@ -160,7 +168,7 @@ class ReplicaCheck:
                 self._send_results()
                 self._compare_results()
                 if self._unverified is not None and self._clock() > self._unverified[1]:
-                    self._wrong = self._unverified[2]
+                    self._wrong, self._follows = self._unverified[2], False
                 if self._wrong:
                     await self._get_repaired()
                 else:
@@ -168,8 +176,11 @@ class ReplicaCheck:
 
     async def _get_repaired(self) -> None:
         self._mark(wrong=True)
-        await self._repair.replace_state(self._latest, self._wrong)
-        self._wrong = []
+        if self._follows:
+            await self._repair.follow(self._wrong[0])
+        else:
+            await self._repair.replace_state(self._latest, self._wrong)
+        self._wrong, self._follows = [], False
         self._states.clear()
         self._trust()
         if self._runtime.halted is None:
@@ -286,7 +297,7 @@ class ReplicaCheck:
         if changed_at > index or self._summing or not self._checked.is_verified:
             return
         if self._sums is not None and self._sums[0] == changed_at:
-            self._publish(StateChecksums(index, self._sums[1]))
+            self._publish(index, self._sums[1])
             return
         began, self._summed_at = self._cpu_time(), self._clock()
         self._summed_change, self._publish_at = changed_at, index if requested else 0
@@ -319,7 +330,7 @@ class ReplicaCheck:
             if capture.verified and self._cost <= _SMALL_SECONDS:
                 self.restorable = changed_at
             if self._publish_at:
-                self._publish(StateChecksums(self._publish_at, sums))
+                self._publish(self._publish_at, sums)
 
     def _sum(self, capture: Checkable) -> StateSums:
         """Return the checksums of a captured state, in a worker thread."""
@@ -334,7 +345,11 @@ class ReplicaCheck:
             self._cost += self._cpu_time() - began
         return sums
 
-    def _publish(self, state: StateChecksums) -> None:
+    def _publish(self, index: int, sums: StateSums) -> None:
+        machine = self._machine
+        state = StateChecksums(
+            index, sums, machine.schema_checksum, machine.replaced_at * bool(machine.added)
+        )
         self._send_results()  # first, so that the others can name the command if the states differ
         self._send(state)
         self._add_state(self._runtime.node_id, state)
@@ -342,7 +357,7 @@ class ReplicaCheck:
     def _add_state(self, member: NodeId, state: StateChecksums) -> None:
         """Record a member's state checksums, and check which checksums have a majority at that index."""
         runtime, index = self._runtime, state.index
-        again = member in self._states.get(index, ())
+        again, self._latest_of[member] = member in self._states.get(index, ()), state
         stated = self._states[index] = {**self._states.get(index, {}), member: state.sums}
         self._states = dict(sorted(self._states.items())[-_KEPT:])
         stated = comparable(mark_disabled(stated), ordered=False)
@@ -375,10 +390,10 @@ class ReplicaCheck:
             if len(set(values.values())) > 1 and not undecided:
                 self._report(self._suspects(index), index, values, keys=differing)
             if verdict is Verdict.WRONG:
-                self._wrong = sources
-                self._mark(wrong=True)
-                self.trusted.clear()
-                self._awake.set()
+                self._distrust(sources, follows=False)
+        decided = again or not self._awaits_others(stated)
+        if decided and Verdict.DISPUTED in verdicts and Verdict.WRONG not in verdicts:
+            self._follow_eldest(stated, differing)
         if (
             verdicts - {Verdict.UNCONFIRMED} == {Verdict.RIGHT}
             and self._is_confirmed(stated)
@@ -392,6 +407,27 @@ class ReplicaCheck:
             found = runtime.difference
             if found is not None and found.index <= index and alike and {*runtime.others} <= stated.keys():
                 self._mark(settled=True)
+
+    def _distrust(self, sources: list[NodeId], *, follows: bool) -> None:
+        self._wrong, self._follows = sources, follows
+        self._mark(wrong=True)
+        self.trusted.clear()
+        self._awake.set()
+
+    def _are_new(self, keys: Sequence[str]) -> bool:
+        """Whether checksums only cover attributes that this member's snapshot lacked."""
+        added = {name.lstrip("_") for name in self._machine.added}
+        return bool(keys) and all(
+            any(name.lstrip("_") in added for name in describe(key).split(".")) for key in keys
+        )
+
+    def _follow_eldest(self, stated: Mapping[NodeId, StateSums], differing: Sequence[str]) -> None:
+        """Take the state of the member with this class that has had the new attributes longest."""
+        own, said = self._runtime.node_id, self._latest_of
+        alike = sorted(each for each in stated if said[each].schema == said[own].schema)
+        eldest = min(alike, key=lambda each: (said[each].since, each != own))
+        if self._are_new(differing) and any(stated[eldest].get(key) != stated[own][key] for key in differing):
+            self._distrust([eldest], follows=True)
 
     def _is_confirmed(self, stated: Mapping[NodeId, StateSums]) -> bool:
         """Whether a majority has a checksum in common with this member for each part that both have."""
@@ -450,6 +486,9 @@ class ReplicaCheck:
             return
         self._known.add(command)
         where = ", ".join([*filter(None, dict.fromkeys(map(describe, keys)))][:NAMES_MAX])
+        if self._are_new(keys):
+            _log.warning("commands have changed the new attribute %s while members lacked it", where)
+            return
         _log.error(
             "the replicas of %s differ: %s. Commands must be deterministic: a command must not depend "
             "on the time, on random numbers, on the order of sets or on its machine, and its code may only "

@@ -133,11 +133,23 @@ class Frontend:
                     raise
                 await self._await_version(rejection, timeout)
             else:
+                if call.defaults == {} and not call.shape:
+                    self._note_older_caller(call)
                 call = call if entry is data else decode_call(entry)
                 if peers is not None:
                     peers.check(call)
                 return await self.proposer.submit(call, entry, timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
+
+    def _note_older_caller(self, call: Call) -> None:  # compat: 0.2
+        """Warn if a client of 0.2, which does not notice the fields that it drops, could erase one."""
+        surprises, key = self.machine.backend.surprises, f"{call.name} by 0.2"
+        found = None if key in surprises else self.machine.commands.by_name.get(call.name)
+        if found is not None and (field := found.spec.omitted_field(call.arguments)):
+            surprises[key] = (
+                f"a client with Oarlock 0.2 calls {call.name} without the field {field}. If it writes back a "
+                "value that it has read, it erases that field: update the client"
+            )
 
     async def _await_version(self, rejection: WrongVersion, timeout: float) -> None:
         """Wait for a version upgrade that is committed or imminent. Raises `WrongVersion`."""
