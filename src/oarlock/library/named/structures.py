@@ -10,6 +10,7 @@ import inspect
 import math
 import struct
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from copy import copy
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
@@ -134,6 +135,13 @@ class _Structure:
     def __oarlock_expire__(self, key: str) -> None:
         self.run("pop", (key,))
 
+    def rows(self, name: str, battery: Any, reading: list[bool]) -> Iterable[Iterable[Any]]:
+        """Return a view of the rows for a snapshot. `battery` keeps it valid until `reading` is emptied."""
+        battery._readers = (*filter(None, battery._readers), reading)
+        frozen, deadlines = battery._freeze(), self.deadlines.by_key.copy()
+        header = name, self.kind, self.bytes, frozen.head, frozen.size, len(deadlines)
+        return (header,), frozen.items, deadlines.items()
+
     def info(self, name: str) -> StructureInfo:
         battery, clock = self.battery, query_clock.get()
         if self.kind != "queue":
@@ -196,6 +204,7 @@ class Structures(StateMachine, CopyOnWriteMachine):
         self._bytes, self._bytes_max = 0, BYTES_MAX
         self._last_token = 0
         """The highest token of a deleted queue, which a worker may still hold."""
+        self._captures: list[_Rows] = []
 
     @query
     def structures(self) -> list[StructureInfo]:
@@ -210,7 +219,7 @@ class Structures(StateMachine, CopyOnWriteMachine):
             self._bytes -= found.bytes
             self._last_token = max(self._last_token, getattr(found.battery, "_last_token", 0))
             deadlines_of(self).pop(name, None)
-            del found.battery, found.deadlines  # frees the memory without the garbage collector
+            del found.deadlines.battery  # frees the memory without the garbage collector
         return found is not None
 
     @command
@@ -243,12 +252,20 @@ class Structures(StateMachine, CopyOnWriteMachine):
                 found.battery._last_token = self._last_token
         if method == "put":
             arguments = STAMP.pack(now() + sum(arguments[2:])) + arguments[0], *arguments[1:]
-        before = found.bytes
+        before = self._before_change(name, found)
         result = found.run(method, arguments)
         if creates:
             self._structures[name] = found
         self._settle(name, found, before)
         return result
+
+    def _before_change(self, name: str, found: _Structure) -> int:
+        """Preserve a structure for the snapshots in progress, and return its size."""
+        if self._captures:
+            self._captures = [each for each in self._captures if each.reading]
+            for each in self._captures:
+                each.preserve(name, found)
+        return found.bytes
 
     def _settle(self, name: str, found: _Structure, before: int) -> None:
         """Account for a change, and have the structure visited when its next key expires."""
@@ -262,13 +279,14 @@ class Structures(StateMachine, CopyOnWriteMachine):
     @topics(_everything)
     def __oarlock_expire__(self, key: str) -> None:
         found = self._structures[key]
-        before = found.bytes
+        before = self._before_change(key, found)
         found.deadlines.expire(now())
         self._settle(key, found, before)
 
     def __oarlock_release__(self) -> None:
-        for each in self._structures.values():
+        for name, each in self._structures.items():
             if each.kind == "queue":
+                self._before_change(name, each)
                 each.battery.__oarlock_release__()
 
     def __oarlock_named__(self, name: str) -> Any:
@@ -284,14 +302,10 @@ class Structures(StateMachine, CopyOnWriteMachine):
         return Stored(self._bytes_max, self._last_token, rows)
 
     def _freeze(self) -> FrozenState:
-        size, rows = 0, list[Iterable[Any]]()
-        for name, each in self._structures.items():
-            each.battery._readers = self._readers
-            frozen, deadlines = each.battery._freeze(), each.deadlines.by_key.copy()
-            header = name, each.kind, each.bytes, frozen.head, frozen.size, len(deadlines)
-            rows += (header,), frozen.items, deadlines.items()
-            size += 1 + frozen.size + len(deadlines)
-        return FrozenState((self._bytes_max, self._last_token), size, _Rows(rows))
+        size = sum(1 + len(each.battery) + len(each.deadlines.by_key) for each in self._structures.values())
+        rows = _Rows(self._structures.copy(), self._readers[-1])
+        self._captures = [*(each for each in self._captures if each.reading), rows]
+        return FrozenState((self._bytes_max, self._last_token), size, rows)
 
     def restore(self, state: Stored) -> None:
         self._structures, rows = {}, iter(state.rows)
@@ -307,13 +321,34 @@ class Structures(StateMachine, CopyOnWriteMachine):
 
 
 class _Rows:
-    """The rows of a snapshot, which are encoded when a worker thread reads them."""
+    """The rows of a snapshot, which are encoded when a worker thread reads them.
 
-    def __init__(self, groups: list[Iterable[Any]]) -> None:
-        self._groups = groups
+    Freezing thousands of structures at once would block the event loop. So a structure is frozen just before
+    its first change, and until then the thread reads the structure itself.
+    """
+
+    def __init__(self, structures: dict[str, _Structure], reading: list[bool]) -> None:
+        self._structures, self.reading = structures, reading
+        self._preserved: dict[str, Iterable[Iterable[Any]]] = {}
+
+    def preserve(self, name: str, found: _Structure) -> None:
+        if name not in self._preserved and self._structures.get(name) is found:
+            self._preserved[name] = found.rows(name, found.battery, self.reading)
 
     def __iter__(self) -> Iterator[bytes]:
-        return map(_encode, chain.from_iterable(self._groups))
+        preserved = self._preserved
+        for name, each in self._structures.items():
+            done = 0
+            # Freezing changes a battery, which this thread must not do.
+            live = () if name in preserved else each.rows(name, copy(each.battery), self.reading)
+            for row in map(_encode, chain.from_iterable(live)):
+                if name in preserved:  # checked after encoding, because a change may have begun meanwhile
+                    break
+                yield row
+                done += 1
+            for place, item in enumerate(chain.from_iterable(preserved.get(name, ()))):
+                if place >= done:  # unlike `islice`, this lets other threads run
+                    yield _encode(item)
 
 
 def check_name(name: object) -> None:
