@@ -8,8 +8,9 @@ import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from itertools import islice
 from queue import SimpleQueue
 from random import Random
 from typing import ClassVar
@@ -28,6 +29,7 @@ from oarlock.library.named.values import Values
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.calls import spec_of
 from oarlock.machine.extensions import LEVEL
+from oarlock.machine.incremental import freeze
 from oarlock.sync.in_memory import InMemoryMember
 from tests.polling import PATIENCE
 from tests.remote.test_parts import Shop
@@ -114,11 +116,38 @@ def test_replace_compares_values_and_an_older_type_erases_no_field(oarlock_membe
     old.set("a", old.get("a"))  # the new field has its default
     assert new.replace("a", NewMail("ann"), NewMail("bob", {"x": 1}))
     assert not new.replace("a", None, NewMail("cid"))
-    for write in (lambda: old.replace("a", Mail("bob"), Mail("cid")), lambda: old.set("a", old.get("a"))):
+    for write in (lambda: old.replace("a", Mail("bob"), Mail("cid")), lambda: old.set("a", Mail("cid"))):
         with pytest.raises(oarlock.WrongVersion, match=r"retired=\['copies'\]"):
             write()
     cluster.dict("mail", Mail, retired=["copies"]).set("a", Mail("dan"))
     assert new.get("a") == NewMail("dan")
+
+
+def test_an_older_type_moves_a_value_whole_or_not_at_all(oarlock_member):
+    whole, old = NewMail("ann", {"x": 1}), cluster.dict("mail", Mail)
+    cluster.dict("mail", NewMail).set("a", whole)
+    old.set("b", old.pop("a"))
+    cluster.queue("out", Mail).put(mail := old.get("b"))
+    assert cluster.dict("mail", NewMail).copy() == {"b": whole}
+    with cluster.queue("out", NewMail).take(timeout=0) as job:
+        assert job.item == whole
+    mail.to = "bob"
+    for write in (
+        lambda: old.set("c", mail),
+        lambda: old.setdefault("c", replace(mail)),
+        lambda: cluster.dict("lists", list[Mail]).update({"c": [mail]}),
+        lambda: cluster.queue("out", Mail).put(mail),
+    ):
+        with pytest.raises(oarlock.WrongVersion, match=r"retired=\['copies'\]"):
+            write()
+    cluster.queue("out", Mail, retired=["copies"]).put(mail)
+
+
+def test_an_older_worker_does_not_pass_on_a_part_of_an_item(oarlock_member):
+    cluster.queue("in", NewMail).put(NewMail("ann", {"x": 1}))
+    with pytest.raises(oarlock.WrongVersion), cluster.queue("in", Mail).take(timeout=0) as job:
+        cluster.queue("out", Mail).put(replace(job.item, to="bob"))
+    assert cluster.queue("in").size() == 1
 
 
 def test_a_value_keeps_its_zone_and_a_renumbered_enum_is_not_misread(oarlock_member):
@@ -227,6 +256,33 @@ def test_sizes_are_exact_and_a_snapshot_is_unaffected_by_later_commands(seed):
             assert each.deadlines.earliest > adapter.time
             total += each.bytes
         assert adapter.machine._bytes == total
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_overlapping_snapshots_are_unaffected_by_commands_between_their_rows(seed):
+    random, adapter, readers = Random(seed), MachineAdapter(Structures()), []
+    adapter.extensions.enable(LEVEL)
+    for index in range(1, 400):
+        if random.random() < 0.2:
+            expected, (frozen, reading) = adapter.machine.snapshot().rows, freeze(adapter.machine)
+            assert frozen.size == len(expected)
+            readers.append((iter(frozen.items), expected, reading))
+        adapter.apply([Command(index, 1, random_call(random), True, 100 * index)], index)
+        for rows, expected, reading in readers:
+            if reading and random.random() < 0.5:
+                assert list(islice(rows, 1)) == expected[:1]
+                expected.pop(0) if expected else reading.clear()
+
+
+def test_a_capture_freezes_only_the_structures_that_change(monkeypatch):
+    adapter, frozen, rows = MachineAdapter(Structures()), [], structures._Structure.rows
+    monkeypatch.setattr(structures._Structure, "rows", lambda *all_: frozen.append(all_[1]) or rows(*all_))
+    calls = [encode_call(Structures.set_add, (name, "x"), {}) for name in "abcbb"]
+    commands = [Command(index, 1, call, True, 0) for index, call in enumerate(calls, 1)]
+    adapter.apply(commands[:3], 3)
+    with closing(adapter.capture()):
+        adapter.apply(commands[3:], 5)
+    assert frozen == ["b"]
 
 
 @pytest.mark.parametrize("oarlock_machine", [Shop])

@@ -27,7 +27,7 @@ class NamedDict(DictCalls[V], _Blocks):
 
     def watch(self, key: str) -> QueryWatch[V | None]:
         """Iterate over the value of a key: first the current one, then each changed one."""
-        return QueryWatch(self._watch("get", key, convert=lambda encoded: self._read(key, encoded, None)))
+        return QueryWatch(self._watch("get", key, convert=self._read))
 
     def watch_all(self) -> QueryWatch[dict[str, V]]:
         """Like `watch`, for all items."""
@@ -84,14 +84,14 @@ class ByName(Requests[Structures]):
         return NamedDict(self._requests, name, type, retired)
 
     @overload
-    def queue(self, name: str, type: type[V]) -> NamedQueue[V]: ...
+    def queue(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedQueue[V]: ...
 
     @overload
-    def queue(self, name: str, type: object = ...) -> NamedQueue[Any]: ...
+    def queue(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedQueue[Any]: ...
 
-    def queue(self, name: str, type: object = Any) -> NamedQueue[Any]:
-        """Return the queue with this name, for items of a `type`."""
-        return NamedQueue(self._requests, name, type)
+    def queue(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedQueue[Any]:
+        """Return the queue with this name, for items of a `type`. For `retired`, see `dict`."""
+        return NamedQueue(self._requests, name, type, retired)
 
     def counter(self, name: str) -> NamedCounter:
         """Return the counter with this name."""

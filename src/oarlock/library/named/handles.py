@@ -102,6 +102,9 @@ class Named:
         vars(other).update(vars(self), _requests=requests)
         return other
 
+    def _encode(self, value: object) -> bytes:
+        return self._values.write(value, self.name, self._retired)
+
     def _submit(self, method: str, *args: Any) -> Awaitable[Any]:
         return self._requests.submit(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
 
@@ -124,49 +127,46 @@ class DictCalls(Named, Generic[V]):
     @_Either
     async def get(self, key: str, default: V | None = None) -> V | None:
         """Return the value of a key, or `default`."""
-        return self._read(key, await self._query("get", key, None), default)
+        return self._read(await self._query("get", key, None), default)
 
     @_Either
     async def set(self, key: str, value: V, ttl: Duration | None = None) -> None:
         """Set the value of a key, which expires after `ttl`, or never."""
-        await self._submit("set", key, self._written(key, value), in_seconds(ttl))
+        await self._submit("set", key, self._encode(value), in_seconds(ttl))
 
     @_Either
     async def setdefault(self, key: str, value: V, ttl: Duration | None = None) -> V:
         """Return the value of a key. If the key is missing, first set it with this TTL."""
-        encoded = self._values.encode(value, self.name)
-        return self._read(key, await self._submit("setdefault", key, encoded, in_seconds(ttl)), value)
+        return self._read(await self._submit("setdefault", key, self._encode(value), in_seconds(ttl)), value)
 
     @_Either
     async def replace(self, key: str, expected: V | None, value: V | None) -> bool:
         """Store `value` if the key's value equals `expected`, and return whether it did. None: no key."""
         stored = None if expected is None else self._values.encode(expected, self.name)
-        while not await self._submit(
-            "replace", key, stored, None if value is None else self._written(key, value)
-        ):
+        while not await self._submit("replace", key, stored, None if value is None else self._encode(value)):
             # Members compare bytes, but an equal value may have another encoding. The read cannot be stale.
             stored = await self._query("get", key, None)
-            if (found := self._read(key, stored, None)) != expected:
-                if expected is not None and found != self._read(key, stored, None):
+            if (found := self._read(stored)) != expected:
+                if expected is not None and found != self._read(stored):
                     raise UsageError(
                         f"the value of {key!r:.100} in {self.name!r} cannot be compared, because two reads "
                         "are unequal: give new fields a constant default, and avoid NaN"
                     )
                 return False
-            self._values.check_write(self.name, key, self._retired)
+            self._values.check_write(self.name, self._retired)
         return True
 
     @_Either
     async def update(self, items: Mapping[str, V]) -> None:
         """Set several values atomically."""
-        await self._submit("update", {key: self._written(key, value) for key, value in items.items()})
+        await self._submit("update", {key: self._encode(value) for key, value in items.items()})
 
     @_Either
     async def pop(self, key: str, default: V | None = None) -> V | None:
         """Delete a key, and return its value, or `default`."""
         encoded = await self._submit("pop", key, None)
         try:
-            return self._read(key, encoded, default)
+            return self._read(encoded, default)
         except UsageError as error:
             raise UnreadableResult(f"{key!r:.100} was deleted, but {error}", encoded) from None
 
@@ -185,17 +185,12 @@ class DictCalls(Named, Generic[V]):
         """Return all items as pairs."""
         return list(self._read_all(await self._query("copy")).items())
 
-    def _read(self, key: str, encoded: bytes | None, default: R) -> V | R:
-        value: V | R = default if encoded is None else self._values.decode(encoded, self.name)
-        self._values.note_read(encoded, self.name, key)
+    def _read(self, encoded: bytes | None, default: Any = None) -> V:
+        value: V = default if encoded is None else self._values.decode(encoded, self.name, self._retired)
         return value
 
-    def _read_all(self, items: dict[str, bytes]) -> dict[str, Any]:
-        return {key: self._read(key, encoded, None) for key, encoded in items.items()}
-
-    def _written(self, key: str, value: V) -> bytes:
-        self._values.check_write(self.name, key, self._retired)
-        return self._values.encode(value, self.name)
+    def _read_all(self, items: dict[str, bytes]) -> dict[str, V]:
+        return {key: self._read(encoded) for key, encoded in items.items()}
 
 
 class CounterCalls(Named):
@@ -269,7 +264,7 @@ class QueueCalls(Named, Generic[V]):
     async def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0) -> None:
         """Add an item, which becomes available after `delay`. The lowest `priority` is handed out first."""
         later = (in_seconds(delay),) if delay else ()
-        await self._submit("put", self._values.encode(item, self.name), priority, *later)
+        await self._submit("put", self._encode(item), priority, *later)
 
     @_Either
     async def waiting(self) -> int:
@@ -292,7 +287,7 @@ class QueueCalls(Named, Generic[V]):
         return int(await self._submit("clear_dead"))
 
     def _item(self, stored: bytes) -> Any:
-        return self._values.decode(stored[STAMP.size :], self.name)
+        return self._values.decode(stored[STAMP.size :], self.name, self._retired)
 
     def _take(
         self, ttl: Duration, timeout: Duration | None, attempts: int | None, retry_delay: Duration
@@ -338,7 +333,7 @@ class NamedDict(DictCalls[V]):
 
     def watch(self, key: str) -> Watch[V | None]:
         """Iterate over the value of a key: first the current one, then each changed one."""
-        return self._watch("get", key, convert=lambda encoded: self._read(key, encoded, None))
+        return self._watch("get", key, convert=self._read)
 
     def watch_all(self) -> Watch[dict[str, V]]:
         """Like `watch`, for all items."""
@@ -394,14 +389,14 @@ class ByName(Requests[Structures]):
         return NamedDict(self, name, type, retired)
 
     @overload
-    def queue(self, name: str, type: type[V]) -> NamedQueue[V]: ...
+    def queue(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedQueue[V]: ...
 
     @overload
-    def queue(self, name: str, type: object = ...) -> NamedQueue[Any]: ...
+    def queue(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedQueue[Any]: ...
 
-    def queue(self, name: str, type: object = Any) -> NamedQueue[Any]:
-        """Return the queue with this name, for items of a `type`."""
-        return NamedQueue(self, name, type)
+    def queue(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedQueue[Any]:
+        """Return the queue with this name, for items of a `type`. For `retired`, see `dict`."""
+        return NamedQueue(self, name, type, retired)
 
     def counter(self, name: str) -> NamedCounter:
         """Return the counter with this name."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection
 from functools import lru_cache
 from typing import Any
@@ -16,8 +17,10 @@ from oarlock.machine.compatibility import Mismatch, Problem, Types, mismatches
 from oarlock.machine.details import Details, details_of, with_details
 from oarlock.machine.schema import Schema
 
-_PARTIAL_MAX = 10_000
-"""How many keys with unknown fields a process remembers per type. Beyond that, it remembers structures."""
+_WHOLE_MAX = 64
+"""How many of the latest values with unknown fields a process keeps per type, to write them back whole."""
+dropped: dict[type, frozenset[str]] = {}
+"""For each class, the fields that this process has read but the class lacks."""
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -38,12 +41,19 @@ class Values:
     def __init__(self, type_: Any) -> None:
         self._label = type_.__name__ if isinstance(type_, type) else str(type_)
         self._spec = spec_of(List.append, List[type_]())
-        self._types = Schema(type_).types
+        self._types, self._classes = (schema := Schema(type_)).types, schema.classes
         self._written = (
             msgspec.msgpack.encode(self._types) if any(each.names for each in self._types) else b""
         )
-        self._partial: dict[tuple[str, str] | str, set[str]] = {}
-        """The fields that the latest read has dropped, by structure and key."""
+        self._whole: deque[tuple[object, bytes]] = deque(maxlen=_WHOLE_MAX)
+
+    def write(self, value: object, name: str, retired: Collection[str]) -> bytes:
+        """Encode a value to store it. Raises `WrongVersion` if it may have lost fields when it was read."""
+        for read, encoded in self._whole.copy():
+            if read is value and value == self._decode(encoded)[0]:
+                return encoded
+        self.check_write(name, retired)
+        return self.encode(value, name)
 
     def encode(self, value: object, name: str) -> bytes:
         try:
@@ -53,44 +63,41 @@ class Values:
             why = str(error).removeprefix("List.append: ").replace("argument item", "the value", 1)
             raise UsageError(f"{name!r} holds {self._label}: {why}") from None
 
-    def decode(self, encoded: bytes, name: str) -> Any:
+    def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
         try:
-            return self._decode(encoded)
+            value, lost = self._decode(encoded)
         except Exception as error:  # a validator can raise anything
             if was_interrupted(self._decode, encoded):
                 raise
             raise UsageError(f"{name!r} has a value that is no {self._label}: {error}") from error
+        if lost := [each for each in lost if each.field not in retired]:
+            self._whole.append((value, encoded))
+            for cls in self._classes:
+                if fields := {each.field for each in lost if each.label == cls.__name__}:
+                    dropped[cls] = dropped.get(cls, frozenset()) | fields
+        return value
 
-    def _decode(self, encoded: bytes) -> Any:
-        stored = _decode(encoded)
-        for each in self._mismatches(stored, Problem.MISREAD):
-            raise ValueError(each.text)
-        return with_details(self._spec.decoders[0](stored.value), stored.details, trusted=False)
+    def _decode(self, encoded: bytes) -> tuple[Any, list[Mismatch]]:
+        """Return a value, and the fields that it has lost."""
+        stored, found = _decode(encoded), []
+        if self._written and stored.types != self._written:
+            found = [
+                *mismatches(stored.value, self._types, _decode_types(stored.types) if stored.types else None)
+            ]
+        for each in found:
+            if each.problem is Problem.MISREAD:
+                raise ValueError(each.text)
+        value = with_details(self._spec.decoders[0](stored.value), stored.details, trusted=False)
+        return value, [each for each in found if each.problem is Problem.DROPPED]
 
-    def note_read(self, encoded: bytes | None, name: str, key: str) -> None:
-        """Remember whether this type lacks fields of a key's value."""
-        if fields := encoded and {each.field for each in self._mismatches(_decode(encoded), Problem.DROPPED)}:
-            if len(self._partial) < _PARTIAL_MAX or (name, key) in self._partial:
-                self._partial[name, key] = fields
-            else:
-                self._partial[name] = fields | self._partial.get(name, set())
-        elif self._partial:
-            self._partial.pop((name, key), None)
-
-    def _mismatches(self, stored: _Stored, problem: Problem) -> list[Mismatch]:
-        if not self._written or stored.types == self._written:
-            return []
-        writer = _decode_types(stored.types) if stored.types else None
-        return [each for each in mismatches(stored.value, self._types, writer) if each.problem is problem]
-
-    def check_write(self, name: str, key: str, retired: Collection[str]) -> None:
-        """Raise `WrongVersion` if writing a key would erase fields that this process could not read."""
-        dropped = self._partial.get((name, key)) or self._partial.get(name, set())
-        if fields := sorted(each for each in dropped if each not in retired):
-            raise WrongVersion(
-                f"the value of {key!r:.100} in {name!r} has fields that this {self._label} lacks, and would "
-                f"erase: run the newer code, or pass retired={fields} to `dict` if they are obsolete"
-            )
+    def check_write(self, name: str, retired: Collection[str]) -> None:
+        """Raise `WrongVersion` if this process has dropped fields of one of the type's classes."""
+        for cls in self._classes if dropped else ():
+            if fields := sorted(each for each in dropped.get(cls, ()) if each not in retired):
+                raise WrongVersion(
+                    f"this process has read fields that its {cls.__name__} lacks, which a write to {name!r} "
+                    f"could erase: run the newer code, or pass retired={fields} if they are obsolete"
+                )
 
 
 values_of = lru_cache(maxsize=1024)(Values)
