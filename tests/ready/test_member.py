@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import socket
 import ssl
 import subprocess
@@ -17,6 +18,7 @@ import oarlock.sync
 from oarlock.cli import run
 from oarlock.client.status_pages import open_page
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
+from oarlock.library.remote.messages import HEARTBEAT_SECONDS
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, insist
 from tests.server.test_unit_files import our_unit, start
@@ -161,14 +163,43 @@ def test_the_data_of_a_class_survives_a_start_without_it(host: Host) -> None:
         assert host.cli(call) == "10\n"
 
 
+def test_deleting_a_token_closes_its_connections_and_no_others(host: Host) -> None:
+    host.init()
+    with (
+        host.serving(),
+        oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as client,
+        oarlock.sync.connect(ADMIN, request_timeout=PATIENCE) as admin,
+    ):
+        assert (client.counter("n").add("a"), admin.counter("n").add("a")) == (1, 2)
+        old = read_file(CLIENT, ClientFile).token
+        edit(MEMBER, old, old[::-1])
+
+        def is_rejected() -> None:
+            try:
+                client.counter("n").get("a")
+            except oarlock.UsageError as error:
+                assert "token is wrong" in str(error)  # noqa: PT017
+            else:
+                raise AssertionError("the token still works")
+
+        insist(is_rejected)
+        MEMBER.write_text("unfinished =")  # nobody can connect now, but connections stay
+        for _ in range(2):
+            assert admin.counter("n").add("b", ttl=HEARTBEAT_SECONDS) == 1
+            assert 0 in admin.counter("n").watch("b")
+
+
 def test_the_first_member_of_a_grown_cluster_does_not_bootstrap_again(host: Host) -> None:
     host.init()
+    shutil.copytree(STATE, "laptop")
+
+    def joins(path: Path) -> None:
+        file = read_file(path, MemberFile)
+        assert (file.initial_cluster, file.join) == (None, [read_file("laptop/b.toml", MemberFile).peer_url])
+
     with host.serving():
-        assert f"{MEMBER} to its host again" in host.cli(
-            f"replica add b=127.0.0.77:{host.ports[7102]} --config {ADMIN}"
-        )
-    file = read_file(MEMBER, MemberFile)
-    assert not file.initial_cluster
-    assert file.join == [read_file(STATE / "b.toml", MemberFile).peer_url]
+        host.cli(f"replica add b=127.0.0.77:{host.ports[7102]} --config laptop/admin.toml")
+        joins(Path("laptop/member.toml"))
+        insist(lambda: joins(MEMBER))
     with host.serving():  # with its data, it needs nobody
         host.cli(f"replica remove b --config {ADMIN}")

@@ -146,14 +146,9 @@ def _add(host: str, config: Path, days: int) -> None:
     from oarlock.library.remote.settings import find_endpoints
 
     endpoints = find_endpoints(config)
-    path, where, changed = with_cluster(
-        endpoints, _CHANGE_SECONDS, lambda access: add_host(access, config, host, days)
+    _explain_start(
+        *with_cluster(endpoints, _CHANGE_SECONDS, lambda access: add_host(access, config, host, days))
     )
-    _explain_start(path, where)
-    for each in changed:
-        click.echo(
-            f"Copy {each} to its host again: with the old file, an empty disk starts a second cluster."
-        )
 
 
 @command("remove")

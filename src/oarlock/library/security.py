@@ -105,7 +105,7 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
             admin_token_file=absolute(admin_token_file),
         )
         paths = {"client_tokens": settings.token_file, "admin_tokens": settings.admin_token_file}
-        tokens = [set(map(_secret, read_tokens(path, key))) for key, path in paths.items() if path]
+        tokens = [set(map(secret_of, read_tokens(path, key))) for key, path in paths.items() if path]
         if len(tokens) == 2 and tokens[0] & tokens[1]:
             raise UsageError("token_file and admin_token_file share a token: every client could administer")
         return settings
@@ -129,14 +129,14 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
         return False
 
 
-def _secret(line: str) -> bytes:
+def secret_of(line: str) -> bytes:
     """Remove a comment after a token. Clients send the whole line, which members of 0.2 compare."""
     token = re.split(r"\s#", line.removeprefix("\ufeff"), maxsplit=1)[0].rstrip()
     return (token if len(token) in TOKEN_LENGTHS else line).encode()
 
 
 def _matches(token: str, accepted: list[str]) -> bool:
-    return any([hmac.compare_digest(_secret(token), _secret(each)) for each in accepted])  # noqa: C419
+    return any([hmac.compare_digest(secret_of(token), secret_of(each)) for each in accepted])  # noqa: C419
 
 
 def check_endpoint(address: Address, certificates: Certificates) -> str:

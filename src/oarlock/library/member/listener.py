@@ -16,6 +16,7 @@ from oarlock.host import keep_from_children
 from oarlock.host.descriptors import is_in_reserve, raise_limit
 from oarlock.library.access import Access
 from oarlock.library.backups import read_backup
+from oarlock.library.config_files import ConfigPath
 from oarlock.library.consistency.replay import newest_snapshot
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.frontend import Frontend
@@ -32,7 +33,7 @@ from oarlock.library.remote.messages import (
     encode,
     frame,
 )
-from oarlock.library.security import ServeSettings
+from oarlock.library.security import ServeSettings, secret_of
 from oarlock.machine.calls import Call
 from oarlock.machine.sessions import OPEN
 from oarlock.node.history import logged_id
@@ -99,6 +100,8 @@ class RemoteService(Service):
         self._problem = "it has not reached a quorum yet"
         self._urls: dict[NodeId, str] = {}
         self._greeting: dict[Connection, asyncio.TimerHandle] = {}
+        self._tokens: dict[Connection, tuple[bytes, bool]] = {}
+        """The token of each client, and whether it gave admin rights."""
         self._per_host: Counter[str] = Counter()
         self._sessions: dict[Connection | str, _Sessions] = {}
         self._complained_at = -_COMPLAINT_SECONDS
@@ -132,6 +135,7 @@ class RemoteService(Service):
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._check_quorum())
             while True:
+                self._close_revoked()
                 self._announce()
                 self.broadcast(self._heartbeat())
                 exists = self.frontend.machine.has_session
@@ -171,6 +175,8 @@ class RemoteService(Service):
         self._greeting.pop(connection).cancel()
         self.connections[connection] = None
         self._per_host[connection.host] += 1
+        if isinstance(self._settings.token_file, ConfigPath):  # 0.2 promised that plain files revoke nothing
+            self._tokens[connection] = secret_of(hello.token), is_admin
         connection.admin = self._admin if is_admin else None
         connection.notify(self._heartbeat())
 
@@ -183,7 +189,20 @@ class RemoteService(Service):
                 del self._per_host[connection.host]
         self._sessions.pop(connection, None)
         self._backups.pop(connection, None)
+        self._tokens.pop(connection, None)
         super().closed(connection)
+
+    def _close_revoked(self) -> None:
+        """Close the connections whose token was deleted or has other rights. Their clients log in again."""
+        for token, was_admin in set(self._tokens.values()):
+            try:
+                with suppress(PermissionError):
+                    if self._settings.is_admin(token.decode()) == was_admin:
+                        continue
+            except UsageError:
+                return  # the file is being replaced, or has a mistake: that revokes nothing
+            for connection in [each for each, used in self._tokens.items() if used == (token, was_admin)]:
+                connection.abort()
 
     def _complain(self, connection: Connection, error: Exception) -> None:
         if self._loop.time() >= self._complained_at + _COMPLAINT_SECONDS:

@@ -148,15 +148,16 @@ def change_endpoints(directory: Path, tls: str, *, add: str = "", remove: str = 
             )
 
 
-def end_sole_bootstrap(path: Path, join: str) -> bool:
-    """Make the file of a cluster's only initial member join the peer URL `join`. Return whether it changed.
+def end_sole_bootstrap(path: Path, join: list[str]) -> None:
+    """Make the file of a cluster's only initial member join these peer URLs. Other files are kept.
 
     That member knows nobody to ask, so after the loss of its disk it would bootstrap a second cluster.
     """
-    text, count = _SOLE_MEMBER.subn(rf'join = ["{join}"]\npeer_url = "\1"', read_text(path))
+    text, count = _SOLE_MEMBER.subn(
+        rf'join = {json.dumps(join, ensure_ascii=False)}\npeer_url = "\1"', read_text(path)
+    )
     if count:
         _replace(path, text)
-    return bool(count)
 
 
 def write_new(path: Path, text: str) -> None:

@@ -16,10 +16,11 @@ from typing import Any, cast
 
 from msgspec.structs import asdict, replace
 
-from oarlock.errors import LOST_DATA, UsageError
+from oarlock.errors import LOST_DATA, Stopped, UsageError
 from oarlock.library.config_files import ConfigPath, MemberFile, read_file
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.named.structures import Structures
+from oarlock.library.ready.files import end_sole_bootstrap
 from oarlock.library.ready.metrics import state_metrics
 from oarlock.library.remote.settings import DEFAULT_URL
 from oarlock.library.replica import Replica
@@ -91,6 +92,7 @@ class ReadyMember:
         self._member: Replica[StateMachine]
         self._stopping = asyncio.Event()
         self._expires: float | None = None
+        self._growing: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         try:
@@ -111,6 +113,8 @@ class ReadyMember:
         self.replica = runtime = access.started()
         describe = runtime.describe
         runtime.describe = lambda status: replace(describe(status), certificate_days=self._certificate_days())
+        if "token_file" in self._arguments and self._arguments.get("initial_cluster", "").count("=") == 1:
+            self._growing = asyncio.create_task(self._join_once_grown(runtime))
         _log.info(
             "%(name)s accepts clients at %(serve)s, and keeps its data in %(data_dir)s", self._arguments
         )
@@ -128,7 +132,25 @@ class ReadyMember:
         self._stopping.set()
 
     async def close(self) -> None:
+        if self._growing is not None:
+            self._growing.cancel()
         await self._member.close()
+
+    async def _join_once_grown(self, runtime: Runtime) -> None:
+        """Keep a sole first member from bootstrapping again once it has peers: see `end_sole_bootstrap`."""
+        with suppress(Stopped):
+            await runtime.until(lambda: bool(runtime.others))
+            members, arguments = runtime.configuration.members, self._arguments
+            join = [url for each in members if each.id in runtime.others for url in each.peer_urls]
+            arguments.update(join=join, peer_url=arguments.pop("initial_cluster").partition("=")[2])
+            try:
+                await asyncio.to_thread(end_sole_bootstrap, Path(arguments["token_file"]), join)
+            except (OSError, UsageError) as error:
+                _log.warning(
+                    "this member cannot update its file, with which an empty disk would start a second "
+                    "cluster: copy the one that `oarlock replica add` has rewritten (%s)",
+                    error,
+                )
 
     def _certificate_days(self) -> float | None:
         if (tls := self._arguments.get("tls")) is not None:

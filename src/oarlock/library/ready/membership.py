@@ -25,8 +25,8 @@ _SHARED_KEYS = (
 """The settings that a new member takes from an existing member's file."""
 
 
-async def add_host(access: Access, config: Path, word: str, days: float) -> tuple[Path, str, list[Path]]:
-    """Add the member ``NAME=HOST[:PORT]``. Return its file, its host, and other members' changed files."""
+async def add_host(access: Access, config: Path, word: str, days: float) -> tuple[Path, str]:
+    """Add the member ``NAME=HOST[:PORT]``. Return its file and its host."""
     directory, name = config.parent, word.partition("=")[0]
     members = {each.name: each.peer_urls[0] for each in (await _current(access)).members if each.peer_urls}
     others = [url for each, url in members.items() if each != name]
@@ -44,7 +44,9 @@ async def add_host(access: Access, config: Path, word: str, days: float) -> tupl
     if name not in members:
         await access.change_membership(Change(add=(new_member(name, url),)), _SECONDS)
     files.change_endpoints(directory, read_file(config, ClientFile).tls, add=str(address))
-    return path, address.host, [each for each in existing if files.end_sole_bootstrap(each, url)]
+    for each in existing:  # the member does the same with its own copy
+        files.end_sole_bootstrap(each, [url])
+    return path, address.host
 
 
 async def remove_host(access: Access, config: Path, name: str) -> None:
