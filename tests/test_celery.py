@@ -137,6 +137,28 @@ def test_a_standby_that_is_stopped_by_a_signal_delays_nobody(app: App, caplog: A
         assert lock.token
 
 
+@pytest.mark.parametrize(
+    ("settings", "missed"),
+    [
+        ({"broker_url": "memory://other:password@"}, ""),
+        ({"beat_schedule": {"bill": {"task": "bill", "schedule": 60}}}, "bill"),
+        ({"beat_schedule": {"poll": {"task": "other", "schedule": 60}}}, "poll"),
+        ({"broker_url": "memory://staging"}, "celery.backend_cleanup, poll"),
+    ],
+)
+def test_a_standby_reports_the_tasks_that_another_app_of_its_name_does_not_send(
+    app: App, caplog: Any, settings: dict[str, Any], missed: str
+) -> None:
+    with App() as other:
+        other.conf.update(settings)
+        with closing(Scheduler(app)) as active, closing(Scheduler(other)) as standby:
+            active.tick()
+            for _ in range(4):
+                standby.tick()
+    warnings = [each.message for each in caplog.records if each.levelname == "WARNING"]
+    assert [f"does not send {missed} as" in each for each in warnings] == [True] * bool(missed)
+
+
 def test_a_task_that_is_absent_during_a_rollback_keeps_its_last_run(app: App) -> None:
     for schedule in (app.conf.beat_schedule, {}, app.conf.beat_schedule):
         app.conf.beat_schedule = schedule

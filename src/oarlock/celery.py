@@ -8,11 +8,13 @@ sent, so a scheduler that has not yet noticed the loss of the lock cannot repeat
 from __future__ import annotations
 
 import logging
+import re
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from typing import Any
+from zlib import crc32
 
 import msgspec
 from celery import beat  # type: ignore[import-untyped]
@@ -28,6 +30,8 @@ _TTL_SECONDS = 10.0
 _RETRY_SECONDS = 1.0
 _ABSENCE_SECONDS = 86400.0
 """A task that is absent for longer was removed on purpose, not by a rollback, and starts afresh."""
+_CREDENTIALS = re.compile(r"(?<=//)[^;/]*@|\?[^;]*")
+"""The parts of a broker's URL that may differ between the schedulers of one app."""
 
 
 class _Run(msgspec.Struct, frozen=True):
@@ -39,6 +43,8 @@ class _Run(msgspec.Struct, frozen=True):
     """Lets a scheduler recognize its own claim after a lost response."""
     absent_since: float | None = None
     """When a scheduler without this task took over."""
+    target: str = ""
+    """The task and a checksum of its broker, by which a standby notices another app with the same name."""
 
 
 @contextmanager
@@ -73,6 +79,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._unsent: Any = None
         """The due entry, until the outcome of its claim is known."""
         self._state = ""
+        self._missed: list[str] = []
+        self._broker = crc32(_CREDENTIALS.sub("", str(app.conf.broker_write_url)).encode())
         self._ticking = False
         super().__init__(app, *args, **kwargs)
 
@@ -95,7 +103,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
             self._report(logging.INFO, "is active")
             return float(super().tick(*args, **kwargs) or 0)
         except LockHeld:
-            self._report(logging.INFO, "stands by, because another scheduler is active")
+            with suppress(RequestError):
+                self._stand_by()
             return _RETRY_SECONDS
         except (LockLost, RequestError) as error:
             self._report(logging.WARNING, f"sends no tasks for now: {error}")
@@ -129,6 +138,22 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._cluster.close()
         super().close()
 
+    def _stand_by(self) -> None:
+        """Warn if the active scheduler lacks tasks of this one: it may belong to another app."""
+        sent = {name: run.target for name, run in self._stored.copy().items() if run.absent_since is None}
+        missed = sorted(
+            name for name, entry in self.schedule.items() if sent.get(name) != self._target(entry)
+        )
+        if missed and missed == self._missed:  # at first, the other one may still be taking over
+            self._report(
+                logging.WARNING,
+                f"stands by, but the active one does not send {', '.join(missed)} as this one would. Unless "
+                "a deployment is under way, two apps have one name: give each its own oarlock_beat_name",
+            )
+        else:
+            self._report(logging.INFO, "stands by, because another scheduler is active")
+        self._missed = missed
+
     def _take_over(self) -> ReplicaLock:
         """Acquire the lock, and continue the stored schedule."""
         # A standby does not queue: if it were stopped, its place would delay the others for a whole TTL.
@@ -143,6 +168,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
             elif run.absent_since is not None and name in self.schedule:
                 afresh = now.timestamp() - run.absent_since > _ABSENCE_SECONDS
                 runs[name] = replace(run, at=now.isoformat() if afresh else run.at, absent_since=None)
+            if name in self.schedule:
+                runs[name] = replace(runs[name], target=self._target(self.schedule[name]))
             if runs[name] != run and not self._stored.replace(name, run, runs[name]):
                 raise LockLost(f"another scheduler has changed {name}")
         for name, entry in self.schedule.items():
@@ -156,7 +183,12 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         return lock
 
     def _last_run(self, entry: Any) -> _Run:
-        return _Run(entry.last_run_at.isoformat(), entry.total_run_count, self._owner)
+        return _Run(
+            entry.last_run_at.isoformat(), entry.total_run_count, self._owner, None, self._target(entry)
+        )
+
+    def _target(self, entry: Any) -> str:
+        return f"{entry.task} at {self._broker}"
 
     def _resume(self) -> None:
         """Repeat a claim whose outcome is unknown."""
