@@ -108,3 +108,33 @@ def test_a_child_keeps_a_file_that_reuses_the_number_of_a_members_file(tmp_path:
     os.close(members)
     os.close(users)
     assert [path.read_bytes() for path in paths] == [b"parent", b"", b"child"]
+
+
+WITHOUT_INODES = """
+import asyncio, os, socket, stat, sys
+from oarlock.host import keep_connection_from_children
+
+async def main():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        (_, kept), (_, closed) = [await asyncio.open_connection(*server.getsockname()) for _ in range(2)]
+        ours, reused = (each.get_extra_info("socket").fileno() for each in (kept, closed))
+        keep_connection_from_children(kept.transport)
+        keep_connection_from_children(closed.transport)
+        closed.close()
+        await closed.wait_closed()
+        os.dup2(server.fileno(), reused)
+        if not os.fork():
+            print([stat.S_ISSOCK(os.fstat(each).st_mode) for each in (ours, reused)], flush=True)
+            os._exit(0)
+        os.wait()
+
+__import__(sys.argv[1]).run(main())
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_on_macos_a_child_keeps_a_socket_that_has_the_number_of_a_closed_connection(loop: str) -> None:
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[1] / "systems/macos")}
+    command = [sys.executable, "-c", WITHOUT_INODES, loop]
+    assert subprocess.check_output(command, env=environment, timeout=PATIENCE) == b"[False, True]\n"

@@ -9,31 +9,41 @@ not detect the failure.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     import asyncio
 
+
+class _Socket(Protocol):
+    def fileno(self) -> int: ...
+
+
 _CAN_FORK = hasattr(os, "register_at_fork")
 """Whether the system has fork. Windows has no fork, and its sockets are not file descriptors."""
-_private: dict[int, tuple[int, int]] = {}
-"""The device and inode of each registered descriptor, to detect when a descriptor number is reused."""
+_private: dict[int, tuple[tuple[int, int], _Socket | None]] = {}
+"""The device and inode of each registered descriptor, to detect when a descriptor number is reused.
+
+On macOS, both are 0 for every TCP socket, so its object is kept too: that knows whether it was closed.
+"""
 _process = os.getpid()
 """The process that opened the descriptors in `_private`."""
 
 
-def keep_from_children(descriptor: int) -> None:
-    """Register a descriptor to be closed in every child process, immediately after the fork."""
+def keep_from_children(file: int | _Socket) -> None:
+    """Register a descriptor or socket to be closed in every child process, immediately after the fork."""
     if _CAN_FORK:
         close_inherited()
-        _private[descriptor] = _identity(descriptor)
+        descriptor, socket = (file, None) if isinstance(file, int) else (file.fileno(), file)
+        identity = _identity(descriptor)
+        _private[descriptor] = identity, None if any(identity) else socket
 
 
 def keep_connection_from_children(transport: asyncio.BaseTransport) -> None:
     """Make forked children close the socket of a connection, if the connection has a real socket."""
     socket = transport.get_extra_info("socket")
     if socket is not None:
-        keep_from_children(socket.fileno())
+        keep_from_children(socket)
 
 
 def _identity(descriptor: int) -> tuple[int, int]:
@@ -59,9 +69,9 @@ def close_inherited() -> None:
         null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     except OSError:
         null = -1  # too many open files: the descriptors are closed without a replacement
-    for descriptor, identity in inherited.items():
+    for descriptor, (identity, socket) in inherited.items():
         try:
-            if _identity(descriptor) != identity:
+            if _identity(descriptor) != identity or (socket is not None and socket.fileno() != descriptor):
                 continue
             if null < 0:
                 os.close(descriptor)

@@ -237,7 +237,7 @@ def set_socket_options(transport: asyncio.BaseTransport) -> None:
     raw: socket.socket | None = transport.get_extra_info("socket")
     if raw is None:
         return
-    keep_from_children(raw.fileno())
+    keep_from_children(raw)
     options: Sequence[tuple[int, str, int]] = (
         (socket.IPPROTO_TCP, "TCP_NODELAY", 1),
         (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),

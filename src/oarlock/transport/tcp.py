@@ -270,7 +270,7 @@ class TcpTransport(BaseTransport[_Addresses]):
                 ) from None
             self._servers.append(server)
             for socket in server.sockets:
-                keep_from_children(socket.fileno())
+                keep_from_children(socket)
         self._running = True
         self._update_links()
 

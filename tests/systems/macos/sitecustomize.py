@@ -7,6 +7,7 @@ import errno
 import fcntl
 import os
 import socket
+import stat
 import sys
 import time
 
@@ -36,6 +37,12 @@ def access(path, *arguments, real=os.access, **options):
     return str(path) != "/dev/shm" and real(path, *arguments, **options)
 
 
+def fstat(fd, real=os.fstat):
+    found = real(fd)
+    return os.stat_result((found.st_mode, *[0] * 9)) if stat.S_ISSOCK(found.st_mode) else found
+
+
+os.fstat = fstat  # a TCP socket has no inode
 socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
 fcntl.F_FULLFSYNC, fcntl.fcntl, os.access = 51, control, access
 for module, names in MISSING.items():

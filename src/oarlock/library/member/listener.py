@@ -124,7 +124,7 @@ class RemoteService(Service):
             raise UsageError(f"serve: cannot listen on {address}: {listen_problem(error)}") from None
         parts.push_async_callback(stop_listening, [server])
         for each in server.sockets:
-            keep_from_children(each.fileno())
+            keep_from_children(each)
 
     def close(self) -> None:
         for connection in [*self._greeting, *self.connections]:

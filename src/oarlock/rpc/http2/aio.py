@@ -281,7 +281,7 @@ class Listener:
             server = await loop.create_server(accept, host, port, backlog=1024)
         self._servers.append(server)
         for socket_ in server.sockets:
-            keep_from_children(socket_.fileno())
+            keep_from_children(socket_)
         if self._ticker is None:
             self._ticker = loop.call_later(self.limits.tick, self._tick, loop)
         name = server.sockets[0].getsockname()
