@@ -312,4 +312,5 @@ async def test_a_snapshot_is_complete_when_it_is_synced(member, tmp_path, monkey
     synced = []
     async with member.client() as client:
         monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_size))
-        assert await client.snapshot(tmp_path / "backup") == synced[-1]
+        assert await client.snapshot(tmp_path / "backup") == synced[0]
+    assert len(synced) == 2  # and then its directory

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.host.file_system import is_remote, kind_of
+from oarlock.host.file_system import COPY_ON_WRITE, is_remote, kind_of
 
 MOUNTS = """\
 22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw
@@ -28,11 +28,15 @@ nonsense
         ("/data/covered/m1", "zfs"),
     ],
 )
-def test_a_path_has_the_file_system_of_the_innermost_mount(tmp_path: Path, path: str, kind: str) -> None:
+def test_a_path_has_the_file_system_of_the_innermost_mount(
+    tmp_path: Path, path: str, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     mounts = tmp_path / "mountinfo"
     mounts.write_text(MOUNTS)
     assert kind_of(Path(path), mounts) == kind
     assert kind_of(Path(path), tmp_path / "missing") == ""
+    monkeypatch.setattr("sys.platform", "darwin")
+    assert kind_of(Path(path), tmp_path / "missing") in COPY_ON_WRITE
 
 
 def test_network_file_systems_are_recognised() -> None:

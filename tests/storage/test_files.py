@@ -129,7 +129,7 @@ def test_a_failed_sync_on_macos_is_only_replaced_if_the_file_system_lacks_it(
         raise OSError(number, "refused")
 
     synced: list[int] = []
-    monkeypatch.setattr("oarlock.storage.files._FULL_SYNC", 51)
+    monkeypatch.setattr("oarlock.host.durability.FULL_SYNC", 51)
     monkeypatch.setattr(fcntl, "fcntl", refuse)
     monkeypatch.setattr(os, "fsync", synced.append)
     with contextlib.nullcontext() if retried else pytest.raises(OSError, match="refused"):

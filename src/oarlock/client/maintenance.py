@@ -14,6 +14,7 @@ from typing import Any, BinaryIO
 
 from oarlock.client.calls import Calls, decoded
 from oarlock.client.results import AlarmResponse, HashResponse, StatusResponse, header
+from oarlock.host.durability import sync, sync_name
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, StatusCode
 
@@ -111,9 +112,10 @@ class Maintenance(Calls):
                     raise RpcError(StatusCode.DATA_LOSS, "the snapshot was corrupted in transit")
                 if part != target:
                     await asyncio.to_thread(file.flush)
-                    await asyncio.to_thread(os.fsync, file.fileno())
+                    await asyncio.to_thread(sync, file.fileno())
             if part != target:
                 part.replace(target)
+                await asyncio.to_thread(sync_name, target)
         finally:
             stream.cancel()
             if part != target:

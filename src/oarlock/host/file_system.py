@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+import sys
 from pathlib import Path
 
-COPY_ON_WRITE = frozenset({"bcachefs", "btrfs", "zfs"})
+COPY_ON_WRITE = frozenset({"apfs", "bcachefs", "btrfs", "zfs"})
 """Copy-on-write file systems, where preallocation does not guarantee that a write succeeds."""
 _REMOTE = re.compile(r"(nfs|cifs|smb|9p|afs|ceph|lustre|gluster|fuse\.(sshfs|gluster|s3|rclone)).*")
 _MOUNTS = Path("/proc/self/mountinfo")
@@ -23,7 +24,7 @@ def kind_of(path: Path, mounts: Path = _MOUNTS) -> str:
         lines = mounts.read_text(errors="surrogateescape").splitlines()
         path = path.resolve()
     except OSError:
-        return ""
+        return "apfs" if sys.platform == "darwin" else ""  # macOS has no such table: assume its default
     found, depth = "", -1
     for line in lines:
         before, _, after = line.partition(" - ")

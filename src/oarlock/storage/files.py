@@ -17,12 +17,9 @@ from typing import NamedTuple, Protocol
 
 from oarlock.host import keep_from_children
 from oarlock.host.descriptors import with_descriptor
+from oarlock.host.durability import FULL_SYNC, NOT_SUPPORTED, sync, sync_directory
 from oarlock.host.unix import fcntl, require_unix
 
-_FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
-"""The fcntl that flushes a file on macOS, where fsync leaves the data in the disk's volatile cache."""
-_NOT_SUPPORTED = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY, errno.ENOSYS})
-"""Errno values for an unsupported system call, which fails without side effects."""
 _ZEROS = bytes(1 << 20)
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 """Errno values for a full disk."""
@@ -123,18 +120,6 @@ def _open(path: Path, flags: int) -> int:
     return with_descriptor(lambda: os.open(path, flags | getattr(os, "O_BINARY", 0), 0o600))
 
 
-def _sync(fd: int) -> None:
-    """Make a file, or the names in a directory, durable."""
-    if _FULL_SYNC is not None:
-        try:
-            fcntl.fcntl(fd, _FULL_SYNC)
-            return
-        except OSError as error:
-            if error.errno not in _NOT_SUPPORTED:
-                raise  # never retry a sync: it would succeed although data was lost
-    os.fsync(fd)
-
-
 class RealFile:
     """A file of the operating system."""
 
@@ -179,10 +164,10 @@ class RealFile:
         self.fdatasync()
 
     def fdatasync(self) -> None:
-        if _FULL_SYNC is None and hasattr(os, "fdatasync"):
+        if FULL_SYNC is None and hasattr(os, "fdatasync"):
             os.fdatasync(self._fd)
         else:
-            _sync(self._fd)
+            sync(self._fd)
 
     def preallocate(self, size: int) -> None:
         if hasattr(os, "posix_fallocate"):  # macOS lacks it
@@ -190,7 +175,7 @@ class RealFile:
                 os.posix_fallocate(self._fd, 0, size)
                 return
             except OSError as error:
-                if error.errno not in _NOT_SUPPORTED:
+                if error.errno not in NOT_SUPPORTED:
                     raise
         # The space cannot be reserved, so a full disk is detected later.
         os.ftruncate(self._fd, max(size, self.size()))
@@ -290,13 +275,7 @@ class RealFiles:
             self.sync_dir(each.parent)
 
     def sync_dir(self, path: Path) -> None:
-        if os.name == "nt":
-            return  # Windows cannot open a directory
-        fd = _open(path, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            _sync(fd)
-        finally:
-            os.close(fd)
+        sync_directory(path)
 
     def space(self, path: Path) -> DiskUsage:
         found = os.statvfs(path)

@@ -120,6 +120,20 @@ def test_a_durable_member_flushes_the_disks_cache(tmp_path, port, monkeypatch):
 
 
 @on_unix
+def test_a_clusters_files_and_their_names_flush_the_disks_cache(tmp_path, monkeypatch):
+    import fcntl
+
+    flushed, real = set(), fcntl.fcntl
+    monkeypatch.setattr(fcntl, "fcntl", lambda fd, *rest: flushed.add(os.fstat(fd).st_ino) or real(fd, *rest))
+    directory = tmp_path / "cluster"
+    assert run(["replica", "init", str(directory), "a=127.0.0.1"]) == 0
+    assert flushed == {each.stat().st_ino for each in (tmp_path, directory, *directory.iterdir())}
+    flushed.clear()
+    assert run(["replica", "renew", str(directory)]) == 0
+    assert flushed == {each.stat().st_ino for each in (directory, directory / "a.toml")}
+
+
+@on_unix
 def test_the_demo_starts_and_can_pause_a_member(tmp_path):
     command = [sys.executable, "-m", "oarlock.cli", "demo", "--lab", "--no-browser"]
     environment = {**os.environ, "TMPDIR": str(tmp_path)}

@@ -18,6 +18,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.host import read_text
 from oarlock.host.addresses import Address, advertised_urls, format_host, is_loopback, parse_peer_url
+from oarlock.host.durability import sync, sync_name
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.identity import BootstrapArguments, initial_members
 from oarlock.tls.authority import issue_bundle, new_authority
@@ -87,6 +88,7 @@ def create(directory: Path, hosts: Mapping[str, Address], days: float) -> None:
             )
     if not directory.exists():
         directory.mkdir(0o700, parents=True)
+        sync_name(directory)
         write_new(directory / ".gitignore", "*\n")
     certificate, key = new_authority(f"Oarlock cluster {token}")
     write_new(directory / AUTHORITY, certificate + key)
@@ -163,6 +165,7 @@ def end_sole_bootstrap(path: Path, join: list[str]) -> None:
 def write_new(path: Path, text: str) -> None:
     """Create a file that only its owner can read. Raises `FileExistsError`."""
     _write(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), text)
+    sync_name(path)
 
 
 def _replace(path: Path, text: str) -> None:
@@ -176,6 +179,7 @@ def _replace(path: Path, text: str) -> None:
                 os.chown(temporary, old.st_uid, old.st_gid)
             os.chmod(temporary, old.st_mode)
         os.replace(temporary, path)
+        sync_name(path)
     finally:
         Path(temporary).unlink(missing_ok=True)
 
@@ -184,7 +188,7 @@ def _write(descriptor: int, text: str) -> None:
     with open(descriptor, "wb") as file:
         file.write(text.encode())
         file.flush()
-        os.fsync(descriptor)
+        sync(descriptor)
 
 
 def _issue(directory: Path, name: str, hosts: list[str], days: float, trusted: str) -> str:

@@ -114,15 +114,6 @@ def clear(directory: Path) -> None:
         shutil.rmtree(directory)
 
 
-def sync_directory(directory: Path) -> None:
-    """Fsync `directory`, because a store is installed by renaming. Raises `OSError`."""
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
-
-
 def _discard_unfinished(file: Path) -> None:
     """Remove a data file whose creation was interrupted, so that it has no meta pages."""
     if file.exists():

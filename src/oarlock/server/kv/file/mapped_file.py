@@ -25,6 +25,7 @@ from typing import TypeVar
 import lmdb
 
 from oarlock.errors import DiskFailure, DiskFull, invariant
+from oarlock.host.durability import sync_directory
 from oarlock.machine.ports import CaptureFailed, InThread
 from oarlock.server.kv.corruption import DAMAGE
 from oarlock.server.kv.errors import StoreDamaged
@@ -140,7 +141,7 @@ class MappedFile:
             self._drop_reader()
             try:
                 self._env.sync(True)
-                lmdb_env.sync_directory(self.path)
+                sync_directory(self.path)  # because a store is installed by renaming
             except (lmdb.Error, OSError) as error:
                 raise DiskFailure(f"{self.path}: cannot sync the key-value store: {error}") from error
             finally:

@@ -1,0 +1,47 @@
+"""Makes files and their names durable, also on macOS, where fsync leaves data in the disk's cache."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+from oarlock.host.descriptors import with_descriptor
+from oarlock.host.unix import fcntl
+
+FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+"""The fcntl that also flushes the disk's cache on macOS, with all that was fsynced before."""
+NOT_SUPPORTED = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY, errno.ENOSYS})
+"""Errno values for an unsupported system call, which fails without side effects."""
+
+
+def sync(fd: int) -> None:
+    """Make a file, or the names in a directory, durable."""
+    if FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(fd, FULL_SYNC)
+            return
+        except OSError as error:
+            if error.errno not in NOT_SUPPORTED:
+                raise  # never retry a sync: it would succeed although data was lost
+    os.fsync(fd)
+
+
+def sync_directory(path: Path) -> None:
+    """Make the names in a directory durable."""
+    if os.name == "nt":
+        return  # Windows cannot open a directory
+    fd = with_descriptor(lambda: os.open(path, os.O_RDONLY | os.O_DIRECTORY))
+    try:
+        sync(fd)
+    finally:
+        os.close(fd)
+
+
+def sync_name(path: Path) -> None:
+    """Make the name of a user's file durable, unless its directory is unreadable or cannot be synced."""
+    try:
+        sync_directory(path.parent)
+    except OSError as error:
+        if error.errno not in (errno.EACCES, errno.EPERM, *NOT_SUPPORTED):
+            raise
