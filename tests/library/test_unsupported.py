@@ -64,3 +64,8 @@ CALLS = {
 def test_another_event_loop_than_asyncios_is_explained(call: str) -> None:
     with pytest.raises(oarlock.UsageError, match=r"with trio .* use oarlock\.sync"):
         CALLS[call]().send(None)  # as any event loop starts a coroutine
+
+
+def test_another_event_loop_is_also_explained_after_a_blocking_stale_read(oarlock_member: Any) -> None:
+    assert oarlock_member.client.counter("hits").stale(60).get("k") == 0
+    test_another_event_loop_than_asyncios_is_explained("submit")

@@ -49,7 +49,7 @@ class _Route(threading.local):
 
     mailboxes: tuple[_Mailbox, _Mailbox] | None = None
     blocks = False
-    """Whether this thread calls `run_inline`."""
+    """Whether this thread is in `run_inline`."""
 
 
 _route = _Route()
@@ -89,14 +89,16 @@ async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitabl
 
 def run_inline(call: Awaitable[R], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:
     """Run a coroutine that only awaits `relay` in a thread without a loop. `wait` does the relaying."""
-    steps, value, _route.blocks = call.__await__(), None, True
+    steps, value, before = call.__await__(), None, _route.blocks
     try:
+        _route.blocks = True
         while True:
             value = wait(steps.send(value))
     except StopIteration as done:
         result: R = done.value
         return result
     finally:
+        _route.blocks = before
         steps.close()
 
 
