@@ -6,9 +6,10 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from oarlock.node.admission import Admission, IncarnationStore
+from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import NodeTransport
+from oarlock.storage import Incarnations
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History
 
 M = TypeVar("M", bound=Hello | HelloAccepted | HelloRejected)
@@ -19,7 +20,7 @@ class Founding(Admission):
 
     def __init__(
         self,
-        record: IncarnationStore,
+        record: Incarnations,
         transport: NodeTransport,
         *,
         patience: float = 0.5,

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from oarlock.monitoring import doctor
 from oarlock.node import rules
+from oarlock.node.admission import Admission
 from oarlock.node.bootstrap import is_confirmed
 from oarlock.node.high_water_marks import HighWaterMarks
+from oarlock.node.history import HistoryTracker
 from oarlock.raft.log import RaftLog
 from oarlock.runtime import addresses
 from oarlock.transport.handshake import Handshaker
@@ -22,6 +25,7 @@ from tests.model.properties import (
     ONE_CLUSTER,
     ONE_DIRECTORY,
     ONE_LOG,
+    PASSES,
     SEPARATE,
     SERVES,
     SETTLES,
@@ -64,8 +68,8 @@ NEEDED = {
         NO_SPLICE,
     ),
     Clause("cluster IDs are compared", _same, "one.cluster_id != other.cluster_id", "False"): (
-        "recover beside one without the ID",
-        HEALS,
+        "restore by 0.1 beside an old member",
+        STAYS,
     ),
     Clause("history IDs are compared", _same, "return one.id == other.id", "return True"): (
         "late volumes, one lags",
@@ -115,7 +119,12 @@ NEEDED = {
         "fork and compaction",
         KEPT,
     ),
-    Clause("a recovery supersedes one cluster", rules.supersedes, "cluster_id != old.cluster_id", "False"): (
+    Clause(
+        "a recovery supersedes one cluster",
+        rules.supersedes,
+        "cluster_id != old.cluster_id",
+        "not cluster_id",
+    ): (
         "recover beside a restore",
         STAYS,
     ),
@@ -226,7 +235,7 @@ NEEDED = {
         "recover beside a majority",
         KEEPS_SERVING,
     ),
-    Clause("a majority does not yield", _peer, " and own.isolated", ""): (
+    Clause("a majority does not yield", _peer, " and isolated", ""): (
         "recover beside a majority",
         UNDISTURBED,
     ),
@@ -393,5 +402,35 @@ NEEDED = {
         "two leaders of a term, and damage",
         KEPT,
     ),
+    Clause("members that have met stay together", _same, "return True  # they", "pass  # they"): (
+        "restore a member again",
+        PASSES,
+    ),
+    Clause("a fork ends with its leader", Admission.unreachable, "peer == self._forked_by", "False"): (
+        "unnoticed copy",
+        PASSES,
+    ),
+    Clause("a learner says so", Admission.introduce, "learner=not votes", "learner=False"): (
+        "rehearsal beside a sole member",
+        KEEPS_SERVING,
+    ),
+    Clause("a reply carries the mark", Admission.answer, "seen_term=mark.term", "seen_term=0"): (
+        "stale term",
+        ONE_LOG,
+    ),
+    Clause(
+        "a new member waits for confirmations", Admission.begin, "and self._record.unconfirmed:", "and False:"
+    ): ("interrupted bootstrap", HEALS),
+    Clause("an accepted peer's history is merged", HistoryTracker.meet, "elif learn:", "elif False:"): (
+        "late volumes, no ID",
+        SERVES,
+    ),
+    Clause("a replaced ID is noticed", rules.loss_in_reply, " and reply.replaced", " and False"): (
+        "replaced directory",
+        HEALS,
+    ),
+    Clause(
+        "doctor reports a forgotten member", doctor._membership, "elif view.members and", "elif False and"
+    ): ("forgotten removal", HEALS),
 }
 """With the scenario that has a counterexample without the clause, and the property that it violates."""

@@ -12,7 +12,8 @@ from oarlock.raft import Role
 from oarlock.raft.messages import AppendEntriesReply
 from oarlock.wire.handshake import History, Origin
 from tests.model import properties
-from tests.model.members import Context, Members, has_data, is_alone, write
+from tests.model.handshake import Context
+from tests.model.members import Members, has_data, is_alone, write
 from tests.model.world import (
     NAMES,
     PLACES,
@@ -62,6 +63,8 @@ class Scenario:
     """Whether a member may learn a term without a vote or an entry."""
     slow_elections: bool = False
     """Whether other steps may come between a candidacy and a vote."""
+    joiners_dial: bool = False
+    """Whether a member with a new ID dials the others before it has a log. Otherwise, it waits for a call."""
     compacts: bool = False
     spares: int = 0
     """How many of the machines d, e and f exist. They are off until an accident uses them."""
@@ -114,6 +117,7 @@ class LifeCycle:
             "list itself": lambda world, place: world.equip(place, founders=frozenset({place + 1})),
             "list all": lambda world, place: world.equip(place, founders=frozenset({1, 2, 3})),
             "update address": self._update_address,
+            "forget removals": self._forget_removals,
             "clone": self._clone,
             "move": self._move,
             "give new addresses": lambda world, place: _give(world, place, (3, 4, 5)),
@@ -182,7 +186,7 @@ class LifeCycle:
         if rest is None:
             yield properties.SETTLES
             return
-        yield from properties.at_rest(rest)
+        yield from properties.at_rest(rest, self._members.is_advised)
         for lineage, places in properties.intact_majorities(world):
             # The other machines may run or stay down. They must neither be needed nor do harm.
             outcomes = {properties.PASSES: self._settled(world, places)}
@@ -192,7 +196,7 @@ class LifeCycle:
                 if outcome is None or not properties.serves(outcome, lineage):
                     if outcome is None or lineage not in outcome.ended:
                         yield properties.SERVES
-                    if not properties.is_given_up(world, places):
+                    if not (properties.is_given_up(world, places) or properties.is_divided(outcome, places)):
                         yield violated
 
     def _violate(self, world: World, violated: str) -> World:
@@ -275,15 +279,17 @@ class LifeCycle:
                 yield from self._sweep(world, member)
 
     def _timeouts(self, world: World) -> Steps:
-        """Let initial members stop waiting for their confirmations: see `Admission.heard`."""
+        """Let members stop waiting for their confirmations, or for a leader that has lost entries."""
         for member in world.members:
+            if member.forked and not world.members[member.disk.config.address(member.forked)].listens:
+                yield (
+                    f"{NAMES[member.place]} dials in vain",
+                    world.put(self._members.miss(member, member.forked)),
+                )
             if member.state is State.BOOTSTRAPPING and any(
                 each.role is Role.LEADER for each in world.peers(member)
             ):
-                yield (
-                    f"{NAMES[member.place]} stops waiting",
-                    world.put(self._members.suspect(member, LossCause.EMPTY)),
-                )
+                yield f"{NAMES[member.place]} stops waiting", world.put(self._members.outwait(member))
 
     def _examines_again(self, member: Member) -> bool:
         return member.state is State.SUSPECT and member.cause not in self._members.lasting
@@ -352,8 +358,9 @@ class LifeCycle:
         )
 
     def _routes(self, world: World, place: int) -> dict[int, int]:
-        disk = world.members[place].disk
-        return self._members.routes(disk.config, disk.member, world.machines[place].given)
+        member = world.members[place]
+        config = member.disk.config if member.disk.log else member.invited
+        return self._members.routes(config, member.disk.member, world.machines[place].given)
 
     def _connect(self, world: World, one: int, other: int, starting: Starting = None) -> World:
         """Let a member dial an address that it knows. If it is welcome, the listener dials back."""
@@ -385,12 +392,12 @@ class LifeCycle:
     ) -> tuple[World, bool]:
         caller, listener = world.members[one], world.members[other]
         ours, theirs = caller.disk, listener.disk
-        calling, listening = Context(), Context(has_dialed=back)
+        moved = self._members.move(ours.config, ours.member, world.machines[one].given) is not None
+        calling, listening = Context(moved=moved), Context(has_dialed=back * ours.member)
         if ours.history.cluster_id != theirs.history.cluster_id or is_alone(theirs) or not has_data(theirs):
             led = world.led()  # otherwise, no rule asks for this
-            too_few = 2 * (1 + len(world.peers(caller))) <= len(ours.config.voters)
-            calling = Context(one in led, isolated=starting is None and too_few)
-            listening = Context(other in led, young=starting == (other, True), has_dialed=back)
+            calling = calling._replace(led=one in led, reached=None if starting else len(world.peers(caller)))
+            listening = listening._replace(led=other in led, young=starting == (other, True))
         twin = any(each.disk.member == ours.member and each.place != one for each in world.peers(listener))
         caller, listener, welcome = self._members.dial(
             caller, listener, to, calling, listening._replace(twin=twin)
@@ -581,6 +588,8 @@ class LifeCycle:
         successor = Member(
             place, fresh.but(quarantines=self._members.move_to_quarantine(suspect)), State.SERVING
         )
+        if self._scenario.joiners_dial:
+            successor = successor.but(invited=new)
         for via, after in self._change(world, leader.place, new):
             after = after.put(successor)
             for other in () if self._scenario.partitions else self._places:
@@ -713,6 +722,11 @@ class LifeCycle:
             ):
                 return after.equip(spare, off=False)
         return None
+
+    def _forget_removals(self, world: World, place: int) -> World | None:
+        """Add and remove so many members that the configuration lists none of the earlier removed IDs."""
+        config = world.members[place].disk.config.but(removed=frozenset())
+        return next((after for _, after in self._change(world, place, config)), None)
 
     def _clone(self, world: World, place: int) -> World | None:
         """Copy a directory to the spare machine. What the copies commit is a lineage of its own."""

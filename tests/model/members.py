@@ -1,21 +1,22 @@
 """What one member does, or two with each other. Every decision is made by a function of the product.
 
-The methods mirror the callers of these functions in `oarlock.node`, and name them. They are pure, so each
-`Members` object remembers their results.
+Handshakes run the product's classes: see `handshake.py`. The other methods name the code whose calls they
+mirror. They are pure, so each `Members` object remembers their results.
 """
 
 from __future__ import annotations
 
 from functools import cache
 from itertools import pairwise
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from oarlock import raft
 from oarlock.errors import LogForked
+from oarlock.monitoring.doctor import diagnose
 from oarlock.node import rules
-from oarlock.node.bootstrap import BOOTSTRAP_INDEX, is_confirmed
+from oarlock.node.admission import GRACE_SECONDS
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.rules import (
     HandshakeParty,
@@ -24,7 +25,6 @@ from oarlock.node.rules import (
     LogPosition,
     LossCause,
     RecoveryAction,
-    Standing,
     State,
 )
 from oarlock.raft import Role
@@ -32,8 +32,9 @@ from oarlock.raft.log import RaftLog
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
 from oarlock.raft.types import CompactedPrefix, EntryKind
 from oarlock.runtime import addresses
-from oarlock.transport.handshake import Handshaker
-from oarlock.wire.handshake import Hello, HelloAccepted, History, Landmark, Origin, RejectionCode
+from oarlock.runtime.status import ConfigurationStatus, MemberStatus, Status, status_without_core
+from oarlock.wire.handshake import HelloAccepted, History, Landmark
+from tests.model.handshake import Context, Process, configuration_of, running, urls_at
 from tests.model.world import (
     NAMES,
     NOWHERE,
@@ -44,8 +45,6 @@ from tests.model.world import (
     Log,
     Member,
     Wal,
-    member_at,
-    place_of,
 )
 
 _NO_MARK = HighWaterMark()
@@ -87,30 +86,19 @@ def learn_term(member: Member, term: int) -> Member:
     return write(member, term=term, vote=0).but(role=Role.FOLLOWER)
 
 
-class Context(NamedTuple):
-    """What a member knows in a handshake, besides its own state."""
-
-    led: bool = False
-    young: bool = False
-    isolated: bool = False
-    twin: bool = False
-    """Whether it is connected to another process with the ID of the other side."""
-    has_dialed: bool = False
-    """Whether the other side only dials back."""
-
-
-def _urls(place: int) -> tuple[str, ...]:
-    return () if place == NOWHERE else (NAMES[place],)
-
-
-def _configuration(config: Config) -> raft.Configuration:
-    ids = (*config.voters, *config.learners)
-    members = [raft.Member(each, NAMES[place_of(each)], _urls(config.address(each))) for each in ids]
-    return raft.Configuration(voters=tuple(config.voters), members=tuple(members))
-
-
 def _peers(given: tuple[int, ...]) -> list[raft.Member]:
-    return [raft.Member(0, name, _urls(place)) for name, place in zip(NAMES, given, strict=False)]
+    return [raft.Member(0, name, urls_at(place)) for name, place in zip(NAMES, given, strict=False)]
+
+
+def _status(disk: Disk) -> Status:
+    voters = tuple(f"{each:x}" for each in disk.config.voters)
+    members = tuple(MemberStatus(id=f"{each.id:x}") for each in configuration_of(disk.config).members)
+    index = next(each.index for each in disk.log if each.config == disk.config)
+    configuration = ConfigurationStatus(
+        index=index, committed=True, joint=False, voters=voters, members=members
+    )
+    status = status_without_core(disk.member, disk.history.cluster_id, "", 1.0)
+    return replace(status, state=State.SERVING.value, configuration=configuration)
 
 
 class Members:
@@ -136,6 +124,10 @@ class Members:
             "history",
             "open",
             "dial",
+            "outwait",
+            "miss",
+            "is_advised",
+            "_in_memory",
             "vote",
             "follow",
             "commit",
@@ -195,32 +187,22 @@ class Members:
         """Return a history with its landmarks."""
         return replace(history, landmarks=rules.thinned(map(self._landmark, applied[BOOTSTRAP_INDEX:])))
 
-    def side(self, disk: Disk) -> HandshakeParty:
-        return HandshakeParty(disk.member, self.history(disk.history, disk.applied))
-
-    def relation(self, own: Disk, peer: Disk) -> HistoryRelation:
-        known = own.config.has(peer.member) or peer.member in own.config.removed
-        return self._relation(self.side(own), own.applied, self.side(peer), known)
+    def _in_memory(self, applied: Log) -> dict[int, Landmark]:
+        return {} if self.compacts else {each.index: self._landmark(each) for each in applied}
 
     def _relation(
         self, own: HandshakeParty, applied: Log, peer: HandshakeParty, known: bool
     ) -> HistoryRelation:
-        if not self.compacts:
-            exact = [
-                self._landmark(applied[e.index - 1])
-                for e in peer.history.landmarks
-                if e.index <= len(applied)
-            ]
-            own = own._replace(history=replace(own.history, landmarks=(*own.history.landmarks, *exact)))
+        entries = self._in_memory(applied)
+        exact = [entries[each.index] for each in peer.history.landmarks if each.index in entries]
+        own = own._replace(history=replace(own.history, landmarks=(*own.history.landmarks, *exact)))
         return rules.relation(own, peer, known=known)
 
     def meet(self, member: Member, peer: Member) -> Member:
-        """Adopt what an accepted peer knows."""
-        disk, ahead = member.disk, dict(member.ahead)
-        history = rules.merged(HandshakeParty(disk.member, disk.history), peer.disk.history)
-        ahead[peer.place] = peer.disk.applied
-        kept = tuple(sorted(item for item in ahead.items() if len(item[1]) > len(disk.applied)))
-        return member.but(disk=disk.but(history=history), ahead=kept)
+        """Remember the entries that an accepted peer has committed, for `commit`."""
+        ahead = dict(member.ahead) | {peer.place: peer.disk.applied}
+        kept = (item for item in ahead.items() if len(item[1]) > len(member.disk.applied))
+        return member.but(ahead=tuple(sorted(kept)))
 
     def commit(self, member: Member, index: int) -> tuple[Member, tuple[int, ...]]:
         """Apply entries. Also return the places whose members turn out to be on a fork."""
@@ -247,14 +229,14 @@ class Members:
         moved = self.move(config, own, given) is not None
         return {
             NAMES.index(url): member.id
-            for member in _configuration(config).members
+            for member in configuration_of(config).members
             for url in addresses.urls_of(member, _peers(given), moved=moved)
             if member.id != own
         }
 
     def move(self, config: Config, own: int, given: tuple[int, ...]) -> Config | None:
         """Return the configuration that records a member's move; None if it has not moved."""
-        configuration = _configuration(config)
+        configuration = configuration_of(config)
         if not addresses.has_moved(configuration.member(own), _peers(given)):
             return None
         for each in addresses.move(configuration, own, _peers(given)).update:
@@ -271,80 +253,52 @@ class Members:
         Args:
             to: the ID that the caller expects at the listener's address.
         """
-        hello, config = caller.disk, listener.disk.config
-        history = self.side(hello).history
-        request = Hello(
-            *(1, 1, history.cluster_id, hello.member, to, (), hello.unconfirmed, history, calling.led),
-            learner=hello.member not in hello.config.voters,
+        own = caller.disk.member
+        urls = urls_at(caller.place if calling.moved else caller.disk.config.address(own))
+        with running(self.earlier_rules(caller.disk, listener.disk, calling, listening)):
+            dialer, dialed = self._process(caller, calling), self._process(listener, listening)
+            answer = dialer.admission.review(to, dialed.handshaker.answer(dialer.handshaker.hello(to, urls)))
+        caller, listener = self._after(dialer, listener, to), self._after(dialed, caller, own)
+        return caller, listener, isinstance(answer, HelloAccepted) and caller.listens and listener.listens
+
+    def outwait(self, member: Member) -> Member:
+        """Return a member that is not admitted, after it has heard from a leader for a long time."""
+        with running({}) as loop:
+            process = self._process(member, Context())
+            for _ in range(2):
+                process.admission.heard([AppendEntries(2, 0, member.disk.member, 0, 0, 0)])
+                loop.now += GRACE_SECONDS
+        return self.suspect(member, process.suspicion.cause) if process.suspicion else member
+
+    def miss(self, member: Member, peer: int) -> Member:
+        """Return a member that has found nobody at a peer's address."""
+        with running({}):
+            admission = self._process(member, Context()).admission
+            admission.unreachable(peer)
+        return member if admission.fork else member.but(forked=0)
+
+    def earlier_rules(self, caller: Disk, listener: Disk, calling: Context, listening: Context) -> dict:
+        """Return the functions of `rules` that differ from today's, for a handshake between these two."""
+        return {}
+
+    def _process(self, member: Member, context: Context) -> Process:
+        disk = member.disk
+        return Process(
+            member, self.history(disk.history, disk.applied), self._in_memory(disk.applied), context
         )
-        added = bool(member_at(config, hello.config.address(hello.member)))
-        ids = listener.disk.history.cluster_id, listener.disk.member
-        handshaker = Handshaker(*ids, config.removed.__contains__, lambda urls: added)
-        handshaker.process_of = lambda peer: self.notices_twin(listening)
-        usual, relation = handshaker.answer(request), self.relation(listener.disk, hello)
-        code = None if isinstance(usual, HelloAccepted) else usual.code
-        welcome = code is None and self.admits(request, listening.has_dialed or config.has(hello.member))
-        if relation is HistoryRelation.SAME and welcome:
-            listener = self.meet(listener, caller)
-        refused = relation is not HistoryRelation.SAME or listener.forked
-        answer, mark = listener.disk, dict(listener.marks).get(hello.member, _NO_MARK)
-        if cause := self.yields_to_caller(self.standing(answer, listening), request, relation):
-            listener = self.suspect(listener, cause)
 
-        forgotten = code in (RejectionCode.REMOVED, RejectionCode.FORGOTTEN)
-        if welcome and not refused:
-            listener, bound = self._bind(listener, hello)
-            forgotten = bool(hello.unconfirmed) and not bound
-            welcome = not forgotten
+    def _after(self, process: Process, peer: Member, peer_id: int) -> Member:
+        member, suspicion = process.member(), process.suspicion
+        if suspicion is not None:
+            return self.suspect(member, suspicion.cause, suspicion.mark)
+        return self.meet(member, peer) if process.has_met(peer_id) else member
 
-        if refused or caller.forked or self.relation(hello, answer) is not HistoryRelation.SAME:
-            cause = self.yields_to_peer(self.standing(hello, calling), answer, added)
-            return self.suspect(caller, cause) if cause else caller, listener, False
-        if welcome:
-            caller = self.meet(caller, listener)
-        if code == RejectionCode.REMOVED and usual.replaced:
-            caller = self.suspect(caller, LossCause.REPLACED)
-        elif self.is_stale(_position(hello.wal), mark):
-            caller = self.suspect(caller, LossCause.STALE, mark)
-        elif hello.unconfirmed and forgotten and to in hello.config.voters:
-            caller = self.suspect(caller, LossCause.EMPTY)
-        elif hello.unconfirmed and welcome:
-            caller = self._confirm(caller, to)
-        return caller, listener, welcome and caller.listens and listener.listens
+    # ── `oarlock doctor` ───────────────────────────────────────────────────────────────────────────
 
-    def is_stale(self, own: LogPosition, mark: HighWaterMark) -> bool:
-        return rules.is_stale(own, mark)
-
-    def notices_twin(self, context: Context) -> bool:
-        return context.twin
-
-    def admits(self, caller: Hello, known: bool) -> bool:
-        return rules.admits(caller, known=known)
-
-    def standing(self, disk: Disk, context: Context) -> Standing:
-        voters, last = disk.config.voters, Landmark(len(disk.log), disk.log[-1].term if disk.log else 0)
-        empty = len(voters) > 1 and disk.history.origin == Origin.BOOTSTRAP and not has_data(disk)
-        return Standing(*self.side(disk), last, is_alone(disk), empty, context.young, context.isolated)
-
-    def yields_to_caller(self, own: Standing, caller: Hello, relation: HistoryRelation) -> LossCause | None:
-        return rules.yields_to_caller(own, caller, relation)
-
-    def yields_to_peer(self, own: Standing, peer: Disk, added: bool) -> LossCause | None:
-        return rules.yields_to_peer(own, self.side(peer).history, added=added)
-
-    def _bind(self, listener: Member, hello: Disk) -> tuple[Member, bool]:
-        bound = dict(listener.disk.bound)
-        if bound.get(hello.member, 0) is None:
-            bound[hello.member] = hello.unconfirmed
-            listener = listener.but(disk=listener.disk.but(bound=tuple(bound.items())))
-        return listener, bound.get(hello.member) == hello.unconfirmed
-
-    def _confirm(self, member: Member, founder: int) -> Member:
-        confirmed_by = member.confirmed_by | {founder}
-        voters = member.disk.config.voters
-        if not is_confirmed(len(voters), len(confirmed_by & voters)):
-            return member.but(confirmed_by=confirmed_by)
-        return member.but(disk=member.disk.but(unconfirmed=0), state=State.SERVING, confirmed_by=frozenset())
+    def is_advised(self, disk: Disk, leader: Disk) -> bool:
+        """Return whether `doctor` tells the operator to replace this member."""
+        findings = diagnose({"own": _status(disk), "leader": replace(_status(leader), role="leader")})
+        return any(each.member == f"{disk.member:x}" and "member replace" in each.advice for each in findings)
 
     # ── Raft, with a request and its answer as one step ────────────────────────────────────────────
 
@@ -389,7 +343,7 @@ class Members:
         try:
             follower = self._append(follower, log, len(committed))
         except LogForked:
-            return leader, follower.but(forked=True, role=Role.FOLLOWER), False
+            return leader, follower.but(forked=sender, role=Role.FOLLOWER), False
         leader = self.hear(leader, AppendEntriesReply(wal.term, own, sender, True, len(log)))
         return leader, follower.but(role=Role.FOLLOWER), True
 

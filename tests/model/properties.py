@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from itertools import combinations, permutations
 
@@ -31,13 +31,14 @@ KEEPS_SERVING = (
     "(4) a majority keeps serving beside copies and other histories, through elections and restarts"
 )
 CONNECTED = "(4) no stranger cuts the connection of a member"
+KEEPS_ID = "(4) no stranger makes a new member give up its ID"
 CONFINED = "(4) a clone dials only the addresses that it was given"
 PASSES = "(5) a majority serves without a hand once all strangers are gone"
 YIELDS = "(6) a member that bootstrapped alone stops once an older, working cluster claims its address"
 EVENTUAL = (KEEPS_SERVING, PASSES, YIELDS, ONE_CLUSTER, SERVES, HEALS, SETTLES)
 ALL = (
     *(SEPARATE, ONE_LOG, ONE_DIRECTORY, NO_SPLICE, STAYS_OUT, KEPT, KEPT_IF_KNOWN, STATE_KEPT),
-    *(CONFINED, CONNECTED, STAYS, UNDISTURBED, TRUSTED, NOT_LOST, *EVENTUAL),
+    *(CONFINED, CONNECTED, KEEPS_ID, STAYS, UNDISTURBED, TRUSTED, NOT_LOST, *EVENTUAL),
 )
 
 
@@ -65,6 +66,8 @@ def of_step(before: World, after: World) -> Iterator[str]:
         ):
             yield STAYS_OUT
         if old.listens and not new.listens:
+            if not old.disk.log and new.cause is not LossCause.REPLACED:
+                yield KEEPS_ID
             if (
                 new.cause is LossCause.SPLIT
                 and _is_intact(old.disk)
@@ -186,6 +189,32 @@ def is_given_up(world: World, places: tuple[int, ...]) -> bool:
     )
 
 
+def is_divided(world: World | None, places: tuple[int, ...]) -> bool:
+    """Return whether a stale copy has divided this majority, so that (1) forbids it to serve."""
+    disks = [] if world is None else [world.members[place].disk for place in places]
+    return any(
+        _contradicts(other, one) or _knows_earlier_restore(one, other)
+        for one, other in permutations(disks, 2)
+    )
+
+
+def _contradicts(later: Disk, disk: Disk) -> bool:
+    """Return whether a later leader has put another entry where this directory has an applied one."""
+    pairs = zip(disk.applied, later.log, strict=False)
+    return later.lineage == disk.lineage and any(
+        one != other and one.term <= other.term for one, other in pairs
+    )
+
+
+def _knows_earlier_restore(disk: Disk, peer: Disk) -> bool:
+    """Return whether this member has met a directory of the peer that a second restore has overwritten.
+
+    It cannot know what that directory has promised to the third member.
+    """
+    met = dict(disk.history.incarnations).get(peer.member, peer.born)
+    return disk.history.origin == peer.history.origin == Origin.RESTORE and met != peer.born
+
+
 def _includes(disk: Disk, other: Disk) -> bool:
     return disk.log[: len(other.log)] == other.log
 
@@ -217,7 +246,7 @@ def serves(world: World, lineage: int) -> bool:
     )
 
 
-def at_rest(world: World) -> Iterator[str]:
+def at_rest(world: World, is_advised: Callable[[Disk, Disk], bool]) -> Iterator[str]:
     """Yield the properties that are violated although all members run, and have nothing left to do."""
     leaders = world.leaders()
     for one, other in permutations(leaders, 2):
@@ -236,8 +265,14 @@ def at_rest(world: World) -> Iterator[str]:
             if not world.machines[each.place].off
             and (member_at(disk.config, each.place) or _is_listed(world, each, leaders[0]))
         ]
-        if not all(_is_back(each, disk) or _needs_operator(world, each, disk) for each in expected):
-            yield HEALS
+        for each in expected:
+            advised = _is_forgotten(each, disk.config) and is_advised(each.disk, disk)
+            if not (_is_back(each, disk) or _needs_operator(world, each, disk) or advised):
+                yield HEALS
+
+
+def _is_forgotten(member: Member, config: Config) -> bool:
+    return member.listens and not config.has(member.disk.member) and member.disk.member not in config.removed
 
 
 def _is_listed(world: World, member: Member, leader: Member) -> bool:

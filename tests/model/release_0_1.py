@@ -7,8 +7,16 @@ docstring names the original.
 from __future__ import annotations
 
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, RecoveryAction, Standing
+from oarlock.node.rules import (
+    HandshakeParty,
+    HistoryRelation,
+    LogPosition,
+    LossCause,
+    RecoveryAction,
+    Standing,
+)
 from oarlock.wire.handshake import Hello, History
+from tests.model.handshake import Context
 from tests.model.release_0_2 import PreviousMembers
 from tests.model.world import Disk, Member
 
@@ -19,31 +27,37 @@ class OldMembers(PreviousMembers):
     names_histories = False
     restore_disarms_flag = False
 
-    def relation(self, own: Disk, peer: Disk) -> HistoryRelation:
-        """`Introductions.refusal` compares only the cluster IDs."""
-        return (
-            HistoryRelation.SAME
-            if own.history.cluster_id == peer.history.cluster_id
-            else HistoryRelation.OTHER
-        )
-
     def meet(self, member: Member, peer: Member) -> Member:
         """A `Hello` has no history."""
         return member
 
-    def yields_to_peer(self, own: Standing, peer: Disk, added: bool) -> LossCause | None:
-        """`Introductions.refusal` says that a removed ID of another cluster is superseded."""
-        other = own.history.cluster_id != peer.history.cluster_id
-        return LossCause.SUPERSEDED if other and own.isolated and own.member in peer.config.removed else None
+    def earlier_rules(self, caller: Disk, listener: Disk, calling: Context, listening: Context) -> dict:
+        same = caller.history.cluster_id == listener.history.cluster_id
 
-    def yields_to_caller(self, own: Standing, caller: Hello, relation: HistoryRelation) -> LossCause | None:
-        """`Founding._check_caller` only hears of callers that expect this member's ID."""
-        expected = relation is HistoryRelation.SAME and caller.to == own.member and not caller.incarnation
-        return LossCause.SPLIT if expected and own.alone else None
+        def relation(own: HandshakeParty, peer: HandshakeParty, known: bool) -> HistoryRelation:
+            """`Introductions.refusal` compares only the cluster IDs."""
+            return HistoryRelation.SAME if same else HistoryRelation.OTHER
 
-    def is_stale(self, own: LogPosition, mark: HighWaterMark) -> bool:
-        """`memories.is_old_copy`."""
-        return (own.term, own.last_index) < (mark.term, mark.index)
+        def yields_to_peer(own: Standing, theirs: History, added: bool) -> LossCause | None:
+            """`Introductions.refusal` says that a removed ID of another cluster is superseded."""
+            removed = own.member in listener.config.removed
+            return LossCause.SUPERSEDED if not same and not calling.led and removed else None
+
+        def yields_to_caller(own: Standing, hello: Hello, relation: HistoryRelation) -> LossCause | None:
+            """`Founding._check_caller` only hears of callers that expect this member's ID."""
+            expected = same and hello.to == own.member and not hello.incarnation
+            return LossCause.SPLIT if expected and own.alone else None
+
+        def is_stale(own: LogPosition, mark: HighWaterMark) -> bool:
+            """`memories.is_old_copy`."""
+            return (own.term, own.last_index) < (mark.term, mark.index)
+
+        changed = (relation, yields_to_peer, yields_to_caller, is_stale)
+        return (
+            super().earlier_rules(caller, listener, calling, listening)
+            | {each.__name__: each for each in changed}
+            | {"merged": lambda own, peer: own.history}
+        )
 
     def is_proven(self, cause: LossCause) -> bool:
         """`lost_data.give_up` writes LOST for every cause."""

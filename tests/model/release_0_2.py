@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from oarlock.node import rules
 from oarlock.node.rules import HandshakeParty, HistoryRelation, LossCause, Standing
-from oarlock.wire.handshake import Hello, Origin
-from tests.model.members import Context, Members
-from tests.model.world import Config, Disk
+from oarlock.wire.handshake import Hello, History, Origin
+from tests.model.handshake import Context, Process
+from tests.model.members import Members
+from tests.model.world import Config, Disk, Member
 
 
 class PreviousMembers(Members):
@@ -19,33 +20,46 @@ class PreviousMembers(Members):
     def move(self, config: Config, own: int, given: tuple[int, ...]) -> None:
         """`PeerAddresses` only adds the given addresses to the stored ones."""
 
-    def notices_twin(self, context: Context) -> bool:
+    def miss(self, member: Member, peer: int) -> Member:
+        """`Admission.fork` lasts until a restart."""
+        return member
+
+    def is_advised(self, disk: Disk, leader: Disk) -> bool:
+        """`doctor._membership` only reports members that know of their removal."""
         return False
 
-    def admits(self, caller: Hello, known: bool) -> bool:
-        return True
+    def _process(self, member: Member, context: Context) -> Process:
+        """A `Hello` does not tell two processes apart."""
+        return super()._process(member, context._replace(twin=False))
 
-    def standing(self, disk: Disk, context: Context) -> Standing:
-        """Any member without a leader counts as isolated."""
-        return super().standing(disk, context)._replace(isolated=not context.led)
+    def earlier_rules(self, caller: Disk, listener: Disk, calling: Context, listening: Context) -> dict:
+        def yields_to_caller(own: Standing, hello: Hello, relation: HistoryRelation) -> LossCause | None:
+            """`Admission._on_hello`."""
+            peer = HandshakeParty(hello.sender, hello.history)
+            return None if hello.incarnation else _yields_to(own, listening.led, peer, hello.has_leader)
 
-    def yields_to_caller(self, own: Standing, caller: Hello, relation: HistoryRelation) -> LossCause | None:
-        """`Admission._on_hello`."""
-        peer = HandshakeParty(caller.sender, caller.history)
-        return None if caller.incarnation else _yields_to(own, peer, caller.has_leader)
+        def yields_to_peer(own: Standing, theirs: History, added: bool) -> LossCause | None:
+            """`Admission.review`."""
+            return (
+                None
+                if own.alone
+                else _yields_to(own, calling.led, HandshakeParty(listener.member, theirs), False)
+            )
 
-    def yields_to_peer(self, own: Standing, peer: Disk, added: bool) -> LossCause | None:
-        """`Admission.review`."""
-        return None if own.alone else _yields_to(own, self.side(peer), False)
+        return {
+            "admits": lambda hello, known: True,
+            "yields_to_caller": yields_to_caller,
+            "yields_to_peer": yields_to_peer,
+        }
 
 
-def _yields_to(own: Standing, peer: HandshakeParty, has_leader: bool) -> LossCause | None:
+def _yields_to(own: Standing, led: bool, peer: HandshakeParty, has_leader: bool) -> LossCause | None:
     """`Admission._yield_to` and `rules.yields_to`."""
     ours, theirs = own.history, peer.history
     if rules.relation(HandshakeParty(own.member, ours), peer, known=True) is not HistoryRelation.OTHER:
         return LossCause.SPLIT if own.alone else None
     if rules.supersedes(theirs, ours):
-        return LossCause.SUPERSEDED if own.isolated else None
+        return None if led else LossCause.SUPERSEDED
     if ours.origin != Origin.BOOTSTRAP:
         return None
     same_name = ours.cluster_id == theirs.cluster_id

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from tests.model.life_cycle import REPLICATE, SETTLE, Scenario
 from tests.model.properties import (
-    HEALS,
-    KEEPS_SERVING,
     KEPT,
     NO_SPLICE,
     ONE_DIRECTORY,
     ONE_LOG,
-    PASSES,
     SERVES,
     TRUSTED,
 )
@@ -262,7 +259,7 @@ SCENARIOS = {
         prelude=(SETTLE, "copy: b"),
         partitions=True,
         lagging=True,
-        waived=(ONE_LOG, SERVES, KEEPS_SERVING, PASSES),
+        waived=(ONE_LOG, SERVES),
         reaches=("a notices a fork",),
     ),
     "unnoticed copy of the leader": Scenario(
@@ -367,6 +364,12 @@ SCENARIOS = {
         ),
         reaches=("a starts", "elects c in term 3"),
     ),
+    "restore by 0.1 beside an old member": Scenario(
+        {"damage file": 1},
+        {"damage file": "a"},
+        prelude=(*_UPGRADED, "restore: bc", "upgrade: bc", SETTLE),
+        reaches=("a is suspect (unreadable)",),
+    ),
     "restore twice": Scenario(
         {"election": 2, "restore": 1},
         {"election": "a", "restore": "a"},
@@ -386,7 +389,7 @@ SCENARIOS = {
         ),
         partitions=True,
         lagging=True,
-        waived=(ONE_LOG, ONE_DIRECTORY, TRUSTED, SERVES, HEALS, PASSES),
+        waived=(ONE_LOG, ONE_DIRECTORY, TRUSTED, SERVES),
         reaches=("a elects c in term 3",),
     ),
     "restored cluster": Scenario(
@@ -530,6 +533,25 @@ SCENARIOS = {
         {"crash": "a ab", "add": "b", "election": "a"},
         prelude=(SETTLE, "recover: c", "c starts", "c elects itself"),
         reaches=("b elects a in term 3", "add: b"),
+    ),
+    "new member beside a recovery": Scenario(
+        {"election": 1},
+        {"election": "b"},
+        prelude=(
+            *(SETTLE, "add: b", SETTLE, "clone: b", "recover: e", "add: e"),
+            *("e starts", "e elects itself", "add: c", "c starts"),
+        ),
+        founders="a",
+        spares=2,
+        partitions=True,
+        joiners_dial=True,
+        reaches=("a replaces c", "gives c its seat"),
+    ),
+    "forgotten removal": Scenario(
+        {"election": 1, "order replacement": 1},
+        {"election": "b", "order replacement": "c"},
+        prelude=(SETTLE, "unmount: c", SETTLE, "forget removals: a", "crash: ab", SETTLE, "mount: c"),
+        reaches=("order replacement: c", "gives c its seat"),
     ),
     "rehearsal": Scenario(
         {"election": 1, "crash": 1, "add to copy": 1},

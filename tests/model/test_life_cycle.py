@@ -10,6 +10,7 @@ from tests.model.properties import (
     CONFINED,
     CONNECTED,
     HEALS,
+    KEEPS_ID,
     KEEPS_SERVING,
     KEPT,
     ONE_CLUSTER,
@@ -106,6 +107,8 @@ def test_the_faults_of_release_0_1_are_found(fault: str) -> None:
         ("new member without existing", HEALS),
         ("running copy", CONNECTED),
         ("clone", CONFINED),
+        ("new member beside a recovery", KEEPS_ID),
+        ("forgotten removal", HEALS),
     ],
 )
 def test_the_faults_of_release_0_2_are_found(name: str, violated: str) -> None:

@@ -143,8 +143,10 @@ class Member(Value):
     confirmed_by: frozenset[int] = frozenset()
     ahead: tuple[tuple[int, Log], ...] = ()
     """For each place whose member had committed more than this one at their handshake: its entries."""
-    forked: bool = False
-    """Whether it has left its cluster, because a leader contradicted a committed entry."""
+    forked: int = 0
+    """The leader that has contradicted a committed entry, so that this member has left its cluster."""
+    invited: Config = _NO_CONFIG
+    """The members in its join response, which it dials until it has a log."""
 
     @property
     def listens(self) -> bool:

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from oarlock.errors import DataLost
+from oarlock.errors import DataLost, LogForked
 from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, PreVote
@@ -17,7 +17,7 @@ from oarlock.raft.types import Configuration, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
 from oarlock.transport import Founding, TcpTransport
-from oarlock.wire.handshake import Hello, History, Origin
+from oarlock.wire.handshake import Hello, HelloAccepted, History, Origin
 from tests.transport.test_tcp import closing, member_of, until
 
 
@@ -173,3 +173,15 @@ async def test_a_start_does_not_wait_for_a_member_that_has_lost_its_data() -> No
                 Configuration, position=lambda: (5, 50), take_part=takes_part.set, fail=lambda error: None
             )
         assert takes_part.is_set()
+
+
+async def test_a_member_that_has_found_a_fork_accepts_its_peers_again_once_that_leader_is_gone() -> None:
+    (one, admission), (leader, _), (third, _) = [await member(node_id) for node_id in (1, 2, 3)]
+    async with closing(one, leader, third):
+        one.set_members(GROUP, [member_of(leader), member_of(third)])
+        await until(lambda: one.peer_status()[2].connected)
+        admission.forked(2, LogForked("entry 3 differs"))
+        hello = third.handshaker.hello(1)
+        assert "different committed entries" in one.handshaker.answer(hello).reason
+        await leader.close()
+        await until(lambda: isinstance(one.handshaker.answer(hello), HelloAccepted))

@@ -61,9 +61,9 @@ NODE = tuple(
             Mutation(
                 "sole_founder_never_gives_way",
                 "a member that has bootstrapped alone returns to the cluster that calls it",
-                Admission._is_alone,
-                "return configuration.ids",
-                "return False and configuration.ids",
+                vars(rules.Standing)["alone"].fget,
+                "return self.configuration.ids",
+                "return False and self.configuration.ids",
             ),
         ),
         (

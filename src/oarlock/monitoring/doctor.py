@@ -248,7 +248,8 @@ def _quarantines(view: _ClusterView) -> Iterator[Finding]:
                 f"{view.name(status.id)} keeps {data.bytes >> 20} MiB in quarantine since "
                 f"{moment(data.since)}, in {data.path}: {data.reason}",
                 "the member deletes it if it can prove that the cluster has everything in it. Otherwise, "
-                "look at it with `oarlock inspect`, and delete that directory when you no longer need it",
+                "look at it with `oarlock inspect`, and delete that directory when you no longer need it: "
+                "that loses the writes that only it has",
                 status.id,
             )
 

@@ -22,12 +22,12 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Iterable
-from typing import Protocol
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from oarlock.errors import DataLost, LogForked, StorageError, UsageError
-from oarlock.host.addresses import Address, parse_peer_url
+from oarlock.host.addresses import parse_peer_url
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX, is_confirmed
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
@@ -37,16 +37,9 @@ from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, Standing
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
+from oarlock.storage import Incarnations
 from oarlock.transport.handshake import HandshakePolicy
-from oarlock.wire.handshake import (
-    Hello,
-    HelloAccepted,
-    HelloRejected,
-    History,
-    Landmark,
-    Origin,
-    RejectionCode,
-)
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Landmark, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
 
@@ -57,29 +50,6 @@ GRACE_SECONDS = 5.0
 """How long an empty initial member waits for its confirmations once it has heard from a leader."""
 YOUNG_SECONDS = 5.0
 """Within this time after a bootstrap, each running member of an earlier cluster has dialed its address."""
-_SKIP = (
-    "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` "
-    "(a Replica): if it ever had data, that can lose acknowledged writes"
-)
-
-_SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
-"""If a peer rejects an empty initial member with one of these codes, the member was in the cluster before."""
-
-
-class IncarnationStore(Protocol):
-    """Stores each initial member's *incarnation* (data directory ID): see `oarlock.storage.Incarnations`."""
-
-    @property
-    def unconfirmed(self) -> int: ...
-
-    @property
-    def takes_part(self) -> bool: ...
-
-    def begin(self) -> None: ...
-
-    def bind(self, founder: NodeId, incarnation: int) -> bool: ...
-
-
 _REASONS = {
     LossCause.EMPTY: "this member has lost its data, including its votes, or is new to a running cluster",
     LossCause.REPLACED: "this member's data is stale: it has had another ID since",
@@ -96,13 +66,9 @@ TOO_OLD = "one of the two members runs Oarlock 0.1: upgrade to 0.2 first, or upg
 _ONE_IS_EMPTY = "one of the two members has started without its data, and needs a new ID"
 
 
-def _mark(answer: HelloAccepted | HelloRejected) -> HighWaterMark:
-    return HighWaterMark(answer.seen_term, answer.seen_index, answer.seen_entry_term, answer.seen_vote)
-
-
 def _evidence(answer: HelloAccepted | HelloRejected) -> tuple[bool, HighWaterMark]:
     """Rank a handshake reply by how much it reveals about this member's previous state."""
-    return isinstance(answer, HelloRejected) and answer.replaced, _mark(answer)
+    return isinstance(answer, HelloRejected) and answer.replaced, rules.mark_in(answer)
 
 
 def _is_peer_url(url: str) -> bool:
@@ -111,10 +77,6 @@ def _is_peer_url(url: str) -> bool:
     except UsageError:
         return False
     return True
-
-
-def _addresses(urls: tuple[str, ...]) -> set[Address]:
-    return {parse_peer_url(url) for url in urls if _is_peer_url(url)}
 
 
 def _no_entries(index: int) -> None:
@@ -140,7 +102,7 @@ class Admission(HandshakePolicy):
 
     def __init__(
         self,
-        record: IncarnationStore,
+        record: Incarnations,
         transport: NodeTransport,
         history: HistoryTracker,
         *,
@@ -151,14 +113,14 @@ class Admission(HandshakePolicy):
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.admitted = False
-        self.fork = ""
+        self.fork, self._forked_by = "", NOBODY
         self._record = record
         self._transport = transport
         self._timeout = patience
         self._skip = skip
         self._young_until = math.inf if bootstraps else -math.inf
         self._history = history
-        self._addresses = _addresses(peer_urls)
+        self._peer_urls = peer_urls
         self._marks = HighWaterMarks()
         self._replies: dict[NodeId, HelloAccepted | HelloRejected | None] = {}
         """The latest handshake reply of each peer; None if the peer was unreachable."""
@@ -218,13 +180,15 @@ class Admission(HandshakePolicy):
         self._has_leader = has_leader
         if raft is not None:
             self._history.attach(raft)
-        if not (self._has_data() or self._skip) and self._record.unconfirmed:
-            self._missing = set(configuration().voters) - {self._transport.node_id}
+        own = self._standing()
+        if not (own.has_data or self._skip) and self._record.unconfirmed:
+            self._missing = set(own.configuration.voters) - {own.member}
         is_new = bool(self._missing)
-        if self._is_alone():
+        if own.alone:
             self._disconnect_all()  # callers that were accepted before the log was loaded have to ask again
         self._review_again((*self._early.items(), *self._replies.items()))
-        await self._await_replies(lambda: is_new and not self._missing)
+        if not self._skip:
+            await self._wait_until(lambda: self._has_replies(is_new), self._timeout)
         self._has_asked = True
         self._review_again(self._replies.items())
         if self._lost is not None:
@@ -249,16 +213,14 @@ class Admission(HandshakePolicy):
         """Called when the first entry of a new term, a configuration or a snapshot is committed."""
         self._history.update()
         # A replacement that was requested while the volume was missing may commit after it is back.
-        if self._raft is not None and self._raft.removed:
-            members = self._raft.committed_configuration.members
-            if any(self._addresses & _addresses(member.peer_urls) for member in members):
-                self._suspect(LossCause.REPLACED)
+        if self._raft and self._raft.removed and self._transport.handshaker.has_member_at(self._peer_urls):
+            self._suspect(LossCause.REPLACED)
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
-        """Reject all peers from now on, because `leader` and its followers have lost committed entries."""
+        """Reject all peers while `leader` runs, because it and its followers have lost committed entries."""
         if self.fork:
             return
-        self.fork = f"the leader {leader:x} has lost acknowledged writes: {error}"
+        self.fork, self._forked_by = f"the leader {leader:x} has lost acknowledged writes: {error}", leader
         _log.error("%s. This member keeps its data, and no longer participates", self.fork)
         self._disconnect_all(leader)
 
@@ -330,7 +292,7 @@ class Admission(HandshakePolicy):
         if self._position is None:
             self._early[peer] = max(self._early.get(peer, answer), answer, key=_evidence)
         elif rejection is None:
-            self._on_reply(peer, answer)
+            self._on_reply(peer, answer, *self._position())
         elif cause := rules.yields_to_peer(self._standing(), answer.history, added=rejection.replaced):
             self._suspect(cause)
         return rejection or answer
@@ -341,6 +303,8 @@ class Admission(HandshakePolicy):
                 self.review(peer, answer)
 
     def unreachable(self, peer: NodeId) -> None:
+        if peer == self._forked_by:
+            self.fork = ""  # as after a restart: another member with its entries is detected again
         self._replies[peer] = None
         self._changed.set()
 
@@ -360,14 +324,11 @@ class Admission(HandshakePolicy):
         """Return a rejection if a handshake reply shows that the peer's log is unrelated or has diverged."""
         tracker = self._history
         relation = tracker.meet(peer, theirs, learn=isinstance(answer, HelloAccepted))
-        if isinstance(answer, HelloRejected) and answer.code in (
-            RejectionCode.HISTORY,
-            RejectionCode.SUPERSEDED,
-        ):
+        codes = RejectionCode.HISTORY, RejectionCode.SUPERSEDED
+        if isinstance(answer, HelloRejected) and answer.code in codes:
             if relation is HistoryRelation.SAME:  # only the peer has the entries that show the difference
-                tracker.refuse(
-                    peer, theirs, HistoryRelation.FORKED if theirs.id == tracker.id else HistoryRelation.OTHER
-                )
+                is_fork = theirs.id == tracker.current().id
+                tracker.refuse(peer, theirs, HistoryRelation.FORKED if is_fork else HistoryRelation.OTHER)
             return answer
         return self._rejection(peer, theirs, relation)
 
@@ -382,57 +343,42 @@ class Admission(HandshakePolicy):
 
     # ---- Checking this member's data
 
-    def _has_data(self) -> bool:
-        return self._position is None or self._position() > (1, BOOTSTRAP_INDEX)
-
-    def _is_alone(self) -> bool:
-        configuration = self._configuration()
-        return configuration.ids == (self._transport.node_id,) and not configuration.removed
-
     def _standing(self) -> Standing:
-        own, voters, raft = self._transport.node_id, self._configuration().voters, self._raft
+        raft = self._raft
         return Standing(
-            own,
-            history := self._history.current(),
+            self._transport.node_id,
+            self._history.current(),
+            self._configuration(),
             last=Landmark(0, 0) if raft is None else Landmark(raft.log.last_index, raft.log.last_term),
-            alone=self._is_alone(),
-            empty=own in voters
-            and len(voters) > 1
-            and history.origin == Origin.BOOTSTRAP
-            and not self._has_data(),
+            has_data=self._position is None or self._position() > (1, BOOTSTRAP_INDEX),
             young=asyncio.get_running_loop().time() < self._young_until,
-            isolated=self._has_asked and 2 * (1 + len(self._history.peers)) <= len(voters),
+            reached=len(self._history.peers) if self._has_asked else None,
         )
 
-    def _on_reply(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
-        """Handle the handshake reply of a peer whose log is compatible with this member's log."""
-        self._compare(member, answer)
-        if isinstance(answer, HelloAccepted):
-            self._defer_to(member, answer)
-            if answer.bound and member in self._missing:
-                self._missing.remove(member)
-                size = len(self._configuration().voters)
-                if is_confirmed(size, size - 1 - len(self._missing)):
-                    self._missing.clear()
-        elif self._missing and answer.code in _SEEN_BEFORE and member in self._configuration().voters:
-            self._suspect(LossCause.EMPTY)  # a member that joined later has recorded no incarnations
-
-    def _compare(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
-        raft, mark = self._raft, _mark(answer)
-        term, last_index = (0, 0) if self._position is None else self._position()
-        own = LogPosition(term, True, last_index, _no_entries)
+    def _on_reply(self, peer: NodeId, answer: HelloAccepted | HelloRejected, term: int, last: int) -> None:
+        """Handle the reply of a peer whose log is compatible with this member's, which ends at `last`."""
+        raft, voters = self._raft, self._configuration().voters
+        own = LogPosition(term, True, last, _no_entries)
         if raft is not None:
-            own = LogPosition(term, raft.voted_for != NOBODY, last_index, raft.log.term_at)
-        if isinstance(answer, HelloRejected) and answer.replaced:
-            self._suspect(LossCause.REPLACED)
-        elif rules.is_stale(own, mark):
+            own = LogPosition(term, raft.voted_for != NOBODY, last, raft.log.term_at)
+        cause = rules.loss_in_reply(own, answer, confirms=bool(self._missing) and peer in voters)
+        if cause is LossCause.STALE:
+            mark = rules.mark_in(answer)
             vote = "its vote and " if mark.voted else ""
             self._suspect(
-                LossCause.STALE,
-                f"this member's data is stale: it ends at index {last_index} in term {term}, but member "
-                f"{member:x} has seen {vote}its index {mark.index} in term {mark.term}",
+                cause,
+                f"this member's data is stale: it ends at index {last} in term {term}, but member "
+                f"{peer:x} has seen {vote}its index {mark.index} in term {mark.term}",
                 mark,
             )
+        elif cause:
+            self._suspect(cause)
+        if isinstance(answer, HelloAccepted):
+            self._defer_to(peer, answer)
+            if answer.bound and peer in self._missing:
+                self._missing.remove(peer)
+                if is_confirmed(len(voters), len(voters) - 1 - len(self._missing)):
+                    self._missing.clear()
 
     def _defer_to(self, peer: NodeId, answer: HelloAccepted | HelloRejected | None) -> None:
         """Let a peer with more committed entries campaign first, in case a majority has stale data.
@@ -468,21 +414,19 @@ class Admission(HandshakePolicy):
 
     # ---- Waiting for admission
 
-    async def _await_replies(self, enough: Callable[[], bool]) -> None:
-        """Wait, with a timeout, for a handshake reply from each reachable peer."""
-        if self._skip:
-            return
-        try:
-            async with asyncio.timeout(self._timeout):
-                while self._lost is None and not enough():
-                    statuses = self._transport.peer_status()
-                    # A lost voter has no address until its replacement is promoted.
-                    if all(peer in self._replies for peer, status in statuses.items() if status.address):
-                        return
+    async def _wait_until(self, done: Callable[[], bool], seconds: float) -> bool:
+        """Wait for replies until `done` holds or the data is suspect. Return False on timeout."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while self._lost is None and not done():
                     self._changed.clear()
                     await self._changed.wait()
-        except TimeoutError:
-            pass
+        return self._lost is not None or done()
+
+    def _has_replies(self, is_new: bool) -> bool:
+        # A lost voter has no address until its replacement is promoted.
+        asked = {peer for peer, status in self._transport.peer_status().items() if status.address}
+        return (is_new and not self._missing) or asked <= self._replies.keys()
 
     def _confirmed(self, take_part: Callable[[], None]) -> None:
         self._record.begin()
@@ -497,19 +441,10 @@ class Admission(HandshakePolicy):
 
     async def _wait(self, take_part: Callable[[], None], fail: Callable[[BaseException], None]) -> None:
         patience = WARN_SECONDS
-        clock = asyncio.get_running_loop().time
-        warn_at = clock() + patience
         try:
-            while self._lost is None and self._missing:
-                try:
-                    async with asyncio.timeout_at(warn_at):
-                        await self._changed.wait()
-                except TimeoutError:
-                    if self._lost is None and self._missing:
-                        _log.warning("%s", self.waiting_for())
-                    patience = min(2 * patience, WARN_SECONDS_MAX)
-                    warn_at = clock() + patience
-                self._changed.clear()
+            while not await self._wait_until(lambda: not self._missing, patience):
+                _log.warning("%s", self.waiting_for())
+                patience = min(2 * patience, WARN_SECONDS_MAX)
             if self._lost is None:  # the last reply may also have revealed stale data
                 self._confirmed(take_part)
         except Exception as error:
@@ -529,22 +464,21 @@ class Admission(HandshakePolicy):
             return ""
         return (
             "this member has no data yet, and participates once the other initial members confirm that it "
-            f"never had any. It waits for {', '.join(missing)}. If they cannot be started, {_SKIP}"
+            f"never had any. It waits for {', '.join(missing)}. If they cannot be started, start it with "
+            "`--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` (a Replica): if "
+            "it ever had data, that can lose acknowledged writes"
         )
 
     def _bind(self, hello: Hello, accepted: HelloAccepted) -> HelloAccepted | HelloRejected:
         """Record an initial member's data directory ID, and reject the member if that ID has changed."""
         try:
             bound = self._record.bind(hello.sender, hello.incarnation)
-            rejection = HelloRejected(
-                f"member {hello.sender:x} was in the cluster before and has lost its data",
-                RejectionCode.FORGOTTEN,
-            )
         except StorageError as error:
-            bound, rejection = (
-                False,
-                HelloRejected(f"cannot store its incarnation: {error}", RejectionCode.BUSY),
-            )
+            busy = HelloRejected(f"cannot store its incarnation: {error}", RejectionCode.BUSY)
+            return busy if hello.incarnation else accepted
         if not hello.incarnation:
             return accepted
-        return replace(accepted, bound=True, takes_part=self._record.takes_part) if bound else rejection
+        if bound:
+            return replace(accepted, bound=True, takes_part=self._record.takes_part)
+        reason = f"member {hello.sender:x} was in the cluster before and has lost its data"
+        return HelloRejected(reason, RejectionCode.FORGOTTEN)

@@ -121,10 +121,8 @@ def recover(
     urls = tuple(
         str(parse_peer_url(url)) for url in ([peer_urls] if isinstance(peer_urls, str) else peer_urls)
     )
-    try:
-        check_owner(path, dry_run)
-    except OSError as error:
-        raise unusable(path, error) from None
+    if not dry_run:
+        check_owner(path)
     with locked(files, path) as directory:
         recovered = examine(files, path)
         if dry_run:
@@ -279,6 +277,8 @@ class _StoredLog(NamedTuple):
 def _read(path: Path, files: Files, *, repair: bool) -> _StoredLog:
     snapshot = DiskSnapshots(path / "snapshots", files=files).newest() or NO_SNAPSHOT
     log, tail = read_log(files, path / "wal", snapshot_index=snapshot.index, repair=repair)
+    if tail is not None and not repair:
+        tail.file.close()
     recovered = log.recovered
     history = ConfigurationHistory(snapshot)
     if not recovered.includes(snapshot):
@@ -293,7 +293,7 @@ def _read(path: Path, files: Files, *, repair: bool) -> _StoredLog:
 def read_position(files: Files, path: Path) -> LogPosition | None:
     """Return the term, vote and log position stored in a directory; None if unreadable. Read-only."""
     try:
-        stored = _read_only(path, files)
+        stored = _read(path, files, repair=False)
     except (StorageError, OSError):
         return None
     state = stored.log.state.hard_state
@@ -301,13 +301,6 @@ def read_position(files: Files, path: Path) -> LogPosition | None:
     return LogPosition(
         term, term == state.term and state.voted_for != NOBODY, stored.last.index, stored.term_at
     )
-
-
-def _read_only(path: Path, files: Files) -> _StoredLog:
-    stored = _read(path, files, repair=False)
-    if stored.tail is not None:
-        stored.tail.file.close()
-    return stored
 
 
 def _identity(files: Files, path: Path) -> Identity:
@@ -322,7 +315,7 @@ def examine(files: Files, path: Path) -> RecoveredMember:
 
     Raises the same exceptions as `recover`, and also `OSError`.
     """
-    identity, stored = _identity(files, path), _read_only(path, files)
+    identity, stored = _identity(files, path), _read(path, files, repair=False)
     configuration = stored.configuration
     if not configuration.voters:
         raise UsageError(f"{path}: this member has no data yet, because it has never reached its cluster")
@@ -347,17 +340,14 @@ def examine(files: Files, path: Path) -> RecoveredMember:
     )
 
 
-def check_owner(path: Path, dry_run: bool) -> None:
-    """Fail if the current OS user would create files that the data directory's owner cannot open.
-
-    Raises OSError if the data directory is not accessible.
-    """
+def check_owner(path: Path) -> None:
+    """Fail if the current OS user would create files that the data directory's owner cannot open."""
     identity = path / "IDENTITY"
     try:
         uid = identity.stat().st_uid
-    except FileNotFoundError:
-        return  # rejected later anyway
-    if uid != os.geteuid() and not dry_run:
+    except OSError:
+        return  # opening the directory reports the error
+    if uid != os.geteuid():
         try:
             owner = identity.owner()
         except KeyError:

@@ -70,6 +70,13 @@ def _checksum(member_id: NodeId, history: History) -> int:
     return int(google_crc32c.value(msgspec.json.encode((member_id, *fields, history.landmarks))))
 
 
+def _read(files: Files, path: Path) -> HistoryFile | None:
+    found = read_file(files, path, HistoryFile)
+    if found is not None and found.checksum != _checksum(found.member_id, found.history):
+        raise DataLost(f"{path}: damaged: the checksum is wrong")
+    return found
+
+
 def read_history(files: Files, directory: Path, member_id: NodeId, cluster_id: int | None) -> History | None:
     """Read the files HISTORY and LANDMARKS; return None if there is no history for this cluster and member.
 
@@ -82,25 +89,18 @@ def read_history(files: Files, directory: Path, member_id: NodeId, cluster_id: i
     """
 
     def read(name: str) -> History | None:
-        found = read_file(files, directory / name, HistoryFile)
-        if found is not None and found.checksum != _checksum(found.member_id, found.history):
-            raise DataLost(f"{directory / name}: damaged: the checksum is wrong")
-        if (
-            found is None
-            or found.member_id != member_id
-            or cluster_id not in (None, found.history.cluster_id)
-        ):
+        found = _read(files, directory / name)
+        if found is None or found.member_id != member_id:
             return None
-        return found.history
+        return found.history if cluster_id in (None, found.history.cluster_id) else None
 
-    history, landmarks = read(HISTORY), None
+    history = read(HISTORY)
     try:
-        landmarks = read(LANDMARKS)
+        if history is not None and (second := read(LANDMARKS)) is not None:
+            return replace(history, landmarks=second.landmarks)
     except DataLost as damaged:
         _log.warning("%s is damaged, and is rebuilt from the log: %s", LANDMARKS, damaged)
-    return (
-        history if history is None or landmarks is None else replace(history, landmarks=landmarks.landmarks)
-    )
+    return history
 
 
 def write_history(files: Files, directory: Path, member_id: NodeId, history: History) -> None:
@@ -117,8 +117,7 @@ def id_of_log(files: Files, directory: Path) -> int:
     The log's ID can differ from the ID in the file HISTORY if the wrong volume is mounted.
     """
     with suppress(DataLost):
-        found = read_file(files, directory / "wal" / HISTORY, HistoryFile)
-        if found is not None and found.checksum == _checksum(found.member_id, found.history):
+        if (found := _read(files, directory / "wal" / HISTORY)) is not None:
             return found.history.id
     return 0
 
@@ -204,11 +203,6 @@ class HistoryTracker:
         """The `History` that each accepted peer sent in its latest handshake."""
         self._conflicts: dict[NodeId, tuple[History, HistoryRelation, float]] = {}
         """The `History` that each rejected peer sent, and the time until which the rejection is reported."""
-
-    @property
-    def id(self) -> int:
-        """The history ID; 0 if there is none yet."""
-        return self._history.id
 
     def current(self) -> History:
         """Return this member's `History`, updated to cover the last committed entry."""

@@ -274,7 +274,7 @@ class MemberInstance:
                 for member in runtime.configuration.members
                 if member.id != runtime.node_id and not is_lost_voter(member)
             ):
-                history_id = history.id or self._environment.random.getrandbits(64) or 1
+                history_id = history.current().id or self._environment.random.getrandbits(64) or 1
                 with suppress(RequestError):
                     await runtime.change_membership(Change(history=history_id))
             await asyncio.sleep(self._settings.config.heartbeat_interval)

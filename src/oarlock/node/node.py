@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
@@ -31,11 +32,11 @@ from oarlock.node.rules import LossCause, State
 from oarlock.node.suspect_data import (
     PEERS,
     SuspectData,
+    SuspectDataError,
     clear_suspicion,
     remembered_peers,
     store_suspicion,
     stored_suspicion,
-    suspicion_of,
 )
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
@@ -87,7 +88,7 @@ class Node:
         """The new ID with which this member asks to rejoin the cluster. The ID stays the same across
         retries."""
         self._waiting = ""
-        self._logged: dict[str, None] = {}
+        self._logged: deque[str] = deque(maxlen=_LOGGED_MAX)
         """The lines that were logged since this member last participated."""
         self._deadline: asyncio.Timeout | None = None
         self._stopping = False
@@ -212,7 +213,8 @@ class Node:
 
     def _suspicion_of(self, error: BaseException) -> SuspectData:
         machine = None if self.instance is None else self.instance.machine
-        return replace(suspicion_of(error), applied_index=0 if machine is None else machine.applied_index)
+        found = error.suspicion if isinstance(error, SuspectDataError) else SuspectData(str(error))
+        return replace(found, applied_index=0 if machine is None else machine.applied_index)
 
     def _enter(self, state: State, waiting: str = "") -> None:
         self._waiting = waiting
@@ -242,9 +244,7 @@ class Node:
         """Log a message, unless an earlier attempt to open the member has already logged it."""
         if text not in self._logged:
             _log.log(level, "%s", text)
-            self._logged[text] = None
-            if len(self._logged) > _LOGGED_MAX:
-                del self._logged[next(iter(self._logged))]
+            self._logged.append(text)
 
     # ---- Suspicion and replacement
 
@@ -258,11 +258,10 @@ class Node:
                 await self._quarantine(path, suspicion)
             suspicion = None
         if suspicion is None:
-            names = self._names(path)
-            if PEERS in names and "IDENTITY" not in names:
-                return SuspectData(
-                    f"{path}: this member was in a cluster, but has no data", cause=LossCause.EMPTY
-                )
+            with suppress(OSError):  # opening the directory reports the error
+                if {PEERS, "IDENTITY"}.intersection(files.list_dir(path)) == {PEERS}:
+                    reason = f"{path}: this member was in a cluster, but has no data"
+                    return SuspectData(reason, cause=LossCause.EMPTY)
             return None
         if not rules.is_proven(suspicion.cause):
             if suspicion.cause is LossCause.MIXED or (
@@ -283,12 +282,6 @@ class Node:
         )
         clear_suspicion(files, path)
         return None
-
-    def _names(self, path: Path) -> list[str]:
-        try:
-            return self._files.list_dir(path)
-        except OSError:
-            return []  # opening the directory reports the error
 
     def _others(self, path: Path, suspicion: SuspectData) -> tuple[str, ...]:
         """Return the peer URLs of all other known members."""

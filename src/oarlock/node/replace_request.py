@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
 from oarlock.errors import DataDirError, StorageError, UsageError
@@ -27,14 +28,15 @@ def request_replacement(path: Path) -> None:
         UsageError: the member knows no peers, or the data belongs to another user.
         StorageError: the directory is in use, or is not a data directory.
     """
-    files = RealFiles()
-    _check(path)
-    with locked(files, path, create=True):
+    with _locked(files := RealFiles(), path):
         before = stored_suspicion(path, files)
         if before is not None and (before.cause is LossCause.ORDERED or before.quarantine):
             return
         urls = () if before is None else before.peer_urls
-        if not urls and not remembered_peers(path, files) and _is_alone(files, path):
+        is_alone = False
+        with suppress(StorageError, UsageError, OSError):  # it may have no data
+            is_alone = not (urls or remembered_peers(path, files) or examine(files, path).others)
+        if is_alone:
             raise UsageError(
                 f"{path}: this member knows no other one that could replace its data. To let it join a "
                 "cluster, add it there, and start it with --join and another data directory, "
@@ -51,9 +53,7 @@ def cancel_replacement(path: Path) -> bool:
 
     Raises the same exceptions as `request_replacement`.
     """
-    files = RealFiles()
-    _check(path)
-    with locked(files, path, create=True):
+    with _locked(files := RealFiles(), path):
         order = stored_suspicion(path, files)
         if order is None or order.cause is not LossCause.ORDERED or order.quarantine:
             return False
@@ -64,20 +64,13 @@ def cancel_replacement(path: Path) -> bool:
     return True
 
 
-def _is_alone(files: Files, path: Path) -> bool:
-    """Return whether the stored membership contains only this member. False if there is no data."""
+def _locked(files: Files, path: Path) -> AbstractContextManager[object]:
+    check_owner(path)
     try:
-        return not examine(files, path).others
-    except (StorageError, UsageError, OSError):
-        return False
-
-
-def _check(path: Path) -> None:
-    try:
-        check_owner(path, False)
         if (path / RECORD).exists():
             raise DataDirError(f"{path}: this is a quarantine: give the member's own data directory")
         if not any((path / name).exists() for name in ("IDENTITY", PEERS, "wal")):
             raise DataDirError(f"{path}: this is not a member's data directory")
     except OSError as error:
         raise unusable(path, error) from None
+    return locked(files, path, create=True)

@@ -11,15 +11,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Protocol
 
 from msgspec.structs import replace
 
 from oarlock.errors import ChangeRefused, RequestError, Stopped, UsageError
 from oarlock.node import rules
-from oarlock.raft.types import Change, Configuration, Member, NodeId
+from oarlock.raft.types import Change, Configuration, Member
+from oarlock.runtime import Runtime
 from oarlock.runtime.replacement import add_replacement
-from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, invitation_for, member_for
+from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, member_for
 from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
@@ -70,24 +70,6 @@ async def retry_join(
         await asyncio.sleep(_PAUSE_SECONDS)
 
 
-class MembershipPort(Protocol):
-    """The part of a running member that handles membership changes. `Runtime` implements it."""
-
-    @property
-    def committed_configuration(self) -> Configuration: ...
-
-    @property
-    def committed_configuration_index(self) -> int: ...
-
-    def is_connected(self, member: NodeId) -> bool:
-        """Return whether there is a connection to this member."""
-
-    def barrier(self) -> Awaitable[None]:
-        """Wait until this member has caught up with all entries that were committed before this call."""
-
-    def change_membership(self, change: Change) -> Awaitable[object]: ...
-
-
 class JoinHandler:
     """Handles the join requests that one member receives.
 
@@ -102,7 +84,7 @@ class JoinHandler:
     def __init__(
         self,
         cluster_id: int,
-        member: MembershipPort,
+        member: Runtime,
         has_started: Callable[[Member], bool] = lambda member: False,
         history: Callable[[], History] | None = None,
     ) -> None:
@@ -110,8 +92,7 @@ class JoinHandler:
         self._cluster_id = cluster_id
         self._member = member
         self._has_started = has_started
-        self._replacing: dict[NodeId, asyncio.Task[None]] = {}
-        """The member that is being replaced, while a change is in progress."""
+        self._replacing: asyncio.Task[None] | None = None
         self._closed = False
         self._problem = ""
         """Why the latest change failed."""
@@ -140,9 +121,12 @@ class JoinHandler:
             if not self._is_up_to_date(join):
                 return HelloRejected("this member is checking with the leader", RejectionCode.BUSY)
             return JoinResponse(self._cluster_id, found.id, configuration.members, history)
-        if not join.successor:
-            return self._reject_lost_member(configuration, join, found)
         name = found.label or f"{found.id:x}"
+        if not join.successor:
+            return HelloRejected(
+                f"member {name} ({found.id:x}) was started before, and cannot return with its ID after the "
+                "loss of its data: remove it with `oarlock member remove`, then add it again"
+            )
         if self._member.is_connected(found.id):
             why = f"member {name} with this address is running: does another server have the same peer URL?"
             return HelloRejected(why, RejectionCode.RUNNING)
@@ -153,7 +137,7 @@ class JoinHandler:
     async def close(self) -> None:
         """Stop replacing members. Idempotent."""
         self._closed = True  # the transport is closed later, and may still deliver requests
-        for task in (*self._replacing.values(), *self._checks.values()):
+        for task in filter(None, (self._replacing, *self._checks.values())):
             task.cancel()
             await asyncio.wait([task])
 
@@ -181,28 +165,13 @@ class JoinHandler:
             return False
         return True
 
-    def _reject_lost_member(
-        self, configuration: Configuration, join: Join, found: Member
-    ) -> JoinResponse | HelloRejected:
-        """Reject a server that has lost its data but has not requested a new ID."""
-        answer = invitation_for(configuration, self._cluster_id, join)
-        if isinstance(answer, HelloRejected):
-            return answer
-        return HelloRejected(
-            f"the member at {','.join(found.peer_urls)} ({found.name}, {found.id:x}) was started before, but "
-            "its data is lost, so it cannot rejoin safely. Remove it with `oarlock member remove "
-            f"{found.id:x}`, and add it again with `oarlock member add`"
-        )
-
     def _begin(self, configuration: Configuration, lost: Member, join: Join) -> None:
-        if self._replacing:
+        if self._replacing is not None and not self._replacing.done():
             return  # one at a time
         change = add_replacement(configuration, lost, join.successor, join.name)
         if change.remove:  # a learner is removed immediately, unless it has become a voter in the meantime
             change = replace(change, expected_index=self._member.committed_configuration_index)
-        task = asyncio.get_running_loop().create_task(self._replace(lost, change))
-        self._replacing[lost.id] = task
-        task.add_done_callback(lambda _: self._replacing.pop(lost.id))
+        self._replacing = asyncio.get_running_loop().create_task(self._replace(lost, change))
 
     async def _replace(self, lost: Member, change: Change) -> None:
         try:

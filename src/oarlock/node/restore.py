@@ -10,11 +10,9 @@ IDENTITY is moved last, so that a member never starts from a partial restore.
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 import time
 from collections.abc import Callable, Collection, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from random import SystemRandom
@@ -25,7 +23,10 @@ from oarlock.node.force_new_cluster import FORCED, mark_as_restored
 from oarlock.node.history import HISTORY
 from oarlock.node.source import SOURCE
 from oarlock.raft.types import CompactedPrefix, HardState, Snapshot
-from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
+from oarlock.storage import DataDir, DiskSnapshots, RealFiles
+from oarlock.storage.recovery import Log
+from oarlock.storage.space import SEGMENT_BYTES_MIN
+from oarlock.storage.writer import LogWriter
 
 T = TypeVar("T")
 
@@ -102,19 +103,11 @@ def begin_with(
     snapshots = DiskSnapshots(directory.snapshots_dir)
     snapshots.load()
     snapshots.write(snapshot, chunks)
-    with ThreadPoolExecutor(1) as thread:  # the caller's thread may be running an event loop
-        thread.submit(asyncio.run, _begin_log(directory.wal_dir, snapshot)).result()
-    mark_as_restored(RealFiles(), directory.path, cluster_id, member_id, SystemRandom(), time.time())
-
-
-async def _begin_log(directory: Path, snapshot: Snapshot) -> None:
-    """Create a log that begins after the snapshot and has no entries."""
-    log = DiskStorage(directory)
-    log.load()
-    durable: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
-    state = HardState(TERM, commit_index=snapshot.index)
-    log.append(state, (), durable.set_result, CompactedPrefix(snapshot.index, snapshot.term))
-    error = await durable
-    await log.close()
-    if error is not None:
-        raise error
+    files, random = RealFiles(), SystemRandom()
+    writer = LogWriter(files, directory.wal_dir, SEGMENT_BYTES_MIN, Log(), None, random)
+    try:
+        base = CompactedPrefix(snapshot.index, snapshot.term)
+        writer.append(HardState(TERM, commit_index=snapshot.index), (), base)
+    finally:
+        writer.close(clean=True)
+    mark_as_restored(files, directory.path, cluster_id, member_id, random, time.time())

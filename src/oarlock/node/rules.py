@@ -15,12 +15,21 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.raft.types import Index, NodeId, Term
-from oarlock.wire.handshake import Hello, History, Landmark, Origin
+from oarlock.raft.types import Configuration, Index, NodeId, Term
+from oarlock.wire.handshake import (
+    Hello,
+    HelloAccepted,
+    HelloRejected,
+    History,
+    Landmark,
+    Origin,
+    RejectionCode,
+)
 
 LANDMARKS_MAX = 64
 INCARNATIONS_MAX = 16
 """Size limits that let a `History` fit into a handshake message."""
+_SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
 
 
 class State(enum.StrEnum):
@@ -95,6 +104,8 @@ def _same_history(own: HandshakeParty, peer: HandshakeParty, known: bool) -> boo
     ours, theirs = dict(one.incarnations), dict(other.incarnations)
     if peer.member in ours.keys() - theirs.keys() or own.member in theirs.keys() - ours.keys():
         return False  # an initial member knows its own incarnation, so this data predates it
+    if all(ours.get(each, 0) == theirs.get(each) for each in (own.member, peer.member)):
+        return True  # they have met, whatever they have heard of a third member
     if agreements := _agreements(one, other):
         # A bootstrap confirms only one incarnation per member, so any others that were seen do not count.
         # Restored members do not wait for confirmation.
@@ -215,22 +226,53 @@ def is_stale(own: LogPosition, mark: HighWaterMark) -> bool:
     return bool(mark.entry_term) and own.term_at(mark.index) not in (None, mark.entry_term)
 
 
+def mark_in(reply: HelloAccepted | HelloRejected) -> HighWaterMark:
+    return HighWaterMark(reply.seen_term, reply.seen_index, reply.seen_entry_term, reply.seen_vote)
+
+
+def loss_in_reply(
+    own: LogPosition, reply: HelloAccepted | HelloRejected, *, confirms: bool
+) -> LossCause | None:
+    """Return the data loss that the reply of a peer with the same history reveals, or None.
+
+    Args:
+        confirms: whether this member waits to be confirmed as new, and the peer is an initial member. A
+            member that joined later has recorded no incarnations.
+    """
+    if isinstance(reply, HelloRejected) and reply.replaced:
+        return LossCause.REPLACED
+    if is_stale(own, mark_in(reply)):
+        return LossCause.STALE
+    seen_before = isinstance(reply, HelloRejected) and reply.code in _SEEN_BEFORE
+    return LossCause.EMPTY if confirms and seen_before else None
+
+
 class Standing(NamedTuple):
     """What a member knows about itself when it meets a peer."""
 
     member: NodeId
     history: History
+    configuration: Configuration
     last: Landmark
     """The last entry of its log."""
-    alone: bool
-    """Whether it has always been the only member of its cluster."""
-    empty: bool
-    """Whether it is one of several initial members, and has only the bootstrap entry."""
+    has_data: bool
+    """Whether it has more than the bootstrap entry."""
     young: bool
     """Whether its history began only seconds ago."""
-    isolated: bool
-    """Whether the peers that it has reached since it was opened are too few for a majority.
-    Learners count, because its configuration may be out of date."""
+    reached: int | None
+    """How many peers it has reached since it was opened; None until they have had time to reply. Learners
+    count, because its configuration may be out of date."""
+
+    @property
+    def alone(self) -> bool:
+        """Whether it has always been the only member of its cluster."""
+        return self.configuration.ids == (self.member,) and not self.configuration.removed
+
+    @property
+    def empty(self) -> bool:
+        """Whether it is one of several initial members, and has only the bootstrap entry."""
+        voters, bootstrapped = self.configuration.voters, self.history.origin == Origin.BOOTSTRAP
+        return self.member in voters and len(voters) > 1 and bootstrapped and not self.has_data
 
 
 def admits(caller: Hello, *, known: bool) -> bool:
@@ -268,7 +310,8 @@ def yields_to_peer(own: Standing, theirs: History, *, added: bool) -> LossCause 
         return LossCause.EMPTY
     covered = any(each.term == own.last.term and each.index >= own.last.index for each in theirs.landmarks)
     loses_nothing = covered and not has_forked(own.history.landmarks, theirs.landmarks)
-    if supersedes(theirs, own.history) and added and own.isolated and loses_nothing:
+    isolated = own.reached is not None and 2 * (1 + own.reached) <= len(own.configuration.voters)
+    if supersedes(theirs, own.history) and added and isolated and loses_nothing:
         return LossCause.SUPERSEDED
     return None
 

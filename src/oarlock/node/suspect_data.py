@@ -58,11 +58,6 @@ class SuspectDataError(DataLost):
         self.suspicion = suspicion
 
 
-def suspicion_of(error: BaseException) -> SuspectData:
-    """Convert a data loss error (`oarlock.errors.LOST_DATA`) to a `SuspectData` record."""
-    return error.suspicion if isinstance(error, SuspectDataError) else SuspectData(str(error))
-
-
 def store_suspicion(files: Files, directory: Path, suspicion: SuspectData) -> None:
     """Record that the data in this directory must not be used. Raises `StorageError`."""
     try:

@@ -1,0 +1,203 @@
+"""Runs the product's `Admission`, `HistoryTracker`, `Handshaker` and `Incarnations` on a member of the model.
+
+Only their surroundings are stand-ins: the clock, the transport, and a read-only view of the Raft core.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import cache
+from types import SimpleNamespace
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from oarlock import raft
+from oarlock.node import rules
+from oarlock.node.admission import Admission
+from oarlock.node.history import HistoryTracker
+from oarlock.node.suspect_data import SuspectData, SuspectDataError
+from oarlock.storage import Incarnations
+from oarlock.transport.handshake import Handshaker
+from oarlock.transport.status import PeerStatus
+from oarlock.wire.handshake import History, Landmark
+from tests.model.world import NAMES, NOWHERE, Config, Member, place_of
+
+
+class Context(NamedTuple):
+    """What a member knows in a handshake, besides its own state."""
+
+    led: bool = False
+    young: bool = False
+    reached: int | None = None
+    """How many peers it has reached; None while it starts."""
+    twin: bool = False
+    """Whether it is connected to another process with the ID of the other side."""
+    has_dialed: int = 0
+    """The ID of the other side, if that only dials back."""
+    moved: bool = False
+    """Whether its settings have another address for it than its log."""
+
+
+def urls_at(place: int) -> tuple[str, ...]:
+    return () if place == NOWHERE else (NAMES[place],)
+
+
+@cache
+def configuration_of(config: Config) -> raft.Configuration:
+    voters, learners = tuple(sorted(config.voters)), tuple(sorted(config.learners))
+    members = [
+        raft.Member(each, NAMES[place_of(each)], urls_at(config.address(each))) for each in voters + learners
+    ]
+    return raft.Configuration(
+        voters=voters, learners=learners, members=tuple(members), removed=tuple(sorted(config.removed))
+    )
+
+
+class Loop:
+    """An event loop whose time passes only on request, and that runs no tasks."""
+
+    now = 0.0
+
+    def time(self) -> float:
+        return self.now
+
+    def create_task(self, coroutine: Coroutine[object, object, object]) -> None:
+        coroutine.close()
+
+
+@contextmanager
+def running(earlier_rules: Mapping[str, object]) -> Iterator[Loop]:
+    """Provide a loop, and replace functions of `rules` by those of an earlier release."""
+    today = {name: getattr(rules, name) for name in earlier_rules}
+    vars(rules).update(earlier_rules)
+    asyncio._set_running_loop(loop := Loop())
+    try:
+        yield loop
+    finally:
+        asyncio._set_running_loop(None)
+        vars(rules).update(today)
+
+
+class _Tracker(HistoryTracker):
+    """Takes its landmarks from the model instead of a log, and reports nothing."""
+
+    in_memory: Mapping[int, Landmark]
+
+    def attach(self, raft: raft.Raft) -> None:
+        self._raft = raft
+
+    def current(self) -> History:
+        return self._history
+
+    def _committed(self, indexes: Iterator[int]) -> list[Landmark]:
+        return [self.in_memory[index] for index in indexes if index in self.in_memory]
+
+    def refuse(self, peer: int, theirs: History, relation: rules.HistoryRelation) -> None:
+        pass
+
+
+class _Admission(Admission):
+    async def _wait_until(self, done: object, seconds: float) -> bool:
+        return False  # the replies are later steps
+
+
+class Process:
+    """A running member, as far as handshakes are concerned. Use it within `running`.
+
+    Args:
+        history: with its landmarks.
+        in_memory: the committed entries that are not compacted, by index.
+    """
+
+    def __init__(
+        self, member: Member, history: History, in_memory: Mapping[int, Landmark], context: Context
+    ) -> None:
+        self._member = member
+        disk = member.disk
+        own, log, configuration = disk.member, disk.log, configuration_of(disk.config)
+        others = {url for each in configuration.members if each.id != own for url in each.peer_urls}
+        self.handshaker = Handshaker(
+            history.cluster_id,
+            own,
+            disk.config.removed.__contains__,
+            lambda urls: not others.isdisjoint(urls),
+        )
+        self.handshaker.process_of = lambda peer: context.twin
+        dialed = {context.has_dialed: PeerStatus(True, "", "", 0, 0)} if context.has_dialed else {}
+        transport = SimpleNamespace(
+            node_id=own,
+            handshaker=self.handshaker,
+            peer_status=lambda: dialed,
+            disconnect=_ignore,
+            ask_founders=lambda incarnation: setattr(self.handshaker, "incarnation", incarnation),
+        )
+        core = SimpleNamespace(
+            id=own,
+            term=disk.wal.term,
+            voted_for=disk.wal.vote,
+            leader_id=own if member.role is raft.Role.LEADER else raft.NOBODY,
+            configuration=configuration,
+            defer_election=_ignore,
+            log=SimpleNamespace(
+                last_index=len(log),
+                last_term=log[-1].term if log else 0,
+                term_at=lambda index: log[index - 1].term if 0 < index <= len(log) else None,
+            ),
+        )
+        chance = SimpleNamespace(getrandbits=lambda bits: disk.unconfirmed)
+        self._record = record = Incarnations(None, dict(disk.bound), chance)
+        for founder, incarnation in disk.bound:
+            if incarnation is not None:
+                record.bind(founder, incarnation)
+        if not disk.unconfirmed:
+            record.begin()
+        self._tracker = tracker = _Tracker(own, history)
+        tracker.in_memory = in_memory
+        self.admission = admission = _Admission(
+            record, transport, tracker, patience=0, bootstraps=context.young
+        )
+        self._lost: list[SuspectDataError] = []
+        with suppress(StopIteration):
+            admission.begin(
+                lambda: configuration,
+                position=lambda: (disk.wal.term, len(log)),
+                take_part=_ignore,
+                fail=self._lost.append,
+                has_leader=lambda: context.led,
+                raft=core,
+            ).send(None)
+        # What the process has learned in earlier steps.
+        admission.fork, admission._forked_by = "forked" if member.forked else "", member.forked
+        admission._missing -= member.confirmed_by
+        admission._marks._known.update(member.marks)
+        admission._has_asked = context.reached is not None
+        tracker.peers = dict.fromkeys(range(-(context.reached or 0), 0), history)
+
+    @property
+    def suspicion(self) -> SuspectData | None:
+        return self._lost[0].suspicion if self._lost else None
+
+    def has_met(self, peer: int) -> bool:
+        return peer in self._tracker.peers
+
+    def member(self) -> Member:
+        """Return the member with what it has learned, apart from a suspicion."""
+        member, content = self._member, self._record._content
+        disk = member.disk.but(history=replace(self._tracker.current(), landmarks=()))
+        if content is not None:
+            bound = (
+                (int(each, 16), int(value, 16) if value else None) for each, value in content.bound.items()
+            )
+            disk = disk.but(bound=tuple(bound))
+        if not disk.unconfirmed or self._lost:
+            return member.but(disk=disk)
+        if missing := self.admission._missing:
+            return member.but(disk=disk, confirmed_by=disk.config.voters - missing - {disk.member})
+        return member.but(disk=disk.but(unconfirmed=0), state=rules.State.SERVING, confirmed_by=frozenset())
+
+
+def _ignore(*arguments: object) -> None:
+    pass
