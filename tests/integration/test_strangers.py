@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -13,7 +14,8 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.raft.membership import REMOVED_MAX
-from oarlock.server.processes import MemberProcess
+from oarlock.server.processes import OARLOCK, MemberProcess
+from tests.integration import poisoned_member
 from tests.integration.accidents import (
     Cluster,
     Replicas,
@@ -312,8 +314,27 @@ async def test_a_stranger_with_the_id_of_a_member_does_not_cut_its_connection(
     losses = first.log_file.read_text().count("connection lost")
     twin.start()
     await logs(twin, f"{second.peer_url} rejected the connection")
-    await cluster.serves(keys | await cluster.write(first, "later"))
+    later = await cluster.write(first, "later")
+    await cluster.serves(keys | later)
     assert first.log_file.read_text().count("connection lost") == losses
+    if stranger == "copy":
+        await logs(twin, "run `oarlock member recover --force --peer-urls URL` on it")
+        await recover(twin, "--peer-urls", twin.peer_url)
+        set_flags(twin, initial_cluster=listing(twin))
+        twin.start()
+        await staging.serves(keys, [twin])
+        await cluster.serves(keys | later)
+
+
+@both_kinds
+async def test_a_clone_as_in_the_guide_never_contacts_production(make: Make, kind) -> None:
+    cluster, keys = await started(make(kind, 2))
+    backup, staging = await back_up(cluster, cluster.members[0]), make(kind, 2)
+    await asyncio.gather(*(staging.restore(member, backup) for member in staging.members))
+    staging.start()
+    await staging.serves(keys | await staging.write(staging.members[0], "staging"))
+    await cluster.serves(keys)
+    assert not any("rejected" in each.log_file.read_text() for each in (*cluster.members, *staging.members))
 
 
 async def test_a_clone_dials_only_the_addresses_that_it_was_given(make: Make) -> None:
@@ -434,3 +455,39 @@ async def test_a_member_with_the_log_of_another_cluster_is_replaced_as_it_advise
     await logs(victim, "To replace this member instead, stop it, run `oarlock member replace")
     await replace(victim)
     await cluster.serves(keys)
+
+
+async def test_a_sole_member_that_was_claimed_by_mistake_gets_its_keys_back_as_it_advises(make: Make) -> None:
+    older, older_keys = await started(make(Servers, 1))
+    cluster, _ = await started(make(Servers, 1))
+    (sole,), (other,) = cluster.members, older.members
+    keys = await cluster.write(sole, "own") | await cluster.read(sole)
+    sole.kill()
+    refusal = await oarlock("member", "replace", "--data-dir", data_of(sole), check=False)
+    assert "another data directory, without these writes" in refusal.stderr
+    sole.command.append("--auto-replace=false")
+    sole.start()
+    claimed = older.new_member()
+    claimed.peer_url = sole.peer_url
+    await persist(partial(older.add, other, claimed))
+    await logs(sole, "If it is meant to be a cluster of its own, stop it and run `oarlock member recover`")
+    sole.kill()
+    await oarlock("member", "recover", "--data-dir", data_of(sole))
+    sole.start()
+    await shows(sole, lambda status: status["conflicts"])
+    await cluster.serves(keys)
+    assert await older.read(other) == older_keys
+
+
+async def test_a_member_that_has_halted_alone_is_replaced_as_it_advises(make: Make) -> None:
+    cluster = make()
+    first, _, victim = cluster.members
+    correct = victim.command
+    victim.command = [sys.executable, poisoned_member.__file__, *correct[len(OARLOCK) :]]
+    _, keys = await started(cluster)
+    await cluster.lead(first)
+    await persist(partial(cluster.put, first, poisoned_member.POISON))
+    await logs(victim, "If its peers have applied the entry, see `oarlock member replace --help`")
+    victim.command = correct
+    await replace(victim)
+    await cluster.serves(keys | {poisoned_member.POISON})
