@@ -317,8 +317,9 @@ MACHINE = (
         "outcome_forgotten_too_soon",
         "6.3: an outcome is kept until the client confirms it",
         _Session.forget_below,
-        "if serial < lowest",
-        "if serial <= lowest + 1",
+        "outcomes, freed = self.outcomes, 0",
+        "outcomes, freed = self.outcomes, sum(\n"
+        "self.outcomes.pop(each).size for each in (lowest, lowest + 1) if each in self.outcomes)",
     ),
     Mutation(
         "sessions_expire_by_the_local_clock",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
@@ -92,7 +92,7 @@ def lend(battery: Holder, place: Any, item: T, copy: T) -> T:
     if item is copy or type(copy) in ATOMS or not isinstance(item, type(copy)):
         return copy
     loans = current_loans.get()
-    return copy if loans is None or loans.direct else cast(T, loans.lend(battery, place, item, copy))
+    return copy if loans is None or loans.direct else loans.lend(battery, place, item, copy)
 
 
 def note_read(battery: Holder, place: Any, item: object) -> None:

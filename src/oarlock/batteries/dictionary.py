@@ -181,7 +181,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         """Return a key's value for modification, copying it first if a snapshot shares it."""
         if type(value := self._items[key]) in ATOMS:
             return value
-        if self._is_shared(value) and key not in self._copied:
+        if any(self._readers) and key not in self._copied:
             self._preserve(key)
             self._items[key] = value = deepcopy(value)
             self._copied[key] = None

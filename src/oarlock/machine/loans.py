@@ -11,10 +11,13 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from copy import deepcopy
 from functools import wraps
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from oarlock.machine.details import completed
 from oarlock.machine.pydantic_models import encode_value
+from oarlock.machine.round_trip import ATOMS
+
+T = TypeVar("T")
 
 
 class Holder(Protocol):
@@ -40,22 +43,21 @@ class Loans:
         self.enabled = enabled
         self.direct = False
 
-    def lend(self, holder: Holder, place: Any, item: Any, copy: Any) -> Any:
+    def lend(self, holder: Holder, place: Any, item: T, copy: T) -> T:
         """Return the object that a battery has to store, given an item and its decoded copy."""
         self.stored.append((holder, place, item, copy, _encoded(item)))
         return item if self.enabled() else copy
 
     def settle(self) -> str:
         """Give the batteries their copies. Return how the outcome differs from plain Python's, or ""."""
-        loans, problem = self.stored[::-1], ""
+        problem, enabled = "", self.enabled()
         held: set[int] = set()
-        self.stored.clear()
-        for holder, place, item, copy, encoded in loans:
-            unchanged = encoded == _encoded(item)
-            if not self.enabled():
-                if not unchanged and holder.__oarlock_swap__(place, copy, copy):
+        while self.stored:
+            holder, place, item, copy, encoded = self.stored.pop()
+            if not enabled:
+                if encoded != _encoded(item) and holder.__oarlock_swap__(place, copy, copy):
                     problem = _COPIED.format(type(item).__name__)
-            elif holder.__oarlock_swap__(place, item, _copy(item, copy, unchanged)):
+            elif holder.__oarlock_swap__(place, item, _copy(item, copy, encoded)):
                 if id(item) in held and type(item).__hash__ is None:
                     problem = _SHARED.format(type(item).__name__)
                 held.add(id(item))
@@ -81,8 +83,17 @@ _SHARED = (
 current_loans: ContextVar[Loans | None] = ContextVar("oarlock_loans", default=None)
 
 
-def _copy(item: Any, decoded: Any, unchanged: bool) -> Any:
-    if unchanged and not hasattr(item, "__post_init__"):
+def _copy(item: Any, decoded: Any, encoded: bytes | None) -> Any:
+    """Return a copy of an item, given its encoding and decoded copy from the time when it was stored."""
+    own = getattr(item, "__dict__", None) if hasattr(item, "__dataclass_fields__") else None
+    if (
+        own
+        and type(item) is type(decoded)
+        and ATOMS.issuperset(map(type, own.values()))
+        and own == vars(decoded)
+    ):
+        return decoded  # the most common case
+    if encoded == _encoded(item) and not hasattr(item, "__post_init__"):
         return completed(decoded, item)
     try:
         return deepcopy(item)

@@ -213,15 +213,16 @@ class _Session:
         """The last millisecond before the session expires, unless it is used again."""
         return self.used + self.timeout
 
-    def forget_below(self, lowest: int) -> None:
-        if lowest > self.lowest:
-            self.lowest = lowest
-            for serial in [serial for serial in self.outcomes if serial < lowest]:
-                self.size -= self.outcomes.pop(serial).size
-
-    def remember(self, serial: int, outcome: Outcome) -> None:
-        self.outcomes[serial] = outcome
-        self.size += outcome.size
+    def forget_below(self, lowest: int) -> int:
+        """Forget the outcomes below a higher `lowest`, and return their size."""
+        outcomes, freed = self.outcomes, 0
+        is_near = lowest - self.lowest <= len(outcomes)
+        for serial in range(self.lowest, lowest) if is_near else [each for each in outcomes if each < lowest]:
+            if (outcome := outcomes.pop(serial, None)) is not None:
+                freed += outcome.size
+        self.lowest = lowest
+        self.size -= freed
+        return freed
 
 
 class Sessions:
@@ -313,9 +314,8 @@ class Sessions:
             raise UsageError(
                 f"session {id_}: command {serial} reports {lowest} as the lowest pending serial number"
             )
-        self.size -= session.size
-        session.forget_below(lowest)
-        self.size += session.size
+        if lowest > session.lowest:
+            self.size -= session.forget_below(lowest)
         known = session.outcomes.get(serial)
         if known is not None:
             return known
@@ -346,8 +346,9 @@ class Sessions:
         self._remember(session, serial, outcome)
 
     def _remember(self, session: _Session, serial: int, outcome: Outcome) -> None:
-        session.remember(serial, outcome)
-        self.size += outcome.size
+        session.outcomes[serial], size = outcome, outcome.size
+        session.size += size
+        self.size += size
 
     def _find(self, id_: int) -> _Session:
         session = self._sessions.get(id_)
