@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -24,7 +24,7 @@ from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import connect
 from tests.deployments.processes import Deployment, Refusal
-from tests.deployments.test_changes import refuses, run
+from tests.deployments.test_changes import refuses, rejects, run
 from tests.deployments.test_tools import cli
 from tests.polling import PATIENCE
 
@@ -142,7 +142,7 @@ def test_a_new_attribute_that_commands_fill_during_the_rollout_is_the_same_on_al
             return False
 
         cluster.until("a", agree)
-        assert "new attribute guests" in cluster.log("a")
+        cluster.until("a", lambda status: status.machine.quarantined)
 
 
 def unwilling() -> WithGuests:
@@ -150,17 +150,34 @@ def unwilling() -> WithGuests:
     return WithGuests()
 
 
-def test_a_member_keeps_serving_if_the_one_with_the_older_attribute_goes_away(tmp_path: Path) -> None:
+def test_a_member_keeps_its_state_if_the_one_with_the_older_attribute_offers_none(tmp_path: Path) -> None:
     with Deployment(tmp_path, kill=False) as cluster:
         cluster.start("abc", Visits)
         for name, make in (("c", unwilling), ("a", WithGuests)):
             cluster.submit(name, Visits.visit, f"before {name}")
             cluster.deploy(name, make)
         cluster.until("a", lambda status: "fetching the state of c" in status.machine.halted)
-        cluster.stop("c", kill=True)
-        cluster.until("b", lambda status: status.leader and not cluster.call("a", "status").machine.halted)
+        cluster.until("a", lambda status: not status.machine.halted)
         cluster.submit("b", Visits.visit, "late")
         assert cluster.call("a", "query", Visits.read) == (3, ["late"])
+
+
+def test_a_member_that_does_not_know_the_age_of_its_new_attribute_is_not_followed(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        cluster.start("abc", Visits)
+        for step in ("early", "c", "c"):
+            cluster.submit("c", Visits.visit, step)
+            if step == "early":
+                cluster.deploy("c", WithGuests)
+        cluster.stop("c")
+        cluster.deploy("a", WithGuests)
+        cluster.submit("a", Visits.visit, "a")
+        cluster.call("a", "snapshot")
+        cluster.deploy("a", WithGuests)
+        cluster.start("c", WithGuests)
+        cluster.until("c", lambda status: status.difference)
+        assert cluster.call("c", "query", Visits.read) == (4, ["c", "c", "a"])
+        assert "in guests" in cluster.log("c")
 
 
 def test_a_small_state_gets_a_snapshot_when_writes_pause(tmp_path: Path) -> None:
@@ -335,3 +352,124 @@ def test_a_class_whose_snapshots_fail_can_be_changed_and_a_missing_annotation_is
         cluster.submit("a", Unstorable.add, 0.5)
         cluster.deploy("a", Doubling)
         assert cluster.submit("a", Doubling.add, 1) == 1.5
+
+
+class Book(pydantic.BaseModel):
+    title: str = ""
+    copies: int = pydantic.Field(1, le=10)
+
+
+class Bestseller(pydantic.BaseModel):
+    title: str = ""
+    copies: int = pydantic.Field(1, le=100)
+
+
+class Lowercase(Book):
+    @pydantic.field_validator("title")
+    @classmethod
+    def lower(cls, title: str) -> str:
+        return title.lower()
+
+
+def test_a_call_that_only_the_canary_s_validation_accepts_is_not_logged(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=True) as cluster:
+        cluster.start("ab", Dict[int, Book])
+        cluster.start("c", Dict[int, Bestseller])
+        cluster.submit("c", Dict.set, 1, Bestseller(copies=5))
+        rejects(cluster, "c", "a, b .* for Book", Dict.set, 2, Bestseller(copies=50))
+        cluster.deploy("ab", Dict[int, Bestseller])
+        cluster.until("c", lambda _: not_rejected(cluster, "c", Dict.set, 2, Bestseller(copies=50)))
+        assert cluster.ask_all(Dict.keys) == [[1, 2]] * 3
+
+
+def not_rejected(cluster: Deployment, name: str, *call: Any) -> bool:
+    with suppress(Refusal):
+        cluster.submit(name, *call)
+        return True
+    return False
+
+
+def test_a_validator_that_would_change_a_stored_value_does_not_start(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        start_alone(cluster, Dict[int, Book])
+        cluster.submit("a", Dict.set, 1, Book(title="Emma"))
+        refuses(cluster, "a", Dict[int, Lowercase], "change the stored value of title")
+        cluster.deploy("a", Dict[int, Book])
+        assert cluster.call("a", "query", Dict.get, 1).title == "Emma"
+        cluster.submit("a", Dict.set, 1, Book(title="emma"))
+        cluster.deploy("a", Dict[int, Lowercase])
+
+
+class Fractions(Visits):
+    total: float = 0.0
+
+
+def test_a_canary_whose_snapshot_the_old_code_cannot_read_is_rolled_back(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        cluster.start("abc", Visits)
+        cluster.deploy("c", Fractions)
+        cluster.submit("c", Visits.visit, "ann")
+        cluster.call("c", "snapshot")
+        cluster.deploy("c", Visits)
+        assert cluster.ask_all(Visits.read) == [(1, [])] * 3
+
+
+IDS = itertools.count(1)
+
+
+@dataclass(eq=False)
+class Place:
+    name: str
+
+
+SHELF = Place("shelf")
+
+
+@dataclass
+class Loan:
+    id: int = field(default_factory=lambda: next(IDS))
+
+
+class GlobalIds(oarlock.StateMachine):
+    latest: Loan | None = None
+
+    @oarlock.command
+    def lend(self) -> int:
+        self.latest = Loan()
+        return self.latest.id
+
+
+class ClassIds(oarlock.StateMachine):
+    last: ClassVar[int] = 0
+    latest: int = 0
+
+    @oarlock.command
+    def lend(self) -> int:
+        ClassIds.last += 1
+        return ClassIds.last
+
+
+class Constants(oarlock.StateMachine):
+    places: list[Place]
+
+    def __init__(self) -> None:
+        self.places = []
+
+    @oarlock.command
+    def lend(self) -> int:
+        self.places.append(SHELF)
+        return self.places.count(SHELF)
+
+
+@pytest.mark.parametrize(("make", "name"), [(GlobalIds, "IDS"), (ClassIds, "last"), (Constants, "SHELF")])
+def test_state_outside_the_object_is_named_and_survives_a_restart(
+    tmp_path: Path, make: Any, name: str
+) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        start_alone(cluster, make)
+        assert cluster.submit("a", make.lend) == 1
+        cluster.until("a", lambda status: name in str(status.machine.warnings))
+        with pytest.raises(Refusal, match=name):
+            cluster.call("a", "backup", tmp_path / "backup")
+        cluster.deploy("a", make)
+        assert cluster.submit("a", make.lend) == 2

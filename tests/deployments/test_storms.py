@@ -116,6 +116,32 @@ class Shop(Parts):
         self.orders.put(item)
 
 
+class Indexed(oarlock.StateMachine, caches=["seen"]):
+    names: list[int]
+
+    def __init__(self) -> None:
+        self.names, self.seen = [], set()
+
+    @oarlock.command
+    def add(self, name: bool) -> None:
+        if name not in self.seen:
+            self.seen.add(name)
+            self.names.append(int(name))
+
+
+class Rebuilding(Indexed):
+    @oarlock.command
+    def add(self, name: bool) -> None:
+        self.seen = self.seen or set(self.names)
+        super().add(name)
+
+
+def test_a_cache_that_commands_depend_on_is_found() -> None:
+    with pytest.raises(StormFailed, match="names"):
+        storm(Indexed, seeds=3, seconds=2.0)
+    storm(Rebuilding, seeds=1, seconds=2.0)
+
+
 def test_a_command_that_raises_after_a_change_is_found() -> None:
     options: dict[str, Any] = {
         "seeds": [1],

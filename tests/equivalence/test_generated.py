@@ -220,7 +220,8 @@ class Run:
                 self.swap(0)
             await self.compare_after_deployment()
         if not self.doubtful:
-            alarms = [each for each in _said.get() if "restore" in each]
+            # A start that is refused also logs why, and `deploy` has judged it.
+            alarms = [each for each in _said.get() if "restore" in each and "stopped applying" not in each]
             assert not alarms, f"a false alarm: {alarms[0]}"
 
     async def compare_after_deployment(self) -> None:

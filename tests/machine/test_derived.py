@@ -104,7 +104,18 @@ def test_a_class_whose_annotations_miss_its_state_keeps_its_log() -> None:
     class InTheClass(StateMachine):
         items: list[int] = []  # noqa: RUF012
 
-    for make, reason in ((Partly, "count is neither annotated"), (InTheClass, "items belongs to the class")):
+    class Aliasing(StateMachine, caches=["append"]):
+        rows: dict[str, list[int]]
+
+        def __init__(self) -> None:
+            self.rows = {"main": []}
+            self.append = self.rows["main"].append
+
+    for make, reason in (
+        (Partly, "count is neither annotated"),
+        (InTheClass, "items belongs to the class"),
+        (Aliasing, "the cache append refers to a part of the state"),
+    ):
         adapter = MachineAdapter(make())
         assert not adapter.can_snapshot
         assert reason in adapter.backend.no_snapshots
@@ -151,29 +162,15 @@ def test_an_attribute_that_a_query_changes_is_named_and_not_compared() -> None:
     assert "a query changes the attribute memo" in str(adapter.backend.surprises)
 
 
-def test_a_member_keeps_its_own_settings() -> None:
+def test_a_setting_that_a_snapshot_overrides_is_named_and_the_advice_works() -> None:
+    class Declared(Till, caches=["currency"]):
+        pass
+
     copied(enabled(Till()), adapter := enabled(till := Till("NOK")))
-    assert (till.currency, adapter.backend.surprises) == ("NOK", {})
-
-
-def test_what_a_command_may_have_written_is_no_setting() -> None:
-    class Assigned(Till):
-        @command
-        def change(self, currency: str) -> None:
-            self.currency = currency
-
-    class ByName(Till):
-        @command
-        def change(self, name: str, value: str) -> None:
-            setattr(self, name, value)
-
-    for make in (Assigned, ByName):
-        copied(enabled(make()), enabled(till := make("NOK")))
-        assert till.currency == "EUR"
-    source = enabled(Till())
-    source.machine.currency = "SEK"  # as a function outside the class could
-    copied(source, enabled(till := Till("NOK")))
-    assert till.currency == "SEK"
+    assert till.currency == "EUR"  # the state may depend on it, as on a salt
+    assert "currency has a new initial value" in str(adapter.backend.surprises)
+    copied(adapter, enabled(till := Declared("NOK")))
+    assert till.currency == "NOK"
 
 
 def test_a_mutable_setting_that_a_snapshot_overrides_is_named_and_the_advice_works() -> None:

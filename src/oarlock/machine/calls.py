@@ -75,6 +75,7 @@ class MethodSignature:
         result_shape: A hash of the result's type, which is included in the checksum of each result.
         converts_result: Whether a result must be normalized before it is checksummed (see `comparable`).
         defaults: The default values of the fields in the arguments.
+        validates: See `Schema.validates`, for the arguments.
         parameter_types, result_types: See `oarlock.machine.compatibility`.
         shape: A checksum of `parameter_types`; never 0.
         is_built_in: Whether the method is one of a battery that is not subclassed.
@@ -112,7 +113,7 @@ class MethodSignature:
         self.result_shape, self.converts_result = shape_bits(schema.shape), schema.converts
         self.result_types, self._result_has_details = schema.types, schema.has_details
         self._schema = given = Schema(tuple[*(hints.get(name, Any) for name in self._names)])  # type: ignore[misc]
-        self.defaults, self.classes = given.defaults, given.classes
+        self.defaults, self.classes, self.validates = given.defaults, given.classes, given.validates
         needed = [each.name for each in parameters if each.default is each.empty]
         head = Node(
             "array",
@@ -192,9 +193,10 @@ class MethodSignature:
 
     def omitted_field(self, raw: Sequence[msgspec.Raw]) -> str:
         """Describe a field with a default that an object in the arguments lacks, or return ""."""
+        terse = [each.__name__ for each in self.classes if _omits_defaults(each)]
         strict = [
             replace(node, required=[name for name, sums in zip(node.names, node.values, strict=True) if sums])
-            if place and node.kind in ("record", "array")
+            if place and node.kind in ("record", "array") and node.label not in terse
             else node
             for place, node in enumerate(self.parameter_types)
         ]
@@ -366,6 +368,10 @@ class MethodSignature:
 
     def _wrong_result(self, error: Exception) -> UsageError:
         return UsageError(f"{self._qualname} ran, but its result cannot be returned: {_reason(error)}")
+
+
+def _omits_defaults(cls: type) -> bool:
+    return issubclass(cls, msgspec.Struct) and cls.__struct_config__.omit_defaults
 
 
 def split_result(encoded: bytes) -> tuple[bytes, Details | None]:

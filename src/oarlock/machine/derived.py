@@ -2,30 +2,24 @@
 
 from __future__ import annotations
 
-import dis
 import inspect
 import types
 import typing
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import count
 from typing import Any
 
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.generics import hints_of
-from oarlock.machine.graph import LEAF, OBJECT, attributes, caches_of, layout
+from oarlock.machine.graph import attributes, caches_of, holds
 from oarlock.machine.round_trip import ATOMS
 
 _CONTAINERS = (defaultdict, OrderedDict, Counter, deque)
-_BY_NAME = frozenset(["__dict__", "__setattr__", "setattr", "vars"])
-"""The names with which a method could assign any attribute."""
 
 
 class DerivedPair:
     """Stores the attributes of an instance by name. An attribute that a snapshot lacks has its initial value.
-
-    A *setting* is an immutable value that only the constructor assigns. No command has written it, so it is
-    left out, and a member that restarts with another value uses that one, as it would after a replay.
 
     Args:
         initial: Returns a new copy of the state machine in its initial state.
@@ -54,6 +48,9 @@ class DerivedPair:
                 raise TypeError(
                     f"the attribute {name} is neither annotated in its body nor one of its caches"
                 )
+        for name in sorted(caches_of(cls) & vars(machine).keys()):
+            if holds(own, getattr(vars(machine)[name], "__self__", vars(machine)[name])):
+                raise TypeError(f"the cache {name} refers to a part of the state, which a snapshot replaces")
         for name in dir(cls):
             shared = (
                 name not in own and name[:2] != "__" and not name.isupper() and name not in caches_of(cls)
@@ -61,21 +58,11 @@ class DerivedPair:
             if shared and type(inspect.getattr_static(cls, name, None)).__hash__ is None:
                 raise TypeError(f"the value of {name} belongs to the class: assign it in __init__")
         self._names = list(hints)
-        assigned = _assigned_by_methods(cls)
-        self._settings = {
-            name: value
-            for name, value in own.items()
-            if name not in assigned and _BY_NAME.isdisjoint(assigned) and _is_immutable(value)
-        }
         self.type = typing.cast(Any, typing.TypedDict)(cls.__name__, hints, total=False)
 
     def snapshot(self, machine: Any) -> dict[str, Any]:
         own = attributes(machine)
-        return {
-            name: _stored(own[name])
-            for name in self._names
-            if name in own and not (name in self._settings and _is_same(own[name], self._settings[name]))
-        }
+        return {name: _stored(own[name]) for name in self._names if name in own}
 
     def fill(self, twin: Any) -> Any:
         """Give a copy its class's defaults as attributes, so that checksums cover them."""
@@ -101,35 +88,6 @@ class DerivedPair:
 
 def _is_part(value: Any) -> bool:
     return isinstance(value, StateMachine) and hasattr(value, "snapshot") and hasattr(value, "restore")
-
-
-def _assigned_by_methods(cls: type) -> set[str]:
-    """Return the attributes that methods other than the constructor assign, and the `_BY_NAME` in use."""
-
-    def scan(code: Any) -> Iterator[str]:
-        yield from _BY_NAME.intersection(code.co_names)
-        yield from (each.argval for each in dis.get_instructions(code) if each.opname == "STORE_ATTR")
-        for each in filter(inspect.iscode, code.co_consts):
-            yield from scan(each)
-
-    functions = [
-        inspect.unwrap(getattr(each, "fset", None) or getattr(each, "__func__", each))
-        for base in cls.__mro__
-        for name, each in vars(base).items()
-        if name not in ("__init__", "__post_init__")
-    ]
-    return {name for each in filter(inspect.isfunction, functions) for name in scan(each.__code__)}
-
-
-def _is_immutable(value: Any) -> bool:
-    kind, mutable, _ = layout(type(value))
-    if kind is LEAF:
-        return type(value) not in (count, bytearray)
-    return not mutable and all(map(_is_immutable, attributes(value).values() if kind is OBJECT else value))
-
-
-def _is_same(value: Any, initial: Any) -> bool:
-    return value is initial or (type(value) is type(initial) and value == initial)
 
 
 def _storable(hint: Any) -> Any:

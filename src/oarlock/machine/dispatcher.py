@@ -43,7 +43,7 @@ from oarlock.machine.sessions import (
     Sessions,
     checksum_of,
 )
-from oarlock.machine.snapshot import DecodedSnapshot
+from oarlock.machine.snapshot_format import DecodedSnapshot
 from oarlock.machine.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
@@ -83,7 +83,7 @@ class MachineAdapter:
             call commands directly.
         last_run: The log index at which each command last ran.
         replaced_at: The index of the latest snapshot that replaced the state, or 0.
-        added: The names of the parts and fields that this snapshot lacked: see `DecodedSnapshot`.
+        added: The names of the parts and fields that this snapshot lacked, until all members agree on them.
         changed_at: The index of the latest change, by a command or by a snapshot.
         fingerprints: The checksums of the results of recent commands.
 
@@ -231,6 +231,7 @@ class MachineAdapter:
             state,
             self._declared.retired,
             names,
+            [name for name, each in specs.items() if each.validates and name in self.commands.by_name],
         )
 
     @cached_property

@@ -15,7 +15,7 @@ import operator
 import re
 import types
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from functools import cached_property, lru_cache
@@ -145,6 +145,18 @@ def attributes(value: Any) -> dict[str, Any]:
     return {} if read is None else read(value)
 
 
+def holds(value: Any, target: Any) -> bool:
+    """Whether a value contains a mutable object, at any depth."""
+    left, seen = [value] * (layout(type(target)).mutable or type(target) is count), dict[int, Any]()
+    while left:
+        if (value := left.pop()) is target:
+            return True
+        if (kind := layout(type(value)).kind) is not LEAF and id(value) not in seen:
+            seen[id(value)] = value
+            left += attributes(value).values() if kind is OBJECT else value.values() if kind is MAP else value
+    return False
+
+
 def token(leaf: Any) -> Any:
     """Return plain data that stands for a leaf, and is the same in every process."""
     cls = type(leaf)
@@ -193,11 +205,15 @@ _VALUE = "a value would change"
 class Comparison:
     """Compares objects with their copies. Shared objects are recognized across calls, until `forget`.
 
+    Args:
+        constants: Objects outside the state that are only equal to themselves, by name.
+
     Attributes:
         unset_differs: Whether a model and its copy disagree on which fields were set explicitly.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, constants: Mapping[str, Any] | None = None) -> None:
+        self._constants = {id(each): name for name, each in (constants or {}).items()}
         self.unset_differs = False
         self._copies: dict[int, Any] = {}
         self._originals: dict[int, Any] = {}
@@ -252,6 +268,9 @@ class Comparison:
             if not (cls in ATOMS and ours == theirs) and list(map(token, ours)) != list(map(token, theirs)):
                 self._found[Difference(path, _VALUE)] = None
             return
+        if kind is OBJECT and self._constants:
+            for name in filter(None, map(self._constants.get, map(id, ours))):
+                self._found[Difference(path, f"{name} would become a copy, unlike an enum member")] = None
         if mutable or kind is OBJECT:
             ours, theirs = self._unseen(path, mutable, ours, theirs)
         if read is not None and ours:

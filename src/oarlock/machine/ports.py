@@ -12,11 +12,15 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
-from oarlock.errors import OarlockError
+from oarlock.errors import IncompatibleCode, OarlockError
 
 
 class CaptureFailed(OarlockError):
     """The state could not be captured for a snapshot. The member keeps its log and retries later."""
+
+
+class UnreadableSnapshot(IncompatibleCode):
+    """Raised by `Machine.prepare` at a start to begin halted, because a peer's snapshot may be readable."""
 
 
 InThread = Callable[..., Awaitable[Any]]

@@ -20,6 +20,7 @@ Defaults = dict[str, list[int]]
 """Maps the name of each field or nested state machine to the checksums of its default values."""
 
 _RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
+_CONSTRAINTS = ("ge", "gt", "le", "lt", "multiple_of", "pattern", "min_length", "max_length", "tz")
 _VARYING = frozenset(
     [
         "__next__",
@@ -54,6 +55,7 @@ class Schema:
     Attributes:
         types: The description that is stored and announced.
         has_details: Whether values usually have details (`oarlock.machine.details`).
+        validates: Whether decoding runs the application's code, or checks constraints that `types` omits.
         shape: A checksum of the structure. Checksums of two values are comparable only if their schemas have
             the same `shape`.
         defaults: The default values of all fields.
@@ -67,7 +69,7 @@ class Schema:
     def __init__(self, annotation: Any) -> None:
         self.defaults: Defaults = {}
         self.optional: Defaults = {}
-        self.converts = self.has_decimals = self.has_details = False
+        self.converts = self.has_decimals = self.has_details = self.validates = False
         self.ordered = True
         self.types: Types = []
         self._records: dict[Any, int] = {}
@@ -100,9 +102,9 @@ class Schema:
         self.types.append(node := _node(info))
         self.converts |= isinstance(info, types.FloatType | types.DecimalType)
         self.has_decimals |= isinstance(info, types.DecimalType)
-        self.has_details |= (
-            isinstance(info, types.DateTimeType) or is_model(cls) or hasattr(cls, "__post_init__")
-        )
+        has_code = is_model(cls) or hasattr(cls, "__post_init__")
+        self.has_details |= has_code or isinstance(info, types.DateTimeType)
+        self.validates |= has_code or any(getattr(info, name, None) is not None for name in _CONSTRAINTS)
         if isinstance(info, types.AnyType | types.CustomType | types.SetType | types.FrozenSetType):
             self.ordered = False
         if isinstance(info, _RECORDS):

@@ -23,11 +23,19 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine import snapshot_verification
-from oarlock.machine.compatibility import SILENT, Types, checksum, may_be_silent, mismatches, names_in
+from oarlock.machine.compatibility import (
+    SILENT,
+    Types,
+    checksum,
+    may_be_silent,
+    mismatches,
+    names_in,
+    rewritten_field,
+)
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.derived import DerivedPair, OwnPair
 from oarlock.machine.details import Details, decode_details, details_of, with_details
-from oarlock.machine.extensions import Extensions, StoredExtensions
+from oarlock.machine.extensions import Extensions
 from oarlock.machine.generics import hints_of
 from oarlock.machine.graph import (
     LEAF,
@@ -50,7 +58,16 @@ from oarlock.machine.round_trip import (
     with_zones,
 )
 from oarlock.machine.schema import Defaults, Schema
-from oarlock.machine.sessions import SessionRecord, Sessions
+from oarlock.machine.sessions import Sessions
+from oarlock.machine.snapshot_format import (
+    ANY_VALUE,
+    FORMAT,
+    LEVEL_FORMATS,
+    VERSIONED_FORMAT,
+    DecodedSnapshot,
+    SnapshotContent,
+    check_header,
+)
 from oarlock.machine.state_capture import (
     CapturedPart,
     Drop,
@@ -62,14 +79,8 @@ from oarlock.machine.state_capture import (
 )
 from oarlock.machine.state_sums import BYTES, StateSums, columns_of
 from oarlock.machine.unordered_checksum import in_order, unordered
-from oarlock.machine.versions import NewerVersion, VersionDeclaration, at_version, declared_by
+from oarlock.machine.versions import VersionDeclaration, at_version, declared_by
 
-FORMAT = 1
-"""The format of `SnapshotContent` while the cluster is at version 1 of its state machine."""
-VERSIONED_FORMAT = 2
-"""The snapshot format for state machine versions 2 and later. Oarlock 0.1 rejects this format."""
-LEVEL_FORMATS = {1: 3, 2: 4}
-"""The snapshot format of each feature level, which releases without that level reject."""
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
 """Size limits of the batches in which a large collection is encoded.
 
@@ -83,45 +94,9 @@ _SHARED_MAX = 20_000
 """How many objects in batteries are remembered, to find those that several items share."""
 _OMISSIONS_MAX = 5
 OMISSION_ADVICE = (
-    "Annotate it with its type, or store it in `snapshot` and `restore`. If it is not state, list it in the "
-    'class statement, as in caches=["name"]'
+    "Annotate it with its type, or store it in `snapshot` and `restore`. If commands still work when it is "
+    'reset at any time, list it in the class statement, as in caches=["name"]'
 )
-_ANY_VALUE = -1
-"""In `SnapshotContent.defaults`: older code may drop the field whatever its value is."""
-
-
-class SnapshotContent(msgspec.Struct, array_like=True, frozen=True):
-    """The contents of a state machine snapshot: the state, the client sessions and the cluster clock."""
-
-    format: int
-    now: int
-    """The cluster clock in milliseconds."""
-    sessions: list[SessionRecord]
-    state: msgspec.Raw
-    version: int = 1
-    """The cluster's version of the state machine."""
-    defaults: Defaults = {}
-    """Checksums of the default values of fields and nested state machines.
-
-    Older code may drop an unknown field or nested state machine that still has its default value.
-    """
-    extensions: StoredExtensions | None = None
-    types: dict[str, Types] = {}
-    """See `ClassSchema.state`."""
-    details: dict[str, list[msgspec.Raw]] = {}
-    """From feature level 2: the `Details` of each part's state, or of batches of a battery's items."""
-
-
-class DecodedSnapshot(msgspec.Struct, frozen=True):
-    """A decoded snapshot: the state and the client sessions, ready to be installed."""
-
-    sessions: Sessions
-    state: Any
-    version: int = 1
-    defaults: Defaults = {}
-    extensions: StoredExtensions | None = None
-    added: frozenset[str] = frozenset()
-    """The names of the parts and fields that this code has, but the writer's did not."""
 
 
 class SnapshotMethods:
@@ -134,6 +109,7 @@ class SnapshotMethods:
 
     Attributes:
         key: Identifies the checksum of this state: see `StateSums`.
+        constants: See `Comparison`.
 
     Raises:
         UsageError: The methods have wrong parameters or annotations, or the initial state cannot be stored.
@@ -181,6 +157,7 @@ class SnapshotMethods:
                 self._pair.fill(snapshot_verification.clone(self._initial)), {}, _VALUES_MAX
             )
         self._needs_details = False
+        self.constants: dict[str, Any] = {}
         try:
             initial = self.snapshot()
             self._blank: bytes = self._blank_state()
@@ -270,7 +247,7 @@ class SnapshotMethods:
         tail: list[Any] = []
         if self._declared.version > 1 or level:
             defaults = self._defaults()
-            tail = [version, defaults | {name: [*defaults.get(name, ()), _ANY_VALUE] for name in provisional}]
+            tail = [version, defaults | {name: [*defaults.get(name, ()), ANY_VALUE] for name in provisional}]
         if level:
             head[0] = LEVEL_FORMATS[level]
             tail += [msgspec.Raw(extensions.encode()), self.types()]
@@ -349,7 +326,7 @@ class SnapshotMethods:
             inspection.details[self._path] = [msgspec.Raw(encode_value(details))]
             decoded = with_details(decoded, details)
         self._pair.restore(twin, decoded)
-        comparison = Comparison()
+        comparison = Comparison(self.constants)
         try:
             found = comparison.differences(self._machine, twin, self._path)
         except Exception as error:  # for example, another thread changes an attribute that is not state
@@ -531,8 +508,8 @@ class SnapshotMethods:
                 )
         except DECODE_ERRORS as error:
             raise IncompatibleCode(
-                f"the snapshot does not match {self._name}.restore: {error}. Run the code that wrote it, or "
-                "let the annotation of `restore` accept it"
+                f"the snapshot does not match {self._name}{'' if self.is_derived else '.restore'}: {error}. "
+                "Run the code that wrote it, or let the annotation accept it"
             ) from error
         sessions = Sessions.from_records(stored.now, stored.sessions)
         written = {name for *_, name in names_in(stored.types)} | stored.defaults.keys()
@@ -573,7 +550,7 @@ class SnapshotMethods:
         """Return a function that raises `IncompatibleCode` if dropping an unknown field would lose data."""
 
         def drop(name: str, value: Any) -> None:
-            harmless = not {checksum(value), _ANY_VALUE}.isdisjoint(defaults.get(name, ()))
+            harmless = not {checksum(value), ANY_VALUE}.isdisjoint(defaults.get(name, ()))
             if not (
                 harmless or (self.is_derived and name in self._declared.caches)
             ) and not self._declared.is_retired(name, version):
@@ -591,7 +568,13 @@ class SnapshotMethods:
             if content is not None:
                 self._check_meaning(encoded, content.types.get(self._path))
             state = self._decoder.decode(encoded)
-            if self._schema.has_fields and drop is not _ignore and not self._is_complete(state, encoded):
+            schema = self._schema
+            differs = (
+                (schema.has_fields or schema.validates)
+                and drop is not _ignore
+                and not self._is_complete(state, encoded)
+            )
+            if differs:
                 derived = cache(partial(self._derived_fields, encoded))
                 for name, value in self._schema.unknown_fields(encoded):
                     try:
@@ -601,10 +584,13 @@ class SnapshotMethods:
                             raise
             for details in map(decode_details, content.details.get(self._path, ()) if content else ()):
                 if not self._incremental:
-                    return with_details(state, details)
+                    state = with_details(state, details)
+                    continue
                 items = msgspec.structs.astuple(state)[-1]
                 for place, each in (details.inner or {}).items():
                     items[place] = with_details(items[place], each)
+            if differs and schema.validates and content is not None and content.format == LEVEL_FORMATS[2]:
+                self._check_values(encoded, state)
             return state
         stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
         for name in [name for name in stored if name not in self._parts]:
@@ -621,6 +607,15 @@ class SnapshotMethods:
             for each in mismatches(encoded, self._schema.types, written):
                 if each.problem in SILENT:
                     raise IncompatibleCode(f"this code cannot read the snapshot: {each.text}")
+
+    def _check_values(self, encoded: bytes | msgspec.Raw, state: Any) -> None:
+        """Raise `IncompatibleCode` if a validator or `__post_init__` has changed a stored value."""
+        if field := rewritten_field(encoded, self._with_zones(state)):
+            raise IncompatibleCode(
+                f"this code would change the stored value of {f'{self._path}.{field}'.strip('.'):.100} while "
+                "it reads the snapshot. Validators and `__post_init__` also run on stored values: first "
+                "convert those with a command or an upgrade, and then deploy this code"
+            )
 
     def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
         """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
@@ -651,18 +646,6 @@ class SnapshotMethods:
 
 def _ignore(name: str, value: Any) -> None:
     pass
-
-
-def check_header(stored: SnapshotContent, name: str, declared: VersionDeclaration) -> None:
-    """Raise `IncompatibleCode` if a snapshot is too new for this code or for this release of Oarlock."""
-    plain = FORMAT if stored.version == 1 else VERSIONED_FORMAT
-    if stored.format != (plain if stored.extensions is None else LEVEL_FORMATS.get(stored.extensions.level)):
-        raise IncompatibleCode(f"the snapshot has format {stored.format}, which needs a newer Oarlock")
-    if stored.version > declared.version:
-        raise NewerVersion(
-            f"the snapshot is of version {stored.version} of {name}, but this code has version "
-            f"{declared.version}. The cluster has switched and cannot be downgraded: run the newer code"
-        )
 
 
 def _frozen_header(state: FrozenState, size: int) -> bytes:

@@ -23,6 +23,7 @@ import msgspec
 
 from oarlock.errors import DataLost, StorageError, UsageError
 from oarlock.machine import InThread, Machine
+from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
 from oarlock.raft.types import NOBODY, CompactedPrefix, Recovered, SkippedEntries, StoredSnapshot
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
@@ -42,6 +43,8 @@ class InitialState(msgspec.Struct, frozen=True, gc=False):
     """Configuration entries up to `base` that are still on the disk."""
     bytes_before: int = 0
     """Size of the entries up to `base` that no snapshot covers."""
+    unreadable: UnreadableSnapshot | None = None
+    """Why the state machine has not got the snapshot. The member must then apply nothing."""
 
 
 async def recover(
@@ -78,7 +81,10 @@ async def recover(
     index = machine.applied_index
     if index < start.base.index or index == 0:
         index = stored.snapshot.index
-        await _install(snapshots, machine, index, in_thread)
+        try:
+            await _install(snapshots, machine, index, in_thread)
+        except UnreadableSnapshot as error:
+            start = msgspec.structs.replace(start, unreadable=error)
     return msgspec.structs.replace(start, applied_index=index)
 
 

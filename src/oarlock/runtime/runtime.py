@@ -170,6 +170,8 @@ class Runtime:
             )
             snapshots = None
         ready_loop = self._assemble(start, snapshots)
+        if start.unreadable is not None:
+            self.halt(start.unreadable)
         del start  # the core has its own copy of the log, and trims it
         log = self.raft.log
         text = f"started with its log up to entry {log.last_index}, of which {log.commit_index} are committed"

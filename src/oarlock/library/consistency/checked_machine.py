@@ -18,14 +18,15 @@ from oarlock.library.consistency.checksum_files import (
     RecordedChecksums,
     read_checksums,
 )
-from oarlock.library.consistency.code_identity import identify
+from oarlock.library.consistency.code_identity import OutsideState, identify
 from oarlock.library.consistency.replay_check import ReplayCheck
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED
-from oarlock.machine.ports import Steps, TakesLong, run_steps
+from oarlock.machine.ports import Steps, TakesLong, UnreadableSnapshot, run_steps
 from oarlock.machine.snapshot import OMISSION_ADVICE
 from oarlock.machine.state_sums import LOSSY, StateSums
+from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.datadir import DataDir, unusable
 
@@ -49,6 +50,7 @@ class CheckedMachine:
         halted: Returns why the state must not go into a snapshot, or None.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
+        outside: Watches the globals that commands use.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
         omissions: What a snapshot would not restore, as of the latest look at the state.
     """
@@ -63,6 +65,7 @@ class CheckedMachine:
         self._opened = False
         self._stops: dict[int, list[Callable[[], None]]] = {}
         self.code = identify(adapter)
+        self.outside = OutsideState(adapter)
         self.replay = ReplayCheck(adapter, RecordedChecksums())
         self.omissions: Sequence[str] = ()
         self._reported: set[str] = set()
@@ -115,7 +118,7 @@ class CheckedMachine:
             f"a snapshot does not restore {label}: {each}, {then}. {OMISSION_ADVICE}"
             for each in self.omissions
         )
-        return (*omitted, *self.adapter.backend.surprises.values())
+        return (*omitted, *filter(None, [self.outside.problem]), *self.adapter.backend.surprises.values())
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
@@ -170,7 +173,12 @@ class CheckedMachine:
             raise
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
-        return self.adapter.prepare(chunks)
+        try:
+            return self.adapter.prepare(chunks)
+        except NewerVersion:
+            raise
+        except IncompatibleCode as error:
+            raise UnreadableSnapshot(str(error)) from error
 
     def install(self, prepared: Any, applied_index: int) -> None:
         self.adapter.install(prepared, applied_index)

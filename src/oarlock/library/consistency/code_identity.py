@@ -5,8 +5,9 @@ from __future__ import annotations
 import dis
 import platform
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sized
 from contextlib import suppress
+from random import Random
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from zlib import crc32
@@ -15,6 +16,7 @@ import msgspec
 
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
+from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.compatibility import Types
 from oarlock.machine.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 
@@ -44,10 +46,8 @@ class Code(msgspec.Struct, frozen=True):
 
 def identify(adapter: MachineAdapter) -> Code:
     """Describe the code of a state machine that is still in its initial state."""
-    served = adapter.backend.machine
+    served, reach = adapter.backend.machine, _Reach(adapter)
     machines = [served, *adapter.parts]
-    given = [cls for each in adapter.commands.by_name.values() for cls in each.spec.classes]
-    reach = _Reach([*map(type, machines), *adapter.backend.classes(), *given])
     commands = {
         name: reach.checksum(each.method.__func__, each.method.__self__)  # type: ignore[attr-defined]
         for name, each in adapter.commands.by_name.items()
@@ -70,43 +70,117 @@ def identify(adapter: MachineAdapter) -> Code:
     return Code(python, total, named if has_file else total, adapter.code_version, commands, parameters)
 
 
+class OutsideState:
+    """Notices state in the globals and class attributes that commands use, such as a counter of IDs.
+
+    A replay of the whole log rebuilds such state, but a derived snapshot would lose it.
+
+    Attributes:
+        problem: Names such state, once `check` has seen it change.
+    """
+
+    def __init__(self, adapter: MachineAdapter) -> None:
+        self._adapter, self.problem, self._checked_at = adapter, "", 0
+        self._initial: dict[str, list[str]] = {}
+        if isinstance(backend := adapter.backend, ObjectBackend) and backend.is_derived:
+            self._reach = _Reach(adapter)
+            self._initial, backend.veto = self._describe(), self.check
+            backend.methods.constants = {
+                name: value
+                for name, value in self._values()
+                if layout(type(value)).kind is OBJECT and type(value).__eq__ is object.__eq__  # type: ignore[comparison-overlap]
+            }
+
+    def check(self) -> str:
+        """Look for changes, and return `problem`."""
+        if self.problem or not self._initial or self._checked_at == self._adapter.changed_at:
+            return self.problem
+        now, self._checked_at = self._describe(), self._adapter.changed_at
+        if name := next((name for name in self._initial if now.get(name) != self._initial[name]), ""):
+            self.problem = (
+                f"commands use {name}, which changes although it is not an attribute of the "
+                f"{self._adapter.commands.label}, so no snapshot is written: make it an annotated attribute, "
+                f'or declare caches=["{name}"] if it is not state'
+            )
+        return self.problem
+
+    def _values(self) -> Iterator[tuple[str, Any]]:
+        adapter, reach = self._adapter, self._reach
+        roots = [("", each.method) for each in adapter.commands.by_name.values()]
+        roots += [("", method) for _, method in adapter.commands.upgrades]
+        for name, value in reach.walk([*roots, *reach.factories()], None, set()):
+            is_data = layout(cls := type(value)).kind is not OBJECT or reach.is_own(cls.__module__)
+            if name not in ("DEFAULTS", *adapter.commands.declared.caches) and (is_data or cls is Random):
+                yield name, value
+
+    def _describe(self) -> dict[str, list[str]]:
+        found: dict[str, list[str]] = {}
+        for name, value in self._values():
+            try:
+                (walk := Checksums(_CONSTANT_VALUES_MAX)).add([value])
+                text = str(sorted(walk.by_column().items()))
+            except Exception:  # too large, or another thread is changing it
+                text = str(len(value) if isinstance(value, Sized) else "")
+            found[name] = sorted({*found.get(name, ()), text})
+        return found
+
+
 class _Reach:
     """Follows the names in a function to everything of the program's own that they may refer to."""
 
-    def __init__(self, classes: list[type]) -> None:
+    def __init__(self, adapter: MachineAdapter) -> None:
+        given = [cls for each in adapter.commands.by_name.values() for cls in each.spec.classes]
+        machines = [adapter.backend.machine, *adapter.parts]
+        classes = [*map(type, machines), *adapter.backend.classes(), *given]
         self._packages = {_package(each.__module__) for each in classes}
-        self._classes = [each for each in dict.fromkeys(classes) if self._is_own(each.__module__)]
+        self._classes = [each for each in dict.fromkeys(classes) if self.is_own(each.__module__)]
         self._read: dict[CodeType, tuple[str, list[str]]] = {}
 
-    def _is_own(self, module: str) -> bool:
+    def is_own(self, module: str) -> bool:
         installed = "site-packages" in (getattr(sys.modules.get(module), "__file__", None) or "")
         return _package(module) not in _FOREIGN and (not installed or _package(module) in self._packages)
 
     def checksum(self, function: Any, machine: object) -> int:
-        texts, names, seen = set[str](), {"__post_init__", "model_post_init"}, dict[int, Any]()
+        texts = set[str]()
+        for name, value in self.walk([("", function)], machine, texts):
+            with suppress(Exception):
+                texts.add(_constant(name, value))
+        return crc32(ascii(sorted(texts - {""})).encode())
+
+    def factories(self) -> Iterator[tuple[str, Any]]:
+        """Yield the default factories of the classes' fields, or the objects that they are bound to."""
+        for cls in self._classes:
+            fields = getattr(cls, "__dataclass_fields__", None) or getattr(cls, "__pydantic_fields__", {})
+            for name, each in fields.items():
+                if callable(factory := each.default_factory):
+                    yield name, getattr(factory, "__self__", None) or factory
+
+    def walk(
+        self, left: list[tuple[str, Any]], machine: object, texts: set[str]
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the data that some functions may use, by name. Add descriptions of the code to `texts`."""
+        names, seen = {"__post_init__", "model_post_init"}, dict[int, Any]()
         scopes: list[Any] = [vars(base) for each in self._classes for base in self._bases(each)]
         scopes.append({name: each for name, each in attributes(machine).items() if _is_leaf(each)})
-        left, looked_up = [("", function)], set[tuple[int, str]]()
+        looked_up = set[tuple[int, str]]()
         while left:
             name, value = left.pop()
             value = _unwrapped(value)
             if not issubclass(type(value), FunctionType | type | ModuleType):  # `isinstance` wakes proxies
-                with suppress(Exception):
-                    texts.add(_constant(name, value))
+                yield name, value
             elif seen.setdefault(id(value), marker := [value]) is marker:
                 left += self._follow(value, texts, names, scopes)
             if not left:
                 new = {(place, each) for place, scope in enumerate(scopes) for each in names if each in scope}
                 left = [(each, scopes[place][each]) for place, each in new - looked_up]
                 looked_up = new
-        return crc32(ascii(sorted(texts - {""})).encode())
 
     def _bases(self, cls: type) -> list[type]:
-        return [base for base in cls.__mro__ if self._is_own(base.__module__)]
+        return [base for base in cls.__mro__ if self.is_own(base.__module__)]
 
     def _follow(self, value: Any, texts: set[str], names: set[str], scopes: list[Any]) -> Iterator[Any]:
         module = str(value.__name__ if isinstance(value, ModuleType) else value.__module__)
-        if not self._is_own(module):
+        if not self.is_own(module):
             if _package(module) not in _FOREIGN:
                 texts.add(str(getattr(sys.modules.get(_package(module)), "__dict__", {}).get("__version__")))
         elif isinstance(value, ModuleType):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from oarlock.errors import RequestTimeout, WrongVersion
+from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
@@ -35,6 +36,7 @@ class CodeReport(msgspec.Struct, frozen=True, tag="code"):
     halted: bool
     schema: ClassSchema | None = None
     """Only in reply to a member that does not know it."""
+    sources: int = 0
 
 
 class PeerCode:
@@ -46,7 +48,8 @@ class PeerCode:
 
     Attributes:
         known: Whether the classes of a majority are known, and the other members have had time to answer.
-        uniform: Whether, in addition, all have the same commands, so that `check` need not be called.
+        uniform: Whether, in addition, all accept the same calls, so that `check` need not be called.
+        unsure: For each command whose validation may differ, the members that `probe` has to ask.
     """
 
     def __init__(
@@ -60,6 +63,8 @@ class PeerCode:
         self._reports: dict[NodeId, CodeReport] = {}
         self._schemas: dict[NodeId, ClassSchema] = {}
         self._differing: set[str] = set()
+        self.unsure: dict[str, list[NodeId]] = {}
+        self._probes = CallProbes(runtime, machine)
         self._ticks_with_quorum = 0
         self.known = self.uniform = False
         subscribe(runtime, CodeReport, self._receive)
@@ -82,7 +87,9 @@ class PeerCode:
     def _announce(self, to: NodeId, schema: ClassSchema | None = None) -> None:
         knows = self._reports[to].checksum if to in self._reports else 0
         code, halted = self._code, self._runtime.halted is not None
-        report = CodeReport(self._machine.schema_checksum, knows, code.whole, code.python, halted, schema)
+        report = CodeReport(
+            self._machine.schema_checksum, knows, code.whole, code.python, halted, schema, code.sources
+        )
         send(self._runtime, report, [to])
 
     def _receive(self, sender: NodeId, report: CodeReport) -> None:
@@ -90,6 +97,8 @@ class PeerCode:
         schema = machine.schema if report.checksum == machine.schema_checksum else report.schema
         if before is not None and before.checksum == report.checksum:
             self._reports[sender] = report
+            if before.sources != report.sources:
+                self._update()
         elif schema is not None:
             self._reports[sender], self._schemas[sender] = report, schema
             self._update()
@@ -110,10 +119,15 @@ class PeerCode:
             for each in others
             if each.parameters.get(name) != types
         }
+        self.unsure = {}
+        for member, report in self._reports.items():
+            if report.sources != self._code.sources:
+                for name in dict.fromkeys([*own.validated, *self._schemas[member].validated]):
+                    self.unsure.setdefault(name, []).append(member)
         silent = [each for each in runtime.others if each not in self._schemas]
         patience = _ANNOUNCE_TICKS if any(map(runtime.is_connected, silent)) else 2 * bool(silent)
         self.known |= self._is_quorum(self._schemas) and self._ticks_with_quorum >= patience
-        self.uniform = self.known and not self._differing
+        self.uniform = self.known and not (self._differing or self.unsure)
         names = {
             member: {*each.names} for member, each in self._schemas.items() if each is not own and each.state
         }
@@ -148,7 +162,24 @@ class PeerCode:
             for member, schema in self._schemas.items()
             if (text := self._objection(call, schema))
         }
-        enough = self._is_quorum(self._schemas.keys() - objections.keys())
+        self._judge(call, objections)
+
+    async def probe(self, call: Call, data: bytes, timeout: float) -> None:
+        """Like `check`, for a command in `unsure`. Raises `RequestTimeout` if no majority responds."""
+        members = self.unsure[call.name]
+
+        def suffice(answers: Mapping[NodeId, str]) -> bool:
+            return self._is_quorum(each for each in self._schemas if each in answers or each not in members)
+
+        try:
+            answers = await asyncio.wait_for(self._probes.ask(data, members, suffice), timeout)
+        except TimeoutError:
+            raise RequestTimeout(timeout, False, "the members with other code do not respond") from None
+        objections = {member: text for member, text in answers.items() if text}
+        self._judge(call, objections, silent=[each for each in members if each not in answers])
+
+    def _judge(self, call: Call, objections: Mapping[NodeId, str], silent: Iterable[NodeId] = ()) -> None:
+        enough = self._is_quorum(self._schemas.keys() - objections.keys() - {*silent})
         if members := [each for each in objections if not enough or self._is_running(each)]:
             names = ", ".join(sorted(member_name(self._runtime.raft, each) for each in members))
             raise WrongVersion(
@@ -188,6 +219,14 @@ class PeerCode:
             if each not in alike and self._schemas[each].state and names.issuperset(self._schemas[each].names)
         ]
         return readable + alike  # the previous code has acknowledged the entries in question
+
+    def majority_alike(self) -> list[NodeId]:
+        """Return the running members with this member's schema, if they are a majority without it."""
+        own = self._machine.schema
+        alike = [
+            each for each in self._runtime.others if self._schemas.get(each) is own and self._is_running(each)
+        ]
+        return alike if self._is_quorum(alike) else []
 
     def all_halted(self) -> bool:
         return all(each in self._reports and self._reports[each].halted for each in self._runtime.others)

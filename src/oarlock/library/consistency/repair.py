@@ -32,8 +32,8 @@ DIRECTORY = "contradicted"
 KEPT_MAX = 10
 """Limit on automatic repairs. A member that diverges this often probably has a persistent fault."""
 _RETRY_SECONDS = 2.0
-_FOLLOW_SECONDS = 30.0
-"""How long `follow` waits for a connected member to offer a snapshot."""
+_FOLLOW_SECONDS = 6.0
+"""How long `follow` waits for a member to offer a snapshot."""
 _POLL_SECONDS = 0.05
 
 
@@ -96,18 +96,21 @@ class Repair:
         runtime.raft.set_unverified(False)
 
     async def follow(self, source: NodeId) -> None:
-        """Take the state of a member that has applied all that this one has, with more of the new attributes.
-
-        This member's state is not wrong, so it is not quarantined, and is kept if the source does not answer.
-        """
+        """Take the state of a member that has had the new attributes longer, or else keep the own one."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
-        name, deadline = member_name(runtime.raft, source), clock() + _FOLLOW_SECONDS
-        runtime.halt(OarlockError(f"fetching the state of {name}, which has had the new attributes longer"))
+        name = member_name(runtime.raft, source)
+        runtime.halt(
+            why := OarlockError(f"fetching the state of {name}, which has had the new attributes longer")
+        )
         self._offers.clear()
-        while runtime.halted is not None:
-            await self.fetch_from(source, runtime.applied_index)
-            if runtime.halted is not None and (clock() > deadline or not runtime.is_connected(source)):
-                runtime.resume()
+        with suppress(OarlockError, OSError):  # the difference is reported already
+            await self._quarantine()
+            deadline = clock() + _FOLLOW_SECONDS
+            while runtime.halted is why and clock() < deadline:
+                await self.fetch_from(source, runtime.applied_index)
+        while runtime.halted is why:
+            runtime.resume()
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def _quarantine(self) -> None:
         if self._directory is None:

@@ -135,7 +135,7 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
         recorded = log.recorded
         if log.snapshot_index:
             _load(adapter, newest_snapshot(path))
-            if log.entries and log.entries[0].index == 1 and type(adapter) is MachineAdapter:
+            if log.entries and log.entries[0].index == 1 and isinstance(machine, StateMachine):
                 adapter.reset()
         commands = [each for each in log.commands(adapter.applied_index) if each.index <= log.commit_index]
     else:

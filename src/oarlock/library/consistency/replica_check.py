@@ -178,6 +178,7 @@ class ReplicaCheck:
         self._mark(wrong=True)
         if self._follows:
             await self._repair.follow(self._wrong[0])
+            self._machine.added = frozenset()  # one attempt, because the member does not serve meanwhile
         else:
             await self._repair.replace_state(self._latest, self._wrong)
         self._wrong, self._follows = [], False
@@ -404,9 +405,11 @@ class ReplicaCheck:
             if self._unverified is not None and self._unverified[0] <= index:
                 self._trust()
                 self._mark(wrong=False)
-            found = runtime.difference
-            if found is not None and found.index <= index and alike and {*runtime.others} <= stated.keys():
-                self._mark(settled=True)
+            if alike and {*runtime.others} <= stated.keys():
+                if len({self._latest_of[each].schema for each in stated}) == 1:
+                    self._machine.added = frozenset()  # the rollout cannot explain a later difference
+                if runtime.difference is not None and runtime.difference.index <= index:
+                    self._mark(settled=True)
 
     def _distrust(self, sources: list[NodeId], *, follows: bool) -> None:
         self._wrong, self._follows = sources, follows
@@ -414,19 +417,23 @@ class ReplicaCheck:
         self.trusted.clear()
         self._awake.set()
 
-    def _are_new(self, keys: Sequence[str]) -> bool:
-        """Whether checksums only cover attributes that this member's snapshot lacked."""
-        added = {name.lstrip("_") for name in self._machine.added}
-        return bool(keys) and all(
-            any(name.lstrip("_") in added for name in describe(key).split(".")) for key in keys
-        )
-
     def _follow_eldest(self, stated: Mapping[NodeId, StateSums], differing: Sequence[str]) -> None:
-        """Take the state of the member with this class that has had the new attributes longest."""
+        """Take the state of the member that has had the new attributes longest, if only these differ."""
         own, said = self._runtime.node_id, self._latest_of
-        alike = sorted(each for each in stated if said[each].schema == said[own].schema)
-        eldest = min(alike, key=lambda each: (said[each].since, each != own))
-        if self._are_new(differing) and any(stated[eldest].get(key) != stated[own][key] for key in differing):
+        added = {name.lstrip("_") for name in self._machine.added}
+        if any(added.isdisjoint(name.lstrip("_") for name in describe(key).split(".")) for key in differing):
+            return
+        values = {
+            each: [*map(stated[each].get, differing)]
+            for each in sorted(stated)
+            if said[each].schema == said[own].schema
+        }
+        eldest = min(
+            (each for each in values if said[each].since), key=lambda each: said[each].since, default=own
+        )
+        # A member that has restarted again does not know its age, and may be the eldest.
+        is_certain = all(values[each] == values[eldest] for each in values if not said[each].since)
+        if is_certain and said[eldest].since < said[own].since and values[eldest] != values[own]:
             self._distrust([eldest], follows=True)
 
     def _is_confirmed(self, stated: Mapping[NodeId, StateSums]) -> bool:
@@ -486,9 +493,6 @@ class ReplicaCheck:
             return
         self._known.add(command)
         where = ", ".join([*filter(None, dict.fromkeys(map(describe, keys)))][:NAMES_MAX])
-        if self._are_new(keys):
-            _log.warning("commands have changed the new attribute %s while members lacked it", where)
-            return
         _log.error(
             "the replicas of %s differ: %s. Commands must be deterministic: a command must not depend "
             "on the time, on random numbers, on the order of sets or on its machine, and its code may only "

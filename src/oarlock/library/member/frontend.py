@@ -97,9 +97,9 @@ class Frontend:
             except WrongVersion:
                 return self._submit_later(data, decode, timeout)
         if (peers := self._peers) is not None and not peers.uniform:
-            if not peers.known:
+            if not peers.known or (call := decode_call(data)).name in peers.unsure:
                 return self._submit_later(data, decode, timeout)
-            peers.check(decode_call(data))
+            peers.check(call)
         if self.waits.workers:
             self.waits.anticipate(decode_call(data))
         if (
@@ -138,6 +138,9 @@ class Frontend:
                 call = call if entry is data else decode_call(entry)
                 if peers is not None:
                     peers.check(call)
+                    if call.name in peers.unsure:
+                        await peers.probe(call, entry, timeout)
+                        timeout = max(deadline - self._loop.time(), 0.001)
                 return await self.proposer.submit(call, entry, timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
 

@@ -19,6 +19,7 @@ from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.admin_requests import serve_requests
 from oarlock.machine.extensions import BUILT_IN, ENABLE
+from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
@@ -123,9 +124,13 @@ class Safeguards:
 
     def _needs_state(self) -> bool:
         halted, possible = self._runtime.halted, self._machine.adapter.snapshots_enabled
+        if isinstance(halted, UnreadableSnapshot):
+            return True
         return possible and isinstance(halted, IncompatibleCode) and not isinstance(halted, NewerVersion)
 
     def _sources(self) -> list[NodeId]:
+        if isinstance(self._runtime.halted, UnreadableSnapshot):  # a canary that was rolled back
+            return self.peers.majority_alike()
         return self.peers.sources(replaying=isinstance(self._runtime.halted, ReplayDiffers))
 
     async def _take_peer_states(self) -> None:
@@ -205,6 +210,7 @@ class Safeguards:
         while True:
             newest = self._runtime.raft.snapshots.newest
             covered = 0 if newest is None else newest.snapshot.index
+            self._machine.outside.check()
             self._machine.note(self._machine.omissions)
             await in_thread(self._maintain_files, covered)
             await asyncio.sleep(_MAINTENANCE_SECONDS)

@@ -11,7 +11,7 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.extensions import Extensions
 from oarlock.machine.ports import Capture, Command
 from oarlock.machine.sessions import Sessions
-from oarlock.machine.snapshot import DecodedSnapshot
+from oarlock.machine.snapshot_format import DecodedSnapshot
 from oarlock.machine.state_sums import Checkable, StateSums
 
 T = TypeVar("T")

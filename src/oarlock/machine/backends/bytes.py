@@ -33,7 +33,7 @@ from oarlock.machine.ports import (
     run_steps,
 )
 from oarlock.machine.sessions import SessionRecord, Sessions
-from oarlock.machine.snapshot import DecodedSnapshot
+from oarlock.machine.snapshot_format import DecodedSnapshot
 from oarlock.machine.state_sums import Checkable, KnownSums, StateSums
 
 _MAGIC, _EXTENDED_MAGIC = b"\xc1\x01", b"\xc1\x02"
@@ -84,8 +84,12 @@ def is_machine(machine: object) -> bool:
 def stand_in(machine: object) -> BytesBackend | None:
     """Return a backend without a state if given a `Machine` or its class, whose constructor is not run."""
     cls: Any = machine if isinstance(machine, type) else type(machine)
-    fits = not issubclass(cls, StateMachine) and all(hasattr(cls, each) for each in ("apply", "install"))
-    return BytesBackend(object.__new__(cls)) if fits else None
+    if issubclass(cls, StateMachine) or not all(hasattr(cls, each) for each in ("apply", "install")):
+        return None
+    if hasattr(cls, "__del__"):  # it would release what no constructor has opened
+        names = {"__del__": lambda _: None, "__orig_class__": cls, "__module__": cls.__module__}
+        cls = type(cls)(cls.__name__, (cls,), names)
+    return BytesBackend(object.__new__(cls))
 
 
 def encode_bytes(machine: object, data: bytes, *more: object) -> bytes:

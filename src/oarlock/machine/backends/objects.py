@@ -12,10 +12,11 @@ from oarlock.machine.compatibility import Types
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.extensions import Extensions
 from oarlock.machine.graph import caches_of
-from oarlock.machine.ports import Capture
+from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.sessions import Sessions
-from oarlock.machine.snapshot import DecodedSnapshot, SnapshotMethods
+from oarlock.machine.snapshot import SnapshotMethods
+from oarlock.machine.snapshot_format import DecodedSnapshot
 from oarlock.machine.state_sums import (
     LIVE,
     LIVE_VALUES_MAX,
@@ -31,6 +32,9 @@ T = TypeVar("T")
 
 class ObjectBackend(Backend):
     """A state in memory, with the class's own `snapshot` and `restore`, derived ones, or none.
+
+    Attributes:
+        veto: Returns why no snapshot may be written, or "".
 
     Raises:
         UsageError: `machine` is not a state machine, or its state cannot be serialized.
@@ -53,6 +57,7 @@ class ObjectBackend(Backend):
         self._local: set[str] = set()
         """The attributes that queries have changed."""
         self._queried = False
+        self.veto: Callable[[], str] = str
 
     @property
     def methods(self) -> SnapshotMethods:
@@ -89,6 +94,8 @@ class ObjectBackend(Backend):
         }
 
     def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:
+        if problem := self.veto():
+            raise CaptureFailed(problem) from ValueError(problem)
         return self.methods.capture(sessions, version, extensions, whole=whole, provisional=self.provisional)
 
     def capture_state(self, level: int) -> Checkable | None:

@@ -98,8 +98,12 @@ class ReplicaUnderTest:
 
     @property
     def can_snapshot(self) -> bool:
-        # A member verifies each derived snapshot in full, and keeps its log if that fails.
-        return self.adapter.can_snapshot and not self.adapter.backend.is_derived
+        # A member verifies each derived snapshot, and keeps its log if that fails. But it cannot know whether
+        # commands depend on a cache.
+        adapter = self.adapter
+        return adapter.can_snapshot and bool(
+            adapter.commands.declared.caches or not adapter.backend.is_derived
+        )
 
     def close(self) -> None:
         self.adapter.close()
