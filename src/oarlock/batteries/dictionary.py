@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from copy import deepcopy
 from typing import Any, Generic, TypeVar
 
-from oarlock.batteries.battery import Battery, Stored, lend, note_read
+from oarlock.batteries.battery import Battery, Stored, lend
 from oarlock.machine import command, query
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.loans import current_loans
 from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.topics import topic
 
@@ -181,19 +182,19 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         """Return a key's value for modification, copying it first if a snapshot shares it."""
         if type(value := self._items[key]) in ATOMS:
             return value
-        if any(self._readers) and key not in self._copied:
+        if self._replaced_values and any(self._readers) and key not in self._copied:
             self._preserve(key)
             self._items[key] = value = deepcopy(value)
             self._copied[key] = None
-        note_read(self, key, value)
+        if (loans := current_loans.get()) is not None:  # `note_read`, inlined
+            loans.read = self, key, value
         return value
 
     @topic("key")
     def __oarlock_expire__(self, key: K) -> None:
         Dict.pop(self, key)
 
-    def __getitem__(self, key: K) -> V:
-        return self._own(key)
+    __getitem__ = _own
 
     def __setitem__(self, key: K, value: V) -> None:
         self.set(key, value)

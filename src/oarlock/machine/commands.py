@@ -132,7 +132,7 @@ class CommandTable:
         if self.declared.retired:
             self.check_retired(call.name, version)
         name, _, spec = self.find(call.name)
-        if any(map(is_too_deep, call.arguments)) or are_too_deep(call.details):
+        if any(map(is_too_deep, call.arguments)) or (call.details and are_too_deep(call.details)):
             raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
         arguments = spec.arguments_of(call)
         if self.extensions.level < 2 and name.count(".") > 1:

@@ -32,6 +32,7 @@ from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.loans import Loans, current_loans
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
+from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.sessions import (
     CLOSE,
     FAILED,
@@ -315,17 +316,16 @@ class MachineAdapter:
                 call = request if type(request := command.request) is Call else decode_call(command.data)
             except DECODE_ERRORS as error:
                 raise self._incompatible(command, f"it is not an encoded command: {error}") from None
-            try:
-                name, method, spec, decoders = shortcuts[call.name]
-                raw = call.arguments
-                usual = (
-                    len(raw) == len(decoders)
-                    and not call.session
-                    and (call.defaults is None or (call.shape == spec.shape and call.details is None))
-                )
-                arguments = [*map(operator.call, decoders, raw)] if usual and call is not request else None
-            except Exception:
-                arguments = None  # `_apply_one` reports the error
+            arguments = None
+            if not call.session and call is not request:
+                try:
+                    name, method, spec, decoders = shortcuts[call.name]
+                    if len(raw := call.arguments) == len(decoders) and (
+                        call.defaults is None or (call.shape == spec.shape and call.details is None)
+                    ):
+                        arguments = [*map(operator.call, decoders, raw)]
+                except Exception:
+                    pass  # `_apply_one` reports the error
             if arguments is None:
                 results.append(self._apply_one(call, command))
                 continue
@@ -340,7 +340,7 @@ class MachineAdapter:
                 if loans.stored:
                     self._settle(name)
             record(index, name, result, spec.result_shape)
-            if command.request is None or type(result) in spec.immutable_results:
+            if request is None or type(result) in spec.immutable_results:
                 results.append(result)
                 continue
             try:
@@ -533,12 +533,12 @@ class MachineAdapter:
         except UsageError as error:
             self._sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, called))
             raise
-        exact = spec.exact_result(result, encoded)
+        exact = b"" if type(result) in ATOMS else spec.exact_result(result, encoded)
         if call.shape and command.request is not None:
             exact = spec.encode_for(call, result, exact or encoded)
         outcome = Outcome(VALUE, encoded, exact, called)
         self._sessions.leave(id_, serial, outcome)
-        return self._result_of(call, command, outcome)
+        return None if command.request is None else self._result_of(call, command, outcome)
 
     def _result_of(self, call: Call, command: Command, outcome: Outcome) -> Any:
         """Return or raise the outcome of a command in a session, if it has a caller on this member."""

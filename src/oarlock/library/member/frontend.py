@@ -107,7 +107,7 @@ class Frontend:
         ):  # a deferred `put` precedes the `get` of the worker it woke
             return proposer.propose(data, True, timeout, 0.0)
         # `Runtime.submit` would add a coroutine and a `partial`: four objects for the garbage collector.
-        future = self._loop.create_future()
+        future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
         self.runtime.propose(data, MethodType(settle, future), True, timeout)
         return future
 
@@ -136,7 +136,7 @@ class Frontend:
                 if call.defaults == {} and not call.shape:
                     self._note_older_caller(call)
                 call = call if entry is data else decode_call(entry)
-                if peers is not None:
+                if peers is not None and not peers.uniform:
                     peers.check(call)
                     if call.name in peers.unsure:
                         await peers.probe(call, entry, timeout)

@@ -78,6 +78,7 @@ class LocalAccess(MemberAccess):
         self._parts = AsyncExitStack()
         self._runtime: Runtime | None = None
         self._own_loop: LoopAffinity
+        self._loop: asyncio.AbstractEventLoop
         self._closed = False
         self._failed: asyncio.Future[BaseException] | None = None
         self._removed: asyncio.Future[str] | None = None
@@ -128,7 +129,7 @@ class LocalAccess(MemberAccess):
                 self._safeguards.spawn(parts, service.run)
                 await service.listen(parts)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
-            self._runtime = runtime
+            self._runtime, self._loop = runtime, running_loop()
             self._parts = parts.pop_all()
 
     async def _open(self, parts: AsyncExitStack) -> tuple[Runtime, CheckedMachine]:
@@ -186,7 +187,7 @@ class LocalAccess(MemberAccess):
 
     def running(self) -> Runtime:
         runtime = self._runtime
-        if runtime is not None and self._own_loop.is_here:  # false in a forked child
+        if runtime is not None and asyncio._get_running_loop() is self._loop:  # false in a forked child
             stopped = self._closed or runtime.failed.done() or runtime.removed.done()
             return self._unless_stopped(runtime) if stopped else runtime
         runtime = self.working()
