@@ -382,6 +382,15 @@ def test_a_call_that_only_the_canary_s_validation_accepts_is_not_logged(tmp_path
         assert cluster.ask_all(Dict.keys) == [[1, 2]] * 3
 
 
+async def test_commands_keep_their_order_while_some_are_probed(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=True) as cluster:
+        await asyncio.to_thread(cluster.start, "ab", Dict[int, Book])
+        async with oarlock.Replica(Dict[int, Bestseller](), name="c", data_dir=None, **cluster.options) as c:
+            await c.wait_for_leader()
+            calls = [c.submit(Dict.set, 1, Bestseller(copies=5)), c.submit(Dict.pop, 1)]
+            assert await asyncio.gather(*calls) == [None, Bestseller(copies=5)]
+
+
 def not_rejected(cluster: Deployment, name: str, *call: Any) -> bool:
     with suppress(Refusal):
         cluster.submit(name, *call)
@@ -449,6 +458,16 @@ class ClassIds(oarlock.StateMachine):
         return ClassIds.last
 
 
+TABLE = dict.fromkeys(range(20_000), 0)
+
+
+class LargeTable(GlobalIds):
+    @oarlock.command
+    def lend(self) -> int:
+        TABLE[7] += 1
+        return TABLE[7]
+
+
 class Constants(oarlock.StateMachine):
     places: list[Place]
 
@@ -461,7 +480,9 @@ class Constants(oarlock.StateMachine):
         return self.places.count(SHELF)
 
 
-@pytest.mark.parametrize(("make", "name"), [(GlobalIds, "IDS"), (ClassIds, "last"), (Constants, "SHELF")])
+@pytest.mark.parametrize(
+    ("make", "name"), [(GlobalIds, "IDS"), (ClassIds, "last"), (LargeTable, "TABLE"), (Constants, "SHELF")]
+)
 def test_state_outside_the_object_is_named_and_survives_a_restart(
     tmp_path: Path, make: Any, name: str
 ) -> None:

@@ -190,6 +190,25 @@ def test_a_mutable_setting_that_a_snapshot_overrides_is_named_and_the_advice_wor
     assert machine.rates == {"EUR": 2}
 
 
+@dataclass
+class Weight:
+    grams: Any
+
+
+def test_a_battery_sees_a_change_to_an_equal_value_of_another_type() -> None:
+    class Scale(StateMachine):
+        def __init__(self) -> None:
+            self.weights = Dict[int, Weight]()
+
+        @command
+        def weigh(self) -> None:
+            weight = self.weights[1] = Weight(2.0)
+            weight.grams = round(weight.grams)
+
+    apply(enabled(scale := Scale()), encode_call(Scale.weigh, (), {}))
+    assert repr(scale.weights[1]) == "Weight(grams=2)"
+
+
 def test_deep_details_are_not_admitted() -> None:
     call = decode_call(encode_call(Diary.add, (EVENT,), {}))
     deep = replace(call, details=[Details(extra={"note": json.loads("[" * 300 + "]" * 300)})])

@@ -86,13 +86,10 @@ current_loans: ContextVar[Loans | None] = ContextVar("oarlock_loans", default=No
 def _copy(item: Any, decoded: Any, encoded: bytes | None) -> Any:
     """Return a copy of an item, given its encoding and decoded copy from the time when it was stored."""
     own = getattr(item, "__dict__", None) if hasattr(item, "__dataclass_fields__") else None
-    if (
-        own
-        and type(item) is type(decoded)
-        and ATOMS.issuperset(map(type, own.values()))
-        and own == vars(decoded)
-    ):
-        return decoded  # the most common case
+    if own and type(item) is type(decoded) and ATOMS.issuperset(classes := [*map(type, own.values())]):
+        theirs = vars(decoded)
+        if own == theirs and classes == [*map(type, map(theirs.get, own))]:
+            return decoded  # the most common case
     if encoded == _encoded(item) and not hasattr(item, "__post_init__"):
         return completed(decoded, item)
     try:

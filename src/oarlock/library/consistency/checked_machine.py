@@ -50,7 +50,6 @@ class CheckedMachine:
         halted: Returns why the state must not go into a snapshot, or None.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
-        outside: Watches the globals that commands use.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
         omissions: What a snapshot would not restore, as of the latest look at the state.
     """
@@ -65,7 +64,7 @@ class CheckedMachine:
         self._opened = False
         self._stops: dict[int, list[Callable[[], None]]] = {}
         self.code = identify(adapter)
-        self.outside = OutsideState(adapter)
+        self._outside = OutsideState(adapter)
         self.replay = ReplayCheck(adapter, RecordedChecksums())
         self.omissions: Sequence[str] = ()
         self._reported: set[str] = set()
@@ -118,7 +117,7 @@ class CheckedMachine:
             f"a snapshot does not restore {label}: {each}, {then}. {OMISSION_ADVICE}"
             for each in self.omissions
         )
-        return (*omitted, *filter(None, [self.outside.problem]), *self.adapter.backend.surprises.values())
+        return (*omitted, *filter(None, [self._outside.problem]), *self.adapter.backend.surprises.values())
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dis
 import platform
 import sys
-from collections.abc import Iterable, Iterator, Sized
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from random import Random
 from types import CodeType, FunctionType, ModuleType
@@ -17,7 +17,7 @@ import msgspec
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.compatibility import Types
+from oarlock.machine.compatibility import Types, checksum
 from oarlock.machine.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 
 _CONSTANT_VALUES_MAX = 10_000
@@ -80,8 +80,8 @@ class OutsideState:
     """
 
     def __init__(self, adapter: MachineAdapter) -> None:
-        self._adapter, self.problem, self._checked_at = adapter, "", 0
-        self._initial: dict[str, list[str]] = {}
+        self._adapter, self.problem = adapter, ""
+        self._initial: dict[str, set[object]] = {}
         if isinstance(backend := adapter.backend, ObjectBackend) and backend.is_derived:
             self._reach = _Reach(adapter)
             self._initial, backend.veto = self._describe(), self.check
@@ -93,13 +93,11 @@ class OutsideState:
 
     def check(self) -> str:
         """Look for changes, and return `problem`."""
-        if self.problem or not self._initial or self._checked_at == self._adapter.changed_at:
-            return self.problem
-        now, self._checked_at = self._describe(), self._adapter.changed_at
-        if name := next((name for name in self._initial if now.get(name) != self._initial[name]), ""):
+        now = self._describe()
+        for name in [name for name in self._initial if now.get(name) != self._initial[name]][:1]:
             self.problem = (
-                f"commands use {name}, which changes although it is not an attribute of the "
-                f"{self._adapter.commands.label}, so no snapshot is written: make it an annotated attribute, "
+                f"commands use {name}, which is no attribute of {self._adapter.commands.label}, but changes "
+                "or is too large to check, so no snapshot is written: make it an annotated attribute, "
                 f'or declare caches=["{name}"] if it is not state'
             )
         return self.problem
@@ -113,16 +111,21 @@ class OutsideState:
             if name not in ("DEFAULTS", *adapter.commands.declared.caches) and (is_data or cls is Random):
                 yield name, value
 
-    def _describe(self) -> dict[str, list[str]]:
-        found: dict[str, list[str]] = {}
+    def _describe(self) -> dict[str, set[object]]:
+        found: dict[str, set[object]] = {}
         for name, value in self._values():
-            try:
-                (walk := Checksums(_CONSTANT_VALUES_MAX)).add([value])
-                text = str(sorted(walk.by_column().items()))
-            except Exception:  # too large, or another thread is changing it
-                text = str(len(value) if isinstance(value, Sized) else "")
-            found[name] = sorted({*found.get(name, ()), text})
+            found.setdefault(name, set()).add(_fingerprint(value))
         return found
+
+
+def _fingerprint(value: Any) -> object:
+    """Return something that is equal for two calls in one process only if the value has not changed."""
+    with suppress(Exception):
+        (walk := Checksums(_CONSTANT_VALUES_MAX)).add([value])
+        return tuple(sorted(walk.by_column().items()))
+    with suppress(Exception):  # encoding sees less, but is fast enough for a large table
+        return checksum(value)
+    return object()
 
 
 class _Reach:

@@ -164,17 +164,14 @@ class PeerCode:
         }
         self._judge(call, objections)
 
-    async def probe(self, call: Call, data: bytes, timeout: float) -> None:
-        """Like `check`, for a command in `unsure`. Raises `RequestTimeout` if no majority responds."""
+    async def probe(self, call: Call, data: bytes) -> None:
+        """Like `check`, for a command in `unsure`. Waits until a majority has responded."""
         members = self.unsure[call.name]
 
         def suffice(answers: Mapping[NodeId, str]) -> bool:
             return self._is_quorum(each for each in self._schemas if each in answers or each not in members)
 
-        try:
-            answers = await asyncio.wait_for(self._probes.ask(data, members, suffice), timeout)
-        except TimeoutError:
-            raise RequestTimeout(timeout, False, "the members with other code do not respond") from None
+        answers = await self._probes.ask(data, members, suffice)
         objections = {member: text for member, text in answers.items() if text}
         self._judge(call, objections, silent=[each for each in members if each not in answers])
 

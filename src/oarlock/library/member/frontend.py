@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable
 from contextlib import suppress
 from types import MethodType
@@ -55,6 +56,8 @@ class Frontend:
         self._rollout = rollout
         self._loop = asyncio.get_running_loop()
         self._prepared = asyncio.Event()
+        self._probing: deque[asyncio.Event] = deque()
+        """The commands that wait for a probe or behind one. The event of the first is set."""
         commands = machine.commands
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
         self._leveled = not commands.lowest_level or any(
@@ -96,10 +99,10 @@ class Frontend:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:
                 return self._submit_later(data, decode, timeout)
-        if (peers := self._peers) is not None and not peers.uniform:
-            if not peers.known or (call := decode_call(data)).name in peers.unsure:
+        if (peers := self._peers) is not None and (self._probing or not peers.uniform):
+            if not peers.known or peers.unsure or self._probing:
                 return self._submit_later(data, decode, timeout)
-            peers.check(call)
+            peers.check(decode_call(data))
         if self.waits.workers:
             self.waits.anticipate(decode_call(data))
         if (
@@ -136,13 +139,29 @@ class Frontend:
                 if call.defaults == {} and not call.shape:
                     self._note_older_caller(call)
                 call = call if entry is data else decode_call(entry)
-                if peers is not None and not peers.uniform:
+                if peers is not None and (self._probing or not peers.uniform):
                     peers.check(call)
-                    if call.name in peers.unsure:
-                        await peers.probe(call, entry, timeout)
+                    if call.name in peers.unsure or self._probing:
+                        await self._probe_in_turn(peers, call, entry, timeout)
                         timeout = max(deadline - self._loop.time(), 0.001)
                 return await self.proposer.submit(call, entry, timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
+
+    async def _probe_in_turn(self, peers: PeerCode, call: Call, entry: bytes, timeout: float) -> None:
+        """Probe a command if it needs that, and let it overtake none that has arrived before it."""
+        self._probing.append(turn := asyncio.Event())
+        self._probing[0].set()
+        try:
+            async with asyncio.timeout(timeout):
+                if call.name in peers.unsure:
+                    await peers.probe(call, entry)
+                await turn.wait()
+        except TimeoutError as error:
+            raise RequestTimeout(timeout, False, "the members with other code do not respond") from error
+        finally:
+            self._probing.remove(turn)
+            if self._probing:
+                self._probing[0].set()
 
     def _note_older_caller(self, call: Call) -> None:  # compat: 0.2
         """Warn if a client of 0.2, which does not notice the fields that it drops, could erase one."""

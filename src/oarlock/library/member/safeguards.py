@@ -210,7 +210,6 @@ class Safeguards:
         while True:
             newest = self._runtime.raft.snapshots.newest
             covered = 0 if newest is None else newest.snapshot.index
-            self._machine.outside.check()
             self._machine.note(self._machine.omissions)
             await in_thread(self._maintain_files, covered)
             await asyncio.sleep(_MAINTENANCE_SECONDS)
