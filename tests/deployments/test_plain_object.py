@@ -423,6 +423,53 @@ def test_a_canary_whose_snapshot_the_old_code_cannot_read_is_rolled_back(tmp_pat
         assert cluster.ask_all(Visits.read) == [(1, [])] * 3
 
 
+class Plain(oarlock.StateMachine):
+    def __init__(self) -> None:
+        self.total = 0
+
+    @oarlock.command
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+
+class Mistaken(Plain):
+    @oarlock.command
+    def add(self, amount: int) -> int:
+        return super().add(2 * amount)
+
+
+def test_a_canary_without_snapshots_is_rolled_back_although_its_results_differed(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=True) as cluster:
+        cluster.start("abc", Plain)
+        cluster.submit("c", Plain.add, 0)
+        cluster.deploy("c", Mistaken)
+        assert cluster.submit("c", Mistaken.add, 1) == 2
+        cluster.deploy("c", Plain)
+        assert cluster.submit("c", Plain.add, 1) == 2
+
+
+class Huge(oarlock.StateMachine):
+    total: int = 2**70
+
+    @oarlock.command
+    def add(self, amount: int) -> None:
+        self.total += amount
+
+
+class HugeMistake(Huge):
+    @oarlock.command
+    def add(self, amount: int) -> None:
+        self.total += 2 * amount
+
+
+def test_a_replay_is_verified_although_the_state_cannot_be_stored(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        start_alone(cluster, Huge)
+        cluster.submit("a", Huge.add, 1)
+        refuses(cluster, "a", HugeMistake, "leave another state.* in total")
+
+
 IDS = itertools.count(1)
 
 

@@ -225,6 +225,7 @@ class Run:
             assert not alarms, f"a false alarm: {alarms[0]}"
 
     async def compare_after_deployment(self) -> None:
+        _said.get().extend(getattr(self.members["a"][0].status().machine, "warnings", ()))
         if self.doubtful and any("the code of deposit" in each for each in _said.get()):
             raise Reported  # without snapshots, every deployment replays the log
         await self.compare("a")

@@ -17,6 +17,7 @@ from oarlock.library.consistency.checksum_files import (
     ChecksumFiles,
     RecordedChecksums,
     read_checksums,
+    remove_checksums,
 )
 from oarlock.library.consistency.code_identity import OutsideState, identify
 from oarlock.library.consistency.replay_check import ReplayCheck
@@ -68,6 +69,8 @@ class CheckedMachine:
         self.replay = ReplayCheck(adapter, RecordedChecksums())
         self.omissions: Sequence[str] = ()
         self._reported: set[str] = set()
+        self._previous = self._majority = 0
+        """The `Code.sources` that this member ran before, and that a majority of the members runs."""
 
     @property
     def applied_index(self) -> int:
@@ -96,6 +99,12 @@ class CheckedMachine:
         """Store the checksums of a state, for the next replay."""
         if self.files is not None and sums and index >= self.replay.last and self.is_verified:
             self.files.add_state(index, sums)
+
+    def note_majority(self, sources: int) -> None:
+        """Record whether this member is a canary, whose own results do not count after a rollback."""
+        self._majority = sources
+        if self.files is not None:
+            self.files.set_canary_of(sources if sources == self._previous else 0)
 
     def note(self, omissions: Sequence[str]) -> None:
         """Publish what a snapshot would omit, and log each finding once."""
@@ -222,9 +231,16 @@ class CheckedMachine:
         owner = 0 if identity is None else identity.ids[1]
         try:
             recorded = read_checksums(directory, owner)
+            if recorded.canary_of == self.code.sources:  # the majority has applied the log with this code
+                remove_checksums(directory)
+                recorded = RecordedChecksums()
         except OSError as error:
             raise unusable(directory, error) from None
         self.files = ChecksumFiles(directory, owner, recorded.last, self.code)
+        if recorded.code is not None:
+            is_same = recorded.code.sources == self.code.sources
+            self._previous = recorded.canary_of if is_same else recorded.code.sources
+        self.note_majority(self._majority)
         self.expect(ReplayCheck(self.adapter, recorded, self.code, str(directory)))
 
     def _check(self, first: int, last: int) -> None:

@@ -35,7 +35,7 @@ _HEADER = struct.Struct("<BQI")
 """A record's header: kind, index and data size. The data follows, then a CRC-32 of header and data."""
 _CRC_BYTES = 4
 _decode_code = msgpack_decoder(Code).decode
-_OWNER, _RESULTS, _STATE, _CODE = 1, 2, 3, 4
+_OWNER, _RESULTS, _STATE, _CODE, _CANARY = 1, 2, 3, 4, 5
 """Kinds of records. A file starts with an owner record, which has the member ID in the index field."""
 
 
@@ -47,6 +47,7 @@ class RecordedChecksums:
         states: The checksums of the state, by index.
         last: The last index with a result.
         code: The code of the latest run, which has verified the earlier ones; None for Oarlock 0.2.
+        canary_of: If the majority still ran this member's previous code: its `Code.sources`. Otherwise, 0.
     """
 
     def __init__(self) -> None:
@@ -54,6 +55,7 @@ class RecordedChecksums:
         self.states: dict[int, StateSums] = {}
         self.last = 0
         self.code: Code | None = None
+        self.canary_of = 0
 
     def add_results(self, first: int, sums: bytes) -> None:
         if self.results and first == self.last + 1:
@@ -70,7 +72,7 @@ def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
         records = _records(path.read_bytes())
         if next(records, None) != (_OWNER, owner, b""):
             continue
-        found.code = None
+        found.code, found.canary_of = None, 0
         for kind, index, data in records:
             if kind == _RESULTS and index > found.last:
                 found.add_results(index, data)
@@ -80,7 +82,15 @@ def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
                 found.states[index] = found.states.get(index, {}) | sums if [*sums] == [LOSSY] else sums
             elif kind == _CODE:
                 found.code = _decode_code(data)
+            elif kind == _CANARY:
+                found.canary_of = index
     return found
+
+
+def remove_checksums(directory: Path) -> None:
+    """Delete all records, oldest first. Raises `OSError`."""
+    for path in _files(directory):
+        path.unlink()
 
 
 class ChecksumFiles:
@@ -102,6 +112,7 @@ class ChecksumFiles:
         self._unsynced: set[Path] = set()
         self._path = directory
         self._failing = False
+        self._canary = b""
 
     def add_results(self, first: int, sums: bytes) -> None:
         """Store the checksums that start at index `first`, skipping those already stored."""
@@ -114,6 +125,12 @@ class ChecksumFiles:
     def add_state(self, index: int, sums: StateSums) -> None:
         """Store the checksums of the state at an index."""
         self._append(_record(_STATE, index, msgspec.msgpack.encode(sums)))
+
+    def set_canary_of(self, sources: int) -> None:
+        """Store `RecordedChecksums.canary_of`."""
+        before, self._canary = self._canary, _record(_CANARY, sources, b"")
+        if self._canary != before and self._file is not None:
+            self._append(self._canary)
 
     def tidy(self, covered: int) -> None:
         """Fsync, and delete the checksum files that a snapshot covers. Call this in a worker thread."""
@@ -139,7 +156,7 @@ class ChecksumFiles:
         try:
             if self._file is None or self._size > _FILE_BYTES + len(self._head):
                 self._file = self._begin_file()
-                record = self._head + record
+                record = self._head + self._canary + record
             if os.write(self._file, record) < len(record):
                 raise OSError("the disk is full")
         except OSError as error:

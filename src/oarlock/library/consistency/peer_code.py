@@ -49,6 +49,7 @@ class PeerCode:
     Attributes:
         known: Whether the classes of a majority are known, and the other members have had time to answer.
         uniform: Whether, in addition, all accept the same calls, so that `check` need not be called.
+        on_majority: Called with the `Code.sources` that a majority runs without this member, or 0.
         unsure: For each command whose validation may differ, the members that `probe` has to ask.
     """
 
@@ -64,6 +65,7 @@ class PeerCode:
         self._schemas: dict[NodeId, ClassSchema] = {}
         self._differing: set[str] = set()
         self.unsure: dict[str, list[NodeId]] = {}
+        self.on_majority: Callable[[int], None] = lambda sources: None
         self._probes = CallProbes(runtime, machine)
         self._ticks_with_quorum = 0
         self.known = self.uniform = False
@@ -119,6 +121,8 @@ class PeerCode:
             for each in others
             if each.parameters.get(name) != types
         }
+        sources = {member: each.sources for member, each in self._reports.items()}
+        self.on_majority((runtime.configuration.voters and agreed_value(runtime.configuration, sources)) or 0)
         self.unsure = {}
         for member, report in self._reports.items():
             if report.sources != self._code.sources:

@@ -11,7 +11,8 @@ the previous run has recorded: a checksum of each result, checksums of the state
 | a result differs | refused | reported |
 | no complete checksum of the state follows a changed command | refused | |
 
-Unchanged code is never refused, because no other code would do better.
+Unchanged code is never refused, because no other code would do better. Nor is a canary that returns to the
+majority's code: see `RecordedChecksums.canary_of`.
 """
 
 from __future__ import annotations

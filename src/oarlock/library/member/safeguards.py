@@ -65,6 +65,7 @@ class Safeguards:
         self.rollout = Rollout(runtime, machine.adapter, automatic=auto_upgrade)
         self.peers = PeerCode(runtime, machine.adapter, machine.code, self.rollout.levels)
         self.check = ReplicaCheck(runtime, machine, self._repair, self.peers.pythons, cpu_time)
+        self.peers.on_majority = machine.note_majority
         machine.halted = lambda: runtime.halted
         runtime.machine_status = self._status
 

@@ -52,8 +52,8 @@ class ObjectBackend(Backend):
                 self._methods, self.is_derived = SnapshotMethods.derive(machine), True
             except UsageError as error:
                 self.no_snapshots = str(error)
-                with suppress(Exception):  # see `capture_state`
-                    self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
+        with suppress(Exception):  # see `_live_sums`
+            self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
         self._local: set[str] = set()
         """The attributes that queries have changed."""
         self._queried = False
@@ -99,8 +99,14 @@ class ObjectBackend(Backend):
         return self.methods.capture(sessions, version, extensions, whole=whole, provisional=self.provisional)
 
     def capture_state(self, level: int) -> Checkable | None:
-        if self._methods is not None:
-            return self._methods.capture_state(level)
+        try:
+            return self._live_sums() if self._methods is None else self._methods.capture_state(level)
+        except CaptureFailed as error:  # without snapshots, a replay needs checksums all the more
+            if error.__cause__ is None or (sums := self._live_sums()) is None:
+                raise
+            return sums._replace(omissions=[str(error)])
+
+    def _live_sums(self) -> KnownSums | None:
         try:
             columns = columns_of(self.machine, self._initial_sums, LIVE_VALUES_MAX)
         except Exception:  # too large, or it holds objects that other threads change
