@@ -122,7 +122,8 @@ class PeerCode:
             if each.parameters.get(name) != types
         }
         sources = {member: each.sources for member, each in self._reports.items()}
-        self.on_majority((runtime.configuration.voters and agreed_value(runtime.configuration, sources)) or 0)
+        if runtime.configuration.voters:
+            self.on_majority(agreed_value(runtime.configuration, sources) or 0)
         self.unsure = {}
         for member, report in self._reports.items():
             if report.sources != self._code.sources:
