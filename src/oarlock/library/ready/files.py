@@ -129,7 +129,12 @@ def renew(directory: Path, days: float) -> list[Path]:
     """Replace the certificate and the key in each member's file, and keep the rest of its text."""
     texts = {}
     for path, file in member_files(directory).items():
-        own = BootstrapArguments.of(file.name, "", file.initial_cluster, file.join, file.peer_url).peer_url
+        try:
+            own = BootstrapArguments.of(
+                file.name, "", file.initial_cluster, file.join, file.peer_url
+            ).peer_url
+        except UsageError as error:
+            raise UsageError(f"{path}: {error}") from None
         hosts = {parse_peer_url(url).host for url in (own, *advertised_urls(parse_peer_url(file.serve), own))}
         bundle = _issue(directory, file.name, sorted(hosts), days, file.tls)
         texts[path] = _PEM.sub(bundle, read_text(path))
