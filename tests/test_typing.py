@@ -82,7 +82,7 @@ async def assemble() -> None:
     async with oarlock.Replica(Counter(), name="a", data_dir="d", initial_cluster=peers) as replica:
         total: int = await replica.submit(Counter.add, 5)
         await replica.submit(Other.act)  # E: arg-type
-    oarlock.Replica(object(), name="a", data_dir="d", initial_cluster=peers)  # E: type-var
+    oarlock.Replica(object(), name="a", data_dir="d", initial_cluster=peers)  # E: arg-type
     oarlock.Replica(Counter(), name="a", initial_cluster=peers)  # E: call-arg
 
 class Shop(Parts):
@@ -204,7 +204,7 @@ def replicate(shop: Shop) -> None:
         replica.add_member("b")  # E: call-arg
         with replica.session() as session:
             session.part(shop.orders).submit(Queue.put, 5)  # M: arg-type
-    sync.Replica(object(), name="a", data_dir="d")  # E: type-var
+    sync.Replica(object(), name="a", data_dir="d")  # E: arg-type
 """
 
 
