@@ -10,6 +10,7 @@ from collections import defaultdict
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 from zoneinfo import ZoneInfo
@@ -20,6 +21,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.repair import Repair
+from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import connect
@@ -143,6 +145,37 @@ def test_a_new_attribute_that_commands_fill_during_the_rollout_is_the_same_on_al
 
         cluster.until("a", agree)
         cluster.until("a", lambda status: status.machine.quarantined)
+
+
+class Doubled(Visits):
+    @oarlock.command
+    def visit(self, who: str) -> None:
+        self.total += 2
+
+
+def comparing_after(signal: Path, cls: type[Visits]) -> Visits:
+    """Stands for a rollout that is faster than the comparisons."""
+    request = ReplicaCheck._request_if_due
+    ReplicaCheck._request_if_due = lambda self: signal.exists() and request(self)
+    return cls()
+
+
+def test_changed_logic_that_leaves_three_states_during_the_rollout_ends_with_one(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        cluster.start("abc", partial(comparing_after, tmp_path / "signal", Visits))
+        for name in "cab":
+            cluster.submit(name, Visits.visit, name)
+            cluster.deploy(name, partial(comparing_after, tmp_path / "signal", Doubled))
+        assert cluster.ask_all(Visits.read) == [(4, []), (3, []), (5, [])]
+        (tmp_path / "signal").touch()
+
+        def agree(_: object) -> bool:
+            with suppress(Refusal):  # during a repair
+                return cluster.ask_all(Visits.read) == [(5, [])] * 3
+            return False
+
+        cluster.until("a", agree)
+        cluster.until("b", lambda status: status.machine.quarantined)
 
 
 def unwilling() -> WithGuests:

@@ -13,11 +13,12 @@ from msgspec.structs import replace
 
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
-from oarlock.machine import state_sums
+from oarlock.machine import MachineAdapter, state_sums
 from oarlock.machine.graph import Checksums
 from oarlock.sim.plan import draw
 from oarlock.sim.simulation import Report, Simulation
-from oarlock.sim.workloads.safeguards import SafeguardsWorkload
+from oarlock.sim.workloads.safeguards import Account, Ledger, NewLedger, SafeguardsWorkload
+from tests.machine.test_snapshot import copied
 from tests.raft.mutation import Mutation, broken
 from tests.settings import scaled, seed_or
 
@@ -34,6 +35,12 @@ def test_a_drifting_canary_is_repaired_under_faults() -> None:
     assert [report.failure for report, _ in runs if report.failure] == []
     assert any(repairs for _, repairs in runs)
     assert simulate(seed_or(0))[0].digest == runs[0][0].digest
+
+
+def test_old_code_reads_a_canarys_snapshot_from_before_the_first_feature_level() -> None:
+    (new := NewLedger()).account.balance = 5
+    copied(MachineAdapter(new), MachineAdapter(old := Ledger()))
+    assert old.account == Account(5)
 
 
 PLANTED = [

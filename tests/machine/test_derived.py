@@ -16,13 +16,15 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock import StateMachine, UsageError, command
-from oarlock.batteries import Dict
+from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
 from oarlock.machine.calls import decode_call, encode_decoded
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.details import Details
 from oarlock.machine.schema import Schema
+from oarlock.machine.snapshot import WALKED_BYTES_MAX
+from oarlock.machine.state_sums import comparable
 from tests.machine.test_snapshot import apply, copied
 
 
@@ -160,6 +162,35 @@ def test_an_attribute_that_a_query_changes_is_named_and_not_compared() -> None:
     adapter.read(lambda: till.memo.setdefault("a", 1), QueryClock(0))
     assert "|memo" not in state_sums(adapter)
     assert "a query changes the attribute memo" in str(adapter.backend.surprises)
+
+
+class WrittenTill(Till):
+    def snapshot(self) -> tuple[str, dict[str, int]]:
+        return self.currency, self.memo
+
+    def restore(self, state: tuple[str, dict[str, int]]) -> None:
+        self.currency, self.memo = state
+
+
+class Store(Parts):
+    def __init__(self) -> None:
+        self.till = WrittenTill()
+
+
+@pytest.mark.parametrize("size", [1, WALKED_BYTES_MAX])
+@pytest.mark.parametrize("make", [Till, Store])
+def test_a_query_causes_no_difference_in_a_large_state_or_a_part(make: type, size: int) -> None:
+    def member() -> tuple[Any, Till]:
+        adapter = enabled(machine := make())
+        till = getattr(machine, "till", machine)
+        till.currency = "x" * size
+        return adapter, till
+
+    (asked, till), (other, _) = member(), member()
+    asked.read(lambda: till.memo.setdefault("a", 1), QueryClock(0))
+    ours, theirs = comparable({0: state_sums(asked), 1: state_sums(other)}, ordered=False).values()
+    assert [key for key in ours if theirs.get(key, ours[key]) != ours[key]] == []
+    assert "memo" in str(asked.backend.surprises)
 
 
 def test_a_setting_that_a_snapshot_overrides_is_named_and_the_advice_works() -> None:

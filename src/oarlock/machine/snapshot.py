@@ -209,6 +209,10 @@ class SnapshotMethods:
         """Return the `key` of each part, or of this state machine if it has none."""
         return [each.key for each in self._leaves()]
 
+    def whole_parts(self) -> dict[str, StateMachine]:
+        """Return the parts that are encoded all at once, by path."""
+        return {each._path: each._machine for each in self._leaves() if not each._incremental}
+
     def types(self) -> dict[str, Types]:
         """Return `ClassSchema.state`."""
         return {each._path: each._schema.types for each in self._leaves()}
@@ -244,10 +248,9 @@ class SnapshotMethods:
         """
         level = extensions.level
         head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.stored(level)]
-        tail: list[Any] = []
-        if self._declared.version > 1 or level:
-            defaults = self._defaults()
-            tail = [version, defaults | {name: [*defaults.get(name, ()), ANY_VALUE] for name in provisional}]
+        defaults = self._defaults()
+        defaults |= {name: [*defaults.get(name, ()), ANY_VALUE] for name in provisional}
+        tail: list[Any] = [version, defaults] if defaults or self._declared.version > 1 or level else []
         if level:
             head[0] = LEVEL_FORMATS[level]
             tail += [msgspec.Raw(extensions.encode()), self.types()]

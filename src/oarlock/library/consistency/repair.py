@@ -96,12 +96,10 @@ class Repair:
         runtime.raft.set_unverified(False)
 
     async def follow(self, source: NodeId) -> None:
-        """Take the state of a member that has had the new attributes longer, or else keep the own one."""
+        """Take the state of a member that has run the new code longer, or else keep the own one."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
         name = member_name(runtime.raft, source)
-        runtime.halt(
-            why := OarlockError(f"fetching the state of {name}, which has had the new attributes longer")
-        )
+        runtime.halt(why := OarlockError(f"fetching the state of {name}, which has run the new code longer"))
         self._offers.clear()
         with suppress(OarlockError, OSError):  # the difference is reported already
             await self._quarantine()

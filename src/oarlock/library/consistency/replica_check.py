@@ -12,8 +12,8 @@ that member wait until its state is verified. If no checksum has a majority, all
 and continue.
 
 Members may run different code. They compare the attributes that both have (`oarlock.machine.state_sums`).
-An attribute that a deployment adds and that commands fill has no majority at first, because each member has
-filled it since its own restart. If nothing else differs, the member that has had it longest is followed.
+A deployment that adds an attribute or changes a command leaves no majority, because each member has run the
+new code since its own restart. If that explains a difference, they follow the member that has run it longest.
 """
 
 from __future__ import annotations
@@ -90,7 +90,8 @@ class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
     sums: StateSums
     schema: int = 0
     since: int = 0
-    """The index of the sender's snapshot, if that lacked some of the attributes of this schema."""
+    """The index from which the sender has run new code; 0 if that cannot explain a difference."""
+    sources: int = 0
 
 
 Message = ResultChecksums | ChecksumRequest | StateChecksums
@@ -147,7 +148,7 @@ class ReplicaCheck:
         self._wrong: list[NodeId] = []
         """The members of the majority whose state checksum differs from this member's."""
         self._follows = False
-        """Whether `_wrong` is no majority, but has had the new attributes for longer than this member."""
+        """Whether `_wrong` is no majority, but has run the new code for longer than this member."""
         self._awake = asyncio.Event()
         self._latest = ""
         self._known: set[str] = set()
@@ -178,7 +179,7 @@ class ReplicaCheck:
         self._mark(wrong=True)
         if self._follows:
             await self._repair.follow(self._wrong[0])
-            self._machine.added = frozenset()  # one attempt, because the member does not serve meanwhile
+            self._end_rollout()  # one attempt, because the member does not serve meanwhile
         else:
             await self._repair.replace_state(self._latest, self._wrong)
         self._wrong, self._follows = [], False
@@ -348,9 +349,8 @@ class ReplicaCheck:
 
     def _publish(self, index: int, sums: StateSums) -> None:
         machine = self._machine
-        state = StateChecksums(
-            index, sums, machine.schema_checksum, machine.replaced_at * bool(machine.added)
-        )
+        since = max(machine.replaced_at, 1) if machine.added or self._checked.has_new_logic else 0
+        state = StateChecksums(index, sums, machine.schema_checksum, since, self._checked.code.sources)
         self._send_results()  # first, so that the others can name the command if the states differ
         self._send(state)
         self._add_state(self._runtime.node_id, state)
@@ -406,10 +406,14 @@ class ReplicaCheck:
                 self._trust()
                 self._mark(wrong=False)
             if alike and {*runtime.others} <= stated.keys():
-                if len({self._latest_of[each].schema for each in stated}) == 1:
-                    self._machine.added = frozenset()  # the rollout cannot explain a later difference
+                if len({self._latest_of[each].sources for each in stated}) == 1:
+                    self._end_rollout()
                 if runtime.difference is not None and runtime.difference.index <= index:
                     self._mark(settled=True)
+
+    def _end_rollout(self) -> None:
+        """Note that the latest deployment cannot explain a later difference."""
+        self._machine.added, self._checked.has_new_logic = frozenset(), False
 
     def _distrust(self, sources: list[NodeId], *, follows: bool) -> None:
         self._wrong, self._follows = sources, follows
@@ -418,10 +422,12 @@ class ReplicaCheck:
         self._awake.set()
 
     def _follow_eldest(self, stated: Mapping[NodeId, StateSums], differing: Sequence[str]) -> None:
-        """Take the state of the member that has had the new attributes longest, if only these differ."""
+        """Take the state of the member that has run the new code longest, if that explains the difference."""
         own, said = self._runtime.node_id, self._latest_of
         added = {name.lstrip("_") for name in self._machine.added}
-        if any(added.isdisjoint(name.lstrip("_") for name in describe(key).split(".")) for key in differing):
+        if not self._checked.has_new_logic and any(
+            added.isdisjoint(name.lstrip("_") for name in describe(key).split(".")) for key in differing
+        ):
             return
         values = {
             each: [*map(stated[each].get, differing)]
@@ -433,7 +439,7 @@ class ReplicaCheck:
         )
         # A member that has restarted again does not know its age, and may be the eldest.
         is_certain = all(values[each] == values[eldest] for each in values if not said[each].since)
-        if is_certain and said[eldest].since < said[own].since and values[eldest] != values[own]:
+        if is_certain and said[own].since and values[eldest] != values[own]:
             self._distrust([eldest], follows=True)
 
     def _is_confirmed(self, stated: Mapping[NodeId, StateSums]) -> bool:

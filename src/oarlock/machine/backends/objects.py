@@ -25,6 +25,7 @@ from oarlock.machine.state_sums import (
     StateSums,
     attribute_of,
     columns_of,
+    part_of,
 )
 
 T = TypeVar("T")
@@ -54,8 +55,9 @@ class ObjectBackend(Backend):
                 self.no_snapshots = str(error)
         with suppress(Exception):  # see `_live_sums`
             self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
-        self._local: set[str] = set()
-        """The attributes that queries have changed."""
+        self._owners = {"": machine} | ({} if self._methods is None else self._methods.whole_parts())
+        self._local: dict[str, set[str]] = {}
+        """The attributes that queries have changed, by the path of their part."""
         self._queried = False
         self.veto: Callable[[], str] = str
 
@@ -71,27 +73,33 @@ class ObjectBackend(Backend):
     has_sums = can_snapshot
 
     def read(self, query: Callable[[], T]) -> T:
-        own = vars(self.machine)
-        outline, self._queried = _outline(own), True
+        outlines, self._queried = [*map(_outline, self._owners.values())], True
         try:
             return query()
         finally:
-            if (after := _outline(own)) != outline:
-                self._note_local(name for name in after if after[name] != outline.get(name, ()))
+            for (path, owner), before in zip(self._owners.items(), outlines, strict=True):
+                if (after := _outline(owner)) != before:
+                    self._note_local(path, (name for name in after if after[name] != before.get(name, ())))
 
-    def _note_local(self, names: Iterable[str]) -> None:
+    def _note_local(self, path: str, names: Iterable[str]) -> None:
         for name in names:
-            if name not in self._local and name not in caches_of(type(self.machine)):
-                self._local.add(name)
-                self.surprises[f".{name}"] = (
-                    f"a query changes the attribute {name}, so the members do not compare it: let queries "
-                    f'only read it (a defaultdict with `get`), or declare caches=["{name}"]'
+            if name not in caches_of(type(self._owners[path])):
+                self._local.setdefault(path, set()).add(name)
+                self.surprises[f"{path}.{name}"] = (
+                    f"a query changes the attribute {f'{path}.{name}'.lstrip('.')}, so the members do not "
+                    "compare it: let queries only read it (a defaultdict with `get`), or declare "
+                    f'caches=["{name}"]'
                 )
 
     def without_local(self, sums: StateSums) -> StateSums:
-        return {
-            key: each for key, each in sums.items() if attribute_of(key.removeprefix("|")) not in self._local
-        }
+        kept: StateSums = {}
+        for key, each in sums.items():
+            part, is_column, column = key.partition("|")
+            if not is_column and part_of(key) in self._local:
+                kept[f"{key}:{each:x}"] = 1  # a sum of the whole part can only show that two states are equal
+            elif attribute_of(column) not in self._local.get(part, ()):
+                kept[key] = each
+        return kept
 
     def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:
         if problem := self.veto():
@@ -134,7 +142,7 @@ class ObjectBackend(Backend):
         return [] if self._methods is None else self._methods.classes()
 
 
-def _outline(attributes: dict[str, Any]) -> dict[str, Any]:
+def _outline(machine: StateMachine) -> dict[str, Any]:
     """Return what is cheap to see of each attribute: its size, or its value if it is a scalar."""
     return {
         name: len(each)
@@ -142,5 +150,5 @@ def _outline(attributes: dict[str, Any]) -> dict[str, Any]:
         else each
         if type(each) in ATOMS
         else type(each)
-        for name, each in attributes.items()
+        for name, each in vars(machine).items()
     }
