@@ -39,7 +39,8 @@ def test_a_drifting_canary_is_repaired_under_faults() -> None:
 
 def test_old_code_reads_a_canarys_snapshot_from_before_the_first_feature_level() -> None:
     (new := NewLedger()).account.balance = 5
-    copied(MachineAdapter(new), MachineAdapter(old := Ledger()))
+    (canary := MachineAdapter(new)).backend.provisional = ["note"]
+    copied(canary, MachineAdapter(old := Ledger()))
     assert old.account == Account(5)
 
 

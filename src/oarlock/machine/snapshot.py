@@ -11,7 +11,7 @@ from __future__ import annotations
 import inspect
 import typing
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import cache, partial
 from itertools import islice
@@ -235,7 +235,7 @@ class SnapshotMethods:
         extensions: Extensions,
         *,
         whole: bool = False,
-        provisional: Iterable[str] = (),
+        provisional: Sequence[str] = (),
     ) -> StateCapture:
         """Capture the state for a snapshot, and verify that it can be restored.
 
@@ -248,9 +248,10 @@ class SnapshotMethods:
         """
         level = extensions.level
         head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.stored(level)]
-        defaults = self._defaults()
-        defaults |= {name: [*defaults.get(name, ()), ANY_VALUE] for name in provisional}
-        tail: list[Any] = [version, defaults] if defaults or self._declared.version > 1 or level else []
+        tail: list[Any] = []
+        if self._declared.version > 1 or level or provisional:
+            defaults = self._defaults()
+            tail = [version, defaults | {name: [*defaults.get(name, ()), ANY_VALUE] for name in provisional}]
         if level:
             head[0] = LEVEL_FORMATS[level]
             tail += [msgspec.Raw(extensions.encode()), self.types()]

@@ -20,7 +20,10 @@ from oarlock.machine import TakesLong
 from oarlock.sim.checks.machines import _equal
 from tests.sim.releases.package import NAME
 
-_RENAMED = {"oarlock.machine.adapter": "oarlock.machine.dispatcher"}
+_RENAMED = {
+    "oarlock.machine.adapter": "oarlock.machine.dispatcher",
+    f"{NAME}.machine.snapshot_format": f"{NAME}.machine.snapshot",
+}
 _STRUCTS_MAX = 10_000
 _structs: dict[int, tuple[msgspec.Struct, Any]] = {}
 """Translated structs by the identity of the original, which is kept, so that no other object gets it."""
