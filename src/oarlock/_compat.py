@@ -1,4 +1,4 @@
-"""Classes that earlier releases have exported, and that Oarlock itself does not use."""
+"""Names that earlier releases have exported, and that Oarlock itself does not use."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from msgspec.structs import replace
 from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import NodeTransport
+from oarlock.raft import Configuration
 from oarlock.storage import Incarnations
-from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History
+from oarlock.transport.joining import member_for
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Join, JoinResponse
 
 M = TypeVar("M", bound=Hello | HelloAccepted | HelloRejected)
 
@@ -53,3 +55,16 @@ class Founding(Admission):
 
     def _completed(self, message: M) -> M:
         return replace(message, history=message.history or self._assumed)
+
+
+def invitation_for(configuration: Configuration, cluster_id: int, join: Join) -> JoinResponse | HelloRejected:
+    """Reply to a join request, based on this member's committed configuration."""
+    member = member_for(configuration, join)
+    if isinstance(member, HelloRejected):
+        return member
+    if configuration.is_voter(member.id):
+        return HelloRejected(
+            f"member {member.id:x} is a voter already; a voter that lost its data cannot come back: "
+            "remove it with `oarlock member remove`, then add it again"
+        )
+    return JoinResponse(cluster_id, member.id, configuration.members)

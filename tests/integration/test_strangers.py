@@ -344,11 +344,13 @@ async def test_a_clone_dials_only_the_addresses_that_it_was_given(make: Make) ->
     for original, clone in zip(cluster.members, staging.members, strict=False):
         put_back(clone, copy_data(original, "copy"))
     cluster.members[2].start()
-    for round_ in ("before the move is recorded", "after"):
+    for round_ in ("first start", "second start"):
         staging.kill()
         staging.start()
         await staging.write(staging.members[0], round_)
-        await shows(staging.members[1], lambda status: cluster.members[2].peer_url not in str(status))
+        assert cluster.members[2].peer_url not in "".join(
+            each.log_file.read_text() for each in staging.members
+        )
     for member in cluster.members[:2]:
         member.start()
     await cluster.serves(keys)
@@ -463,8 +465,6 @@ async def test_a_sole_member_that_was_claimed_by_mistake_gets_its_keys_back_as_i
     (sole,), (other,) = cluster.members, older.members
     keys = await cluster.write(sole, "own") | await cluster.read(sole)
     sole.kill()
-    refusal = await oarlock("member", "replace", "--data-dir", data_of(sole), check=False)
-    assert "another data directory, without these writes" in refusal.stderr
     sole.command.append("--auto-replace=false")
     sole.start()
     claimed = older.new_member()
@@ -477,6 +477,26 @@ async def test_a_sole_member_that_was_claimed_by_mistake_gets_its_keys_back_as_i
     await shows(sole, lambda status: status["conflicts"])
     await cluster.serves(keys)
     assert await older.read(other) == older_keys
+
+
+@pytest.mark.parametrize("way", ["cancel", "join"])
+async def test_a_sole_member_that_is_to_be_replaced_starts_as_it_advises(make: Make, way: str) -> None:
+    cluster, keys = await started(make(Servers, 1))
+    (sole,) = cluster.members
+    await replace(sole)
+    await logs(sole, "loses the writes that only it has, or run `oarlock member replace --cancel`")
+    await asyncio.to_thread(sole.wait, PATIENCE)
+    if way == "cancel":
+        await oarlock("member", "replace", "--cancel", "--data-dir", data_of(sole))
+    else:
+        cluster, keys = await started(make(Servers, 1))
+        new = cluster.new_member()
+        new.peer_url = sole.peer_url
+        await persist(partial(cluster.add, cluster.members[0], new))
+        cluster.members[-1] = sole
+        set_flags(sole, name=new.name, initial_cluster=None, join=cluster.members[0].peer_url)
+    sole.start()
+    await cluster.serves(keys)
 
 
 async def test_a_member_that_has_halted_alone_is_replaced_as_it_advises(make: Make) -> None:

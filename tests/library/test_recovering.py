@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import shutil
 from pathlib import Path
@@ -42,14 +43,11 @@ async def test_a_replica_continues_alone_and_gets_new_members(
             async def refused() -> None:
                 assert "add it first" in caplog.text
 
-            async with replica("b"):
-                await comes_true(refused)
+            early = asyncio.create_task(running.enter_async_context(replica("b")))
+            await comes_true(refused)
             await last.add_member("b", peers["b"])
             await last.add_member("a", peers["a"])
-            for other in (
-                await running.enter_async_context(replica("b")),
-                await running.enter_async_context(replica("a")),
-            ):
+            for other in (await early, await running.enter_async_context(replica("a"))):
                 assert await other.within(PATIENCE).query(Dict.get, "oar") == 5
 
             async def all_vote() -> None:

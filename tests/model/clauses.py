@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from oarlock.monitoring import doctor
-from oarlock.node import rules
+from oarlock.node import history, rules
 from oarlock.node.admission import Admission
 from oarlock.node.bootstrap import is_confirmed
 from oarlock.node.high_water_marks import HighWaterMarks
@@ -25,7 +25,6 @@ from tests.model.properties import (
     ONE_CLUSTER,
     ONE_DIRECTORY,
     ONE_LOG,
-    PASSES,
     SEPARATE,
     SERVES,
     SETTLES,
@@ -252,10 +251,10 @@ NEEDED = {
     Clause(
         "a moved member dials no stored address",
         addresses.urls_of,
-        "given if moved else",
-        "given if False else",
+        "if moved:",
+        "if False:",
     ): ("clone", CONFINED),
-    Clause("a cluster that moves keeps no old address", addresses.move, "together or ", ""): (
+    Clause("a move waits for unlisted members", addresses.move, "if together and", "if False and"): (
         "clone",
         CONFINED,
     ),
@@ -402,13 +401,17 @@ NEEDED = {
         "two leaders of a term, and damage",
         KEPT,
     ),
-    Clause("members that have met stay together", _same, "return True  # they", "pass  # they"): (
-        "restore a member again",
-        PASSES,
+    Clause("restores agree on a third member", _same, "else all(agreements)", "else agreements[-1]"): (
+        "restore a leader again",
+        NO_SPLICE,
     ),
-    Clause("a fork ends with its leader", Admission.unreachable, "peer == self._forked_by", "False"): (
-        "unnoticed copy",
-        PASSES,
+    Clause("uncommitted entries are compared", history._counterparts, " or own.term == each.term", ""): (
+        "fork, and its leader dies",
+        NO_SPLICE,
+    ),
+    Clause("a fork outlasts its leader", Admission._rejection, "if not self.fork:", "if True:"): (
+        "fork of uncommitted entries, and its leader dies",
+        NO_SPLICE,
     ),
     Clause("a learner says so", Admission.introduce, "learner=not votes", "learner=False"): (
         "rehearsal beside a sole member",

@@ -19,11 +19,12 @@ from oarlock.node import rules
 from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
+from oarlock.raft.log import RaftLog
 from oarlock.storage import Incarnations
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.status import PeerStatus
-from oarlock.wire.handshake import History, Landmark
-from tests.model.world import NAMES, NOWHERE, Config, Member, place_of
+from oarlock.wire.handshake import History
+from tests.model.world import NAMES, Config, Member, place_of
 
 
 class Context(NamedTuple):
@@ -42,7 +43,7 @@ class Context(NamedTuple):
 
 
 def urls_at(place: int) -> tuple[str, ...]:
-    return () if place == NOWHERE else (NAMES[place],)
+    return (NAMES[place],)
 
 
 @cache
@@ -52,7 +53,11 @@ def configuration_of(config: Config) -> raft.Configuration:
         raft.Member(each, NAMES[place_of(each)], urls_at(config.address(each))) for each in voters + learners
     ]
     return raft.Configuration(
-        voters=voters, learners=learners, members=tuple(members), removed=tuple(sorted(config.removed))
+        voters=voters,
+        learners=learners,
+        members=tuple(members),
+        removed=tuple(sorted(config.removed)),
+        history=config.history,
     )
 
 
@@ -82,9 +87,7 @@ def running(earlier_rules: Mapping[str, object]) -> Iterator[Loop]:
 
 
 class _Tracker(HistoryTracker):
-    """Takes its landmarks from the model instead of a log, and reports nothing."""
-
-    in_memory: Mapping[int, Landmark]
+    """Takes its own landmarks from the model, and reports nothing."""
 
     def attach(self, raft: raft.Raft) -> None:
         self._raft = raft
@@ -92,16 +95,13 @@ class _Tracker(HistoryTracker):
     def current(self) -> History:
         return self._history
 
-    def _committed(self, indexes: Iterator[int]) -> list[Landmark]:
-        return [self.in_memory[index] for index in indexes if index in self.in_memory]
-
     def refuse(self, peer: int, theirs: History, relation: rules.HistoryRelation) -> None:
         pass
 
 
 class _Admission(Admission):
     async def _wait_until(self, done: object, seconds: float) -> bool:
-        return False  # the replies are later steps
+        return True  # the replies are later steps
 
 
 class Process:
@@ -109,15 +109,13 @@ class Process:
 
     Args:
         history: with its landmarks.
-        in_memory: the committed entries that are not compacted, by index.
     """
 
-    def __init__(
-        self, member: Member, history: History, in_memory: Mapping[int, Landmark], context: Context
-    ) -> None:
+    def __init__(self, member: Member, history: History, log: RaftLog, context: Context) -> None:
         self._member = member
         disk = member.disk
-        own, log, configuration = disk.member, disk.log, configuration_of(disk.config)
+        own, configuration = disk.member, configuration_of(disk.config)
+        committed = disk.applied[-1].config if disk.applied else Config()
         others = {url for each in configuration.members if each.id != own for url in each.peer_urls}
         self.handshaker = Handshaker(
             history.cluster_id,
@@ -125,13 +123,15 @@ class Process:
             disk.config.removed.__contains__,
             lambda urls: not others.isdisjoint(urls),
         )
+        self.handshaker.process = 2
+        self._dropped: list[int] = []
         self.handshaker.process_of = lambda peer: context.twin
         dialed = {context.has_dialed: PeerStatus(True, "", "", 0, 0)} if context.has_dialed else {}
         transport = SimpleNamespace(
             node_id=own,
             handshaker=self.handshaker,
             peer_status=lambda: dialed,
-            disconnect=_ignore,
+            disconnect=self._dropped.append,
             ask_founders=lambda incarnation: setattr(self.handshaker, "incarnation", incarnation),
         )
         core = SimpleNamespace(
@@ -141,11 +141,9 @@ class Process:
             leader_id=own if member.role is raft.Role.LEADER else raft.NOBODY,
             configuration=configuration,
             defer_election=_ignore,
-            log=SimpleNamespace(
-                last_index=len(log),
-                last_term=log[-1].term if log else 0,
-                term_at=lambda index: log[index - 1].term if 0 < index <= len(log) else None,
-            ),
+            committed_configuration=configuration_of(committed),
+            removed=own in committed.removed,
+            log=log,
         )
         chance = SimpleNamespace(getrandbits=lambda bits: disk.unconfirmed)
         self._record = record = Incarnations(None, dict(disk.bound), chance)
@@ -155,22 +153,21 @@ class Process:
         if not disk.unconfirmed:
             record.begin()
         self._tracker = tracker = _Tracker(own, history)
-        tracker.in_memory = in_memory
         self.admission = admission = _Admission(
-            record, transport, tracker, patience=0, bootstraps=context.young
+            record, transport, tracker, patience=0, peer_urls=urls_at(member.place), bootstraps=context.young
         )
         self._lost: list[SuspectDataError] = []
         with suppress(StopIteration):
             admission.begin(
                 lambda: configuration,
-                position=lambda: (disk.wal.term, len(log)),
+                position=lambda: (disk.wal.term, log.last_index),
                 take_part=_ignore,
                 fail=self._lost.append,
                 has_leader=lambda: context.led,
                 raft=core,
             ).send(None)
         # What the process has learned in earlier steps.
-        admission.fork, admission._forked_by = "forked" if member.forked else "", member.forked
+        admission.fork = "forked" if member.forked else ""
         admission._missing -= member.confirmed_by
         admission._marks._known.update(member.marks)
         admission._has_asked = context.reached is not None
@@ -179,6 +176,12 @@ class Process:
     @property
     def suspicion(self) -> SuspectData | None:
         return self._lost[0].suspicion if self._lost else None
+
+    def commit(self, peers: Mapping[int, History]) -> tuple[int, ...]:
+        """Report a commit, given the accepted peers by place. Return the places that are disconnected."""
+        self._tracker.peers = {-1 - place: history for place, history in peers.items()}
+        self.admission.committed()
+        return tuple(-1 - each for each in self._dropped)
 
     def has_met(self, peer: int) -> bool:
         return peer in self._tracker.peers

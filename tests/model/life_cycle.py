@@ -279,13 +279,8 @@ class LifeCycle:
                 yield from self._sweep(world, member)
 
     def _timeouts(self, world: World) -> Steps:
-        """Let members stop waiting for their confirmations, or for a leader that has lost entries."""
+        """Let members stop waiting for their confirmations."""
         for member in world.members:
-            if member.forked and not world.members[member.disk.config.address(member.forked)].listens:
-                yield (
-                    f"{NAMES[member.place]} dials in vain",
-                    world.put(self._members.miss(member, member.forked)),
-                )
             if member.state is State.BOOTSTRAPPING and any(
                 each.role is Role.LEADER for each in world.peers(member)
             ):
@@ -375,7 +370,7 @@ class LifeCycle:
         own, config = caller.disk.member, caller.disk.config
         if config.address(own) != one and self._routes(world, other).get(one) != own:
             # The listener dials the address in the caller's log, unless the caller knows that it has moved.
-            announces = self._members.move(config, own, world.machines[one].given) is None
+            announces = not self._members.has_moved(config, own, world.machines[one].given)
             third = world.members[config.address(own)]
             if announces and third.place != other and third.listens:
                 world, welcome = self._dial(world, other, third.place, own, starting)
@@ -392,7 +387,7 @@ class LifeCycle:
     ) -> tuple[World, bool]:
         caller, listener = world.members[one], world.members[other]
         ours, theirs = caller.disk, listener.disk
-        moved = self._members.move(ours.config, ours.member, world.machines[one].given) is not None
+        moved = self._members.has_moved(ours.config, ours.member, world.machines[one].given)
         calling, listening = Context(moved=moved), Context(has_dialed=back * ours.member)
         if ours.history.cluster_id != theirs.history.cluster_id or is_alone(theirs) or not has_data(theirs):
             led = world.led()  # otherwise, no rule asks for this
@@ -416,6 +411,8 @@ class LifeCycle:
         return self._seat(self._seat(world.put(one, other), one.disk), other.disk)
 
     def _seat(self, world: World, disk: Disk) -> World:
+        if disk.lineage and disk.wal.owner != disk.member:
+            world = world.but(misled=world.misled | {disk.lineage})
         seat = disk.lineage, disk.member, disk.born
         if not disk.lineage or seat in world.seats:
             return world
@@ -533,7 +530,9 @@ class LifeCycle:
             for via, after in self._change(drawn, place, config.but(history=disk.history.id or drawn.drawn)):
                 yield f"{name} names the history{via}", after
         for each in (leader, *followers):
-            if moved := self._members.move(config, each.disk.member, world.machines[each.place].given):
+            given = world.machines[each.place].given
+            peers = frozenset(peer.disk.member for peer in world.peers(each)) if given else frozenset()
+            if moved := self._members.move(config, each.disk.member, given, peers):
                 for via, after in self._change(world, place, moved):
                     yield f"{name} records the move of {NAMES[each.place]}{via}", after
         for each in followers:

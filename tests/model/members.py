@@ -18,9 +18,8 @@ from oarlock.node import rules
 from oarlock.node.admission import GRACE_SECONDS
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
+from oarlock.node.history import landmark_at
 from oarlock.node.rules import (
-    HandshakeParty,
-    HistoryRelation,
     LogExtent,
     LogPosition,
     LossCause,
@@ -37,7 +36,6 @@ from oarlock.wire.handshake import HelloAccepted, History, Landmark
 from tests.model.handshake import Context, Process, configuration_of, running, urls_at
 from tests.model.world import (
     NAMES,
-    NOWHERE,
     Config,
     Damage,
     Disk,
@@ -53,6 +51,12 @@ _REOPENINGS_MAX = 3
 
 def _real(log: Log) -> list[raft.Entry]:
     return [raft.Entry(each.index, each.term, EntryKind.COMMAND, b"%d" % each.content) for each in log]
+
+
+@cache
+def _checksum(content: int) -> int:
+    log = tuple(Entry(index, 1, content, Config()) for index in (1, 2))
+    return landmark_at(RaftLog(_real(log), 0, CompactedPrefix(0, 0)), 2).checksum
 
 
 def _position(wal: Wal) -> LogPosition:
@@ -121,13 +125,13 @@ class Members:
         for name in (
             "routes",
             "move",
+            "has_moved",
             "history",
             "open",
             "dial",
             "outwait",
-            "miss",
             "is_advised",
-            "_in_memory",
+            "_log",
             "vote",
             "follow",
             "commit",
@@ -135,7 +139,7 @@ class Members:
             "may_replace",
         ):
             setattr(self, name, cache(getattr(self, name)))
-        self._relation, self._marks = cache(self._relation), cache(self._marks)
+        self._marks = cache(self._marks)
 
     # ── starting: `Node._examine` and `Node._open` ─────────────────────────────────────────────────
 
@@ -181,22 +185,16 @@ class Members:
     # ── histories: `HistoryTracker` ─────────────────────────────────────────────────────────────────
 
     def _landmark(self, entry: Entry) -> Landmark:
-        return Landmark(entry.index, entry.term, 0 if self.compacts else entry.content)
+        return Landmark(entry.index, entry.term, 0 if self.compacts else _checksum(entry.content))
 
     def history(self, history: History, applied: Log) -> History:
         """Return a history with its landmarks."""
         return replace(history, landmarks=rules.thinned(map(self._landmark, applied[BOOTSTRAP_INDEX:])))
 
-    def _in_memory(self, applied: Log) -> dict[int, Landmark]:
-        return {} if self.compacts else {each.index: self._landmark(each) for each in applied}
-
-    def _relation(
-        self, own: HandshakeParty, applied: Log, peer: HandshakeParty, known: bool
-    ) -> HistoryRelation:
-        entries = self._in_memory(applied)
-        exact = [entries[each.index] for each in peer.history.landmarks if each.index in entries]
-        own = own._replace(history=replace(own.history, landmarks=(*own.history.landmarks, *exact)))
-        return rules.relation(own, peer, known=known)
+    def _log(self, log: Log, committed: int) -> RaftLog:
+        """Return a log that is only read."""
+        base = committed if self.compacts else 0
+        return RaftLog(_real(log[base:]), committed, CompactedPrefix(base, base and log[base - 1].term))
 
     def meet(self, member: Member, peer: Member) -> Member:
         """Remember the entries that an accepted peer has committed, for `commit`."""
@@ -209,38 +207,37 @@ class Members:
         disk = member.disk
         if index <= len(disk.applied):
             return member, ()
-        applied, history = disk.log[:index], disk.history
-        if applied[-1].config.history:
-            history = replace(history, id=applied[-1].config.history)
-        own = HandshakeParty(disk.member, self.history(history, applied))
-        forks = tuple(
-            place
-            for place, theirs in member.ahead
-            if self._relation(own, applied, own._replace(history=self.history(history, theirs)), True)
-            is HistoryRelation.FORKED
-        )
+        member = member.but(disk=disk.but(applied=disk.log[:index]))
+        peers = {place: self.history(disk.history, theirs) for place, theirs in member.ahead}
+        with running({}):
+            process = self._process(member, Context())
+            forks = process.commit(peers)
         ahead = tuple(each for each in member.ahead if each[0] not in forks and len(each[1]) > index)
-        return member.but(disk=disk.but(applied=applied, history=history), ahead=ahead), forks
+        member = process.member().but(ahead=ahead)
+        return self.suspect(member, process.suspicion.cause) if process.suspicion else member, forks
 
     # ── addresses: `PeerAddresses` ─────────────────────────────────────────────────────────────────
 
     def routes(self, config: Config, own: int, given: tuple[int, ...]) -> dict[int, int]:
         """Return the places that a member dials, each with the ID that it expects there."""
-        moved = self.move(config, own, given) is not None
+        moved = self.has_moved(config, own, given)
         return {
             NAMES.index(url): member.id
             for member in configuration_of(config).members
-            for url in addresses.urls_of(member, _peers(given), moved=moved)
+            for url in addresses.urls_of(member, _peers(given), (), moved=moved)
             if member.id != own
         }
 
-    def move(self, config: Config, own: int, given: tuple[int, ...]) -> Config | None:
-        """Return the configuration that records a member's move; None if it has not moved."""
-        configuration = configuration_of(config)
-        if not addresses.has_moved(configuration.member(own), _peers(given)):
+    def has_moved(self, config: Config, own: int, given: tuple[int, ...]) -> bool:
+        return addresses.has_moved(configuration_of(config).member(own), _peers(given))
+
+    def move(self, config: Config, own: int, given: tuple[int, ...], peers: frozenset[int]) -> Config | None:
+        """Return the configuration that records a member's move, if it has moved and need not wait."""
+        change = addresses.move(configuration_of(config), own, _peers(given), peers.__contains__)
+        if change is None or not self.has_moved(config, own, given):
             return None
-        for each in addresses.move(configuration, own, _peers(given)).update:
-            config = config.with_address(each.id, NAMES.index(*each.peer_urls) if each.peer_urls else NOWHERE)
+        for each in change.update:
+            config = config.with_address(each.id, NAMES.index(*each.peer_urls))
         return config
 
     # ── the handshake: `Handshaker` and `Admission` ────────────────────────────────────────────────
@@ -270,22 +267,14 @@ class Members:
                 loop.now += GRACE_SECONDS
         return self.suspect(member, process.suspicion.cause) if process.suspicion else member
 
-    def miss(self, member: Member, peer: int) -> Member:
-        """Return a member that has found nobody at a peer's address."""
-        with running({}):
-            admission = self._process(member, Context()).admission
-            admission.unreachable(peer)
-        return member if admission.fork else member.but(forked=0)
-
     def earlier_rules(self, caller: Disk, listener: Disk, calling: Context, listening: Context) -> dict:
         """Return the functions of `rules` that differ from today's, for a handshake between these two."""
         return {}
 
     def _process(self, member: Member, context: Context) -> Process:
         disk = member.disk
-        return Process(
-            member, self.history(disk.history, disk.applied), self._in_memory(disk.applied), context
-        )
+        log = self._log(disk.log, len(disk.applied))
+        return Process(member, self.history(disk.history, disk.applied), log, context)
 
     def _after(self, process: Process, peer: Member, peer_id: int) -> Member:
         member, suspicion = process.member(), process.suspicion
@@ -350,10 +339,8 @@ class Members:
     def _append(self, follower: Member, log: Log, committed: int) -> Member:
         """Take a leader's log, as `oarlock.raft.follower` does. Raises `LogForked`."""
         disk = follower.disk
-        base = len(disk.applied) if self.compacts else 0
-        own = RaftLog(
-            _real(disk.log[base:]), len(disk.applied), CompactedPrefix(base, base and disk.log[base - 1].term)
-        )
+        own = self._log(disk.log, len(disk.applied))
+        base = own.base_index
         # The leader goes back from the first entry of its term, until the terms agree or it has no entries.
         earlier = [each for each in log if each.term < log[-1].term]
         previous = max((each.index for each in earlier if own.term_at(each.index) == each.term), default=0)

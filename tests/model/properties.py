@@ -190,11 +190,12 @@ def is_given_up(world: World, places: tuple[int, ...]) -> bool:
 
 
 def is_divided(world: World | None, places: tuple[int, ...]) -> bool:
-    """Return whether a stale copy has divided this majority, so that (1) forbids it to serve."""
-    disks = [] if world is None else [world.members[place].disk for place in places]
+    """Return whether a stale copy or a second restore has divided this majority, which must not serve."""
+    members = [] if world is None else [world.members[place] for place in places]
     return any(
-        _contradicts(other, one) or _knows_earlier_restore(one, other)
-        for one, other in permutations(disks, 2)
+        (one.disk.lineage in world.misled and (one.forked or _contradicts(other.disk, one.disk)))
+        or _met_different_restores(one.disk, other.disk)
+        for one, other in permutations(members, 2)
     )
 
 
@@ -206,13 +207,14 @@ def _contradicts(later: Disk, disk: Disk) -> bool:
     )
 
 
-def _knows_earlier_restore(disk: Disk, peer: Disk) -> bool:
-    """Return whether this member has met a directory of the peer that a second restore has overwritten.
+def _met_different_restores(disk: Disk, peer: Disk) -> bool:
+    """Return whether these two know different directories of one member, which was thus restored twice.
 
-    It cannot know what that directory has promised to the third member.
+    Neither can know what the other directory has promised.
     """
-    met = dict(disk.history.incarnations).get(peer.member, peer.born)
-    return disk.history.origin == peer.history.origin == Origin.RESTORE and met != peer.born
+    theirs = dict(peer.history.incarnations)
+    differ = any(theirs.get(member, met) != met for member, met in disk.history.incarnations)
+    return differ and disk.history.origin == peer.history.origin == Origin.RESTORE
 
 
 def _includes(disk: Disk, other: Disk) -> bool:

@@ -17,12 +17,9 @@ class PreviousMembers(Members):
     rejection_cuts_member = True
     lasting = (LossCause.SUPERSEDED,)
 
-    def move(self, config: Config, own: int, given: tuple[int, ...]) -> None:
+    def has_moved(self, config: Config, own: int, given: tuple[int, ...]) -> bool:
         """`PeerAddresses` only adds the given addresses to the stored ones."""
-
-    def miss(self, member: Member, peer: int) -> Member:
-        """`Admission.fork` lasts until a restart."""
-        return member
+        return False
 
     def is_advised(self, disk: Disk, leader: Disk) -> bool:
         """`doctor._membership` only reports members that know of their removal."""

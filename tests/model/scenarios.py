@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.model.life_cycle import REPLICATE, SETTLE, Scenario
 from tests.model.properties import (
+    HEALS,
     KEPT,
     NO_SPLICE,
     ONE_DIRECTORY,
@@ -26,6 +27,14 @@ _SNAPSHOTS = (
     *("crash: a", "roll back: bc"),
 )
 """Needs `lagging`. All machines are restored from snapshots, and only that of a has term 3."""
+_SECOND_LEADER_DIES = (
+    *_STARTED,
+    "c elects b in term 3",
+    "b replicates to a",
+    "b replicates to c",
+    "destroy: b",
+)
+"""After `_SNAPSHOTS`. a and c have different entries of term 3, and a has noticed the fork."""
 _C_REPLACED = (
     REPLICATE,
     "wipe: c",
@@ -82,6 +91,7 @@ SCENARIOS = {
         {"election": "b"},
         prelude=(*_C_LAGS, "a dials c", *_SECOND_BOOTSTRAP),
         lagging=True,
+        compacts=True,
         reaches=("mount: c",),
     ),
     "late volumes, upgraded": Scenario(
@@ -300,6 +310,20 @@ SCENARIOS = {
         waived=(ONE_LOG, NO_SPLICE),
         reaches=("elects c in term 4",),
     ),
+    "fork, and its leader dies": Scenario(
+        {"election": 1, "crash": 1},
+        {"election": "a c", "crash": "a"},
+        prelude=(*_SNAPSHOTS, *_SECOND_LEADER_DIES),
+        lagging=True,
+        waived=(ONE_LOG,),
+        reaches=("a starts",),
+    ),
+    "fork of uncommitted entries, and its leader dies": Scenario(
+        {"election": 1},
+        {"election": "a c"},
+        prelude=(*(step for step in _SNAPSHOTS if step != "a replicates to b"), *_SECOND_LEADER_DIES),
+        lagging=True,
+    ),
     "fork and damage": Scenario(
         {"election": 1, "wipe log": 1, "roll back log": 1, "damage file": 1},
         {"election": "b", "wipe log": "a", "roll back log": "a", "damage file": "a"},
@@ -389,8 +413,20 @@ SCENARIOS = {
         ),
         partitions=True,
         lagging=True,
-        waived=(ONE_LOG, ONE_DIRECTORY, TRUSTED, SERVES),
+        waived=(ONE_LOG, ONE_DIRECTORY, TRUSTED, SERVES, HEALS),
         reaches=("a elects c in term 3",),
+    ),
+    "restore a leader again": Scenario(
+        {"election": 1},
+        {"election": "a c"},
+        prelude=(
+            *("restore: abc", "b starts", "c starts", "a starts without reaching c", "b elects a in term 2"),
+            *("a replicates to b", "crash: b", "restore: a", "a starts", "c elects a in term 2"),
+            "a replicates to c",
+        ),
+        partitions=True,
+        lagging=True,
+        reaches=("b starts", "a elects c in term 3"),
     ),
     "restored cluster": Scenario(
         {"election": 1, "unmount": 1},
@@ -589,7 +625,7 @@ SCENARIOS = {
         {"election": "c d"},
         prelude=(SETTLE, "crash: abc", "clone: ab", "give two new addresses: de"),
         spares=2,
-        reaches=("records the move", "elects c"),
+        reaches=("elects d", "elects c"),
     ),
     # ── state machines ─────────────────────────────────────────────────────────────────────────────
     "damage": Scenario(

@@ -20,7 +20,6 @@ NAMES = "abcdef"
 PLACES = range(3)
 """A *place* is a machine with its address. The last digit of a member's ID is its first place plus one.
 The spare machines d, e and f take the copies of a, b and c, or their members after a move."""
-NOWHERE = -1
 
 
 def place_of(member: int) -> int:
@@ -193,6 +192,8 @@ class World(Value):
     """Ghost: each entry that a leader has committed, with its lineage."""
     seats: frozenset[tuple[int, int, int]] = frozenset()
     """Ghost: the lineage, the ID and the birth of each directory that has exchanged a vote or an entry."""
+    misled: frozenset[int] = frozenset()
+    """Ghost: the lineages in which a stale copy has exchanged a vote or an entry."""
     ended: frozenset[int] = frozenset()
     """Ghost: the lineages that an operator has ended on purpose, by a forced recovery."""
     now: int = 0

@@ -17,7 +17,7 @@ from oarlock.raft.types import Configuration, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
 from oarlock.transport import Founding, TcpTransport
-from oarlock.wire.handshake import Hello, HelloAccepted, History, Origin
+from oarlock.wire.handshake import Hello, HelloAccepted, History, Landmark, Origin
 from tests.transport.test_tcp import closing, member_of, until
 
 
@@ -175,13 +175,33 @@ async def test_a_start_does_not_wait_for_a_member_that_has_lost_its_data() -> No
         assert takes_part.is_set()
 
 
-async def test_a_member_that_has_found_a_fork_accepts_its_peers_again_once_that_leader_is_gone() -> None:
+async def test_a_member_that_has_found_a_fork_stays_out_after_that_leader_is_gone() -> None:
+    """The third member may have that leader's entries, without knowing that they are committed."""
     (one, admission), (leader, _), (third, _) = [await member(node_id) for node_id in (1, 2, 3)]
     async with closing(one, leader, third):
         one.set_members(GROUP, [member_of(leader), member_of(third)])
         await until(lambda: one.peer_status()[2].connected)
         admission.forked(2, LogForked("entry 3 differs"))
-        hello = third.handshaker.hello(1)
-        assert "different committed entries" in one.handshaker.answer(hello).reason
         await leader.close()
-        await until(lambda: isinstance(one.handshaker.answer(hello), HelloAccepted))
+        await until(lambda: admission._replies[2] is None)
+        answer = one.handshaker.answer(third.handshaker.hello(1))
+        assert not isinstance(answer, HelloAccepted)
+        assert "different committed entries" in answer.reason
+
+
+@pytest.mark.parametrize("landmarks", [(), (Landmark(60, 6),)], ids=["empty learner", "voter"])
+async def test_a_sole_member_yields_to_a_caller_of_0_2_only_if_that_has_committed_entries(landmarks) -> None:
+    one, _ = await member(1)
+    history = History(77, 5, Origin.BOOTSTRAP)
+    admission = Admission(Incarnations(None, ()), one, HistoryTracker(1, history), patience=60)
+    errors: list[BaseException] = []
+    async with closing(one):
+        await admission.begin(
+            lambda: Configuration(voters=(1,), members=(member_of(one),)),
+            position=lambda: (5, 50),
+            take_part=lambda: None,
+            fail=errors.append,
+        )
+        theirs = replace(history, landmarks=landmarks)
+        answer = one.handshaker.answer(Hello(1, 1, 77, 9, 1, ("http://127.0.0.1:9",), 0, theirs, True))
+        assert len(errors) == isinstance(answer, HelloAccepted) == len(landmarks)

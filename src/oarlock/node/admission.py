@@ -92,6 +92,7 @@ class Admission(HandshakePolicy):
             member has lost its data.
         peer_urls: this member's own peer URLs.
         bootstraps: whether this start creates the member's log.
+        hold: called with a reason to delay the start; returns whether to do so.
 
     Attributes:
         on_admitted: called when this member starts to participate.
@@ -110,14 +111,16 @@ class Admission(HandshakePolicy):
         skip: bool = False,
         peer_urls: tuple[str, ...] = (),
         bootstraps: bool = False,
+        hold: Callable[[str], bool] = lambda reason: False,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.admitted = False
-        self.fork, self._forked_by = "", NOBODY
+        self.fork = ""
         self._record = record
         self._transport = transport
         self._timeout = patience
         self._skip = skip
+        self._hold = hold
         self._young_until = math.inf if bootstraps else -math.inf
         self._history = history
         self._peer_urls = peer_urls
@@ -191,6 +194,9 @@ class Admission(HandshakePolicy):
             await self._wait_until(lambda: self._has_replies(is_new), self._timeout)
         self._has_asked = True
         self._review_again(self._replies.items())
+        # A `Replica` that has applied an entry could not be reopened with the new ID.
+        while not await self._wait_until(lambda: self._skip or not self._is_held(), self._timeout):
+            pass
         if self._lost is not None:
             raise self._lost
         self._fail = fail
@@ -198,6 +204,14 @@ class Admission(HandshakePolicy):
             self._confirmed(take_part)
         else:
             self._task = asyncio.get_running_loop().create_task(self._wait(take_part, fail))
+
+    def _is_held(self) -> bool:
+        """Return whether the start has to wait, because a recovered cluster has yet to add this member."""
+        for each in self._replies.values():
+            cause = each and each.history and rules.yields_to_peer(self._standing(), each.history, added=True)
+            if cause is LossCause.SUPERSEDED and isinstance(each, HelloRejected):
+                return self._hold(each.reason)
+        return False
 
     def heard(self, messages: list[Message]) -> None:
         """Handle Raft messages that arrive before this member is admitted."""
@@ -217,10 +231,10 @@ class Admission(HandshakePolicy):
             self._suspect(LossCause.REPLACED)
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
-        """Reject all peers while `leader` runs, because it and its followers have lost committed entries."""
+        """Reject all peers until a restart, because `leader` and its followers have lost entries."""
         if self.fork:
             return
-        self.fork, self._forked_by = f"the leader {leader:x} has lost acknowledged writes: {error}", leader
+        self.fork = f"the leader {leader:x} has lost acknowledged writes: {error}"
         _log.error("%s. This member keeps its data, and no longer participates", self.fork)
         self._disconnect_all(leader)
 
@@ -249,6 +263,8 @@ class Admission(HandshakePolicy):
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
         if (theirs := hello.history) is None:
             return HelloRejected(TOO_OLD)
+        if not (hello.process or theirs.landmarks) and self._standing().alone:
+            hello = replace(hello, learner=True)  # 0.2 does not say so, but a voter has committed entries
         known = hello.sender in (*self._configuration().ids, *self._transport.peer_status())
         if isinstance(usual, HelloAccepted) and not rules.admits(hello, known=known):
             usual = HelloRejected(f"it does not know the learner {hello.sender:x}", RejectionCode.BUSY)
@@ -303,8 +319,6 @@ class Admission(HandshakePolicy):
                 self.review(peer, answer)
 
     def unreachable(self, peer: NodeId) -> None:
-        if peer == self._forked_by:
-            self.fork = ""  # as after a restart: another member with its entries is detected again
         self._replies[peer] = None
         self._changed.set()
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
@@ -154,6 +154,13 @@ def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
     return Landmark(index, term, google_crc32c.extend(entry.time & 0xFFFFFFFF, bytes(entry.data)) or 1)
 
 
+def _counterparts(log: RaftLog, committed: Iterable[Landmark]) -> Iterator[Landmark]:
+    """Yield the entries that must equal a peer's committed ones: those committed, or of the same term."""
+    for each in committed:
+        if (own := landmark_at(log, each.index)) and (own.index <= log.commit_index or own.term == each.term):
+            yield own
+
+
 def logged_id(raft: Raft) -> int:
     """Return the history ID that the log has committed for this member; 0 if there is none yet.
 
@@ -209,16 +216,9 @@ class HistoryTracker:
         if self._raft is None:
             return self._history
         log = self._raft.log
-        found = self._committed(_term_boundaries(log, min(log.commit_index, log.stored_index)))
+        last = min(log.commit_index, log.stored_index)
+        found = filter(None, (landmark_at(log, index) for index in _term_boundaries(log, last)))
         return replace(self._history, landmarks=rules.thinned((*self._history.landmarks, *found)))
-
-    def _committed(self, indexes: Iterator[Index]) -> list[Landmark]:
-        """Return the index, term and checksum of each given entry that is committed and still in memory."""
-        if self._raft is None:
-            return []
-        log = self._raft.log
-        found = (landmark_at(log, index) for index in indexes if index <= log.commit_index)
-        return [landmark for landmark in found if landmark is not None]
 
     def attach(self, raft: Raft) -> None:
         """Attach the member's Raft core, once it has loaded its log.
@@ -250,7 +250,7 @@ class HistoryTracker:
         """
         own, raft = HandshakeParty(self._member_id, self.current()), self._raft
         # Entries in memory allow an exact comparison, whichever landmarks the peer has chosen.
-        exact = self._committed(each.index for each in theirs.landmarks)
+        exact = () if raft is None else _counterparts(raft.log, theirs.landmarks)
         own = own._replace(history=replace(own.history, landmarks=(*own.history.landmarks, *exact)))
         known = raft is None or peer in (*raft.configuration.ids, *raft.configuration.removed)
         relation = rules.relation(own, HandshakeParty(peer, theirs), known=known)

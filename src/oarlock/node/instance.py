@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -37,6 +38,7 @@ from oarlock.node.suspect_data import PEERS, stored_peers
 from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime import LogStorage, Runtime, SnapshotStorage
+from oarlock.runtime.addresses import settle
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.storage import (
     DataDir,
@@ -103,11 +105,14 @@ class MemberInstance:
         self._quarantines = quarantines
         self._background: BackgroundFiles
 
-    async def open(self, application: Application, join_response: JoinResponse | None) -> None:
+    async def open(
+        self, application: Application, join_response: JoinResponse | None, hold: Callable[[str], bool]
+    ) -> None:
         """Open everything except the application's services. Raises like `Runtime.start`.
 
         Args:
             join_response: the join response, if the member has just received its ID.
+            hold: see `Admission`.
         """
         settings, environment, parts = self._settings, self._environment, self.parts
         cluster_id, member_id = self._identity
@@ -135,6 +140,7 @@ class MemberInstance:
             history=self.history,
             peer_urls=settings.peer_urls,
             bootstraps=is_new,
+            hold=hold,
         )
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)
@@ -143,6 +149,8 @@ class MemberInstance:
         await transport.start()
         self.machine = application.open(directory, parts)
         self.storage, snapshots = self._open_storage(directory, self.machine)
+        peers = None if directory is None else stored_peers(directory.path, self._files)
+        settled = None if peers is None or join_response else peers.settled
         self.runtime = runtime = Runtime(
             self.machine,
             config=replace(settings.config, id=member_id),
@@ -151,6 +159,7 @@ class MemberInstance:
             snapshots=snapshots,
             transport=transport,
             peers=(itself, *settings.peers) if join_response is None else join_response.members,
+            settled=settled,
             own=settings.own,
             policy=settings.policy,
             group=GROUP,
@@ -172,7 +181,7 @@ class MemberInstance:
             parts.callback(runtime.spawn(self._sweep(directory.path)).cancel)
             if isinstance(self._files, RealFiles):
                 parts.callback(runtime.spawn(self._watch_mount(self._files, directory.path)).cancel)
-            self._store_peers(directory.path)
+            self._store_peers(peers, settled)
 
     def _open_directory(self) -> DataDir | None:
         settings = self._settings
@@ -281,17 +290,17 @@ class MemberInstance:
 
     # ---- Preparing for data loss
 
-    def _store_peers(self, path: Path) -> None:
+    def _store_peers(self, stored: PeersFileContent | None, settled: tuple[str, ...] | None) -> None:
         """Store the addresses of the other members, now and whenever they change."""
-        stored = stored_peers(path, self._files)
 
         def store(configuration: Configuration) -> None:
-            nonlocal stored
+            nonlocal stored, settled
+            settled = settle(self._settings.peers, settled, self.runtime.committed_configuration)
             others = [member for member in configuration.members if member.id != self.runtime.node_id]
             urls = tuple(sorted(url for member in others for url in member.peer_urls))
             if not configuration.members and stored is not None:  # a replacement whose log is still empty
                 urls = stored.peer_urls
-            content = PeersFileContent(urls, f"{self.runtime.node_id:x}")
+            content = PeersFileContent(urls, f"{self.runtime.node_id:x}", settled)
             if urls and content != stored:
                 stored = content
                 self._background.write(PEERS, content)

@@ -56,6 +56,10 @@ WARN_SECONDS = 2.0
 """Delay before logging what a member is waiting for."""
 _OBSTACLE_SECONDS = 1.0
 _LOGGED_MAX = 16
+_NO_PEERS = (
+    ", but this member knows no other one. Start it with `--join URL` (server) or `join=` (a Replica), which "
+    "loses the writes that only it has, or run `oarlock member replace --cancel`"
+)
 _RECOVERABLE = (*LOST_DATA, ReopenRequired, HaltRequired)
 """Errors that leave the disk in a known state, so that the process can continue."""
 
@@ -300,7 +304,7 @@ class Node:
         """
         others = self._others(path, suspicion)
         if not others:
-            raise DataLost(suspicion.reason)
+            raise DataLost(suspicion.reason + (_NO_PEERS if suspicion.cause is LossCause.ORDERED else ""))
         why = suspicion.reason + (" " if suspicion.reason.endswith("?") else ". ")
         kept = "" if suspicion.cause is LossCause.EMPTY else "keeps its data without using it, and "
         self._log_once(logging.ERROR, f"{why}This member {kept}needs a new ID from its cluster")
@@ -416,7 +420,7 @@ class Node:
         self.instance = instance = MemberInstance(
             settings, self._environment, self.identity, self._quarantines
         )
-        await instance.open(self._application, join_response)
+        await instance.open(self._application, join_response, self._hold)
         runtime = instance.runtime
         runtime.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)
@@ -428,6 +432,10 @@ class Node:
         instance.admission.on_admitted = partial(self._enter, State.SERVING)
         self._enter(State.SERVING if instance.admission.admitted else State.BOOTSTRAPPING)
         return runtime
+
+    def _hold(self, reason: str) -> bool:
+        self._waiting = reason
+        return not self._stopping
 
     async def _find_others(self, instance: MemberInstance) -> None:
         """Look up the peers' addresses for the transport; stop early if a leader sends a configuration."""

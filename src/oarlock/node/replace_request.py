@@ -2,21 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from pathlib import Path
 
-from oarlock.errors import DataDirError, StorageError, UsageError
-from oarlock.node.force_new_cluster import check_owner, examine, locked
+from oarlock.errors import DataDirError
+from oarlock.node.force_new_cluster import check_owner, locked
 from oarlock.node.quarantine import RECORD
 from oarlock.node.rules import LossCause
-from oarlock.node.suspect_data import (
-    PEERS,
-    SuspectData,
-    clear_suspicion,
-    remembered_peers,
-    store_suspicion,
-    stored_suspicion,
-)
+from oarlock.node.suspect_data import PEERS, SuspectData, clear_suspicion, store_suspicion, stored_suspicion
 from oarlock.storage import Files, RealFiles
 from oarlock.storage.datadir import unusable
 
@@ -25,7 +18,7 @@ def request_replacement(path: Path) -> None:
     """Make a member request a new ID at its next start, from whichever cluster its peers then belong to.
 
     Raises:
-        UsageError: the member knows no peers, or the data belongs to another user.
+        UsageError: the data belongs to another user.
         StorageError: the directory is in use, or is not a data directory.
     """
     with _locked(files := RealFiles(), path):
@@ -33,15 +26,6 @@ def request_replacement(path: Path) -> None:
         if before is not None and (before.cause is LossCause.ORDERED or before.quarantine):
             return
         urls = () if before is None else before.peer_urls
-        is_alone = False
-        with suppress(StorageError, UsageError, OSError):  # it may have no data
-            is_alone = not (urls or remembered_peers(path, files) or examine(files, path).others)
-        if is_alone:
-            raise UsageError(
-                f"{path}: this member knows no other one that could replace its data. To let it join a "
-                "cluster, add it there, and start it with --join and another data directory, "
-                "without these writes"
-            )
         order = SuspectData(
             "an operator has run `oarlock member replace`", urls, LossCause.ORDERED, earlier=before
         )

@@ -146,13 +146,9 @@ class JoinHandler:
 
         A member with a stale configuration could mistake a voter that lost its data for a new learner.
         """
-        check = self._checks.get(join)
-        if check is not None and check.done():
-            del self._checks[join]
-            if check.result():
-                return True
-            check = None
-        if check is None:
+        if join in self._checks and self._checks[join].done() and self._checks.pop(join).result():
+            return True
+        if join not in self._checks:
             if len(self._checks) == _CHECKS_MAX:
                 self._checks.pop(next(iter(self._checks))).cancel()
             self._checks[join] = asyncio.get_running_loop().create_task(self._read_barrier())

@@ -88,11 +88,8 @@ def relation(own: HandshakeParty, peer: HandshakeParty, *, known: bool) -> Histo
     """
     if not _same_history(own, peer, known):
         return HistoryRelation.OTHER
-    return (
-        HistoryRelation.FORKED
-        if has_forked(own.history.landmarks, peer.history.landmarks)
-        else HistoryRelation.SAME
-    )
+    forked = has_forked(own.history.landmarks, peer.history.landmarks)
+    return HistoryRelation.FORKED if forked else HistoryRelation.SAME
 
 
 def _same_history(own: HandshakeParty, peer: HandshakeParty, known: bool) -> bool:
@@ -104,8 +101,6 @@ def _same_history(own: HandshakeParty, peer: HandshakeParty, known: bool) -> boo
     ours, theirs = dict(one.incarnations), dict(other.incarnations)
     if peer.member in ours.keys() - theirs.keys() or own.member in theirs.keys() - ours.keys():
         return False  # an initial member knows its own incarnation, so this data predates it
-    if all(ours.get(each, 0) == theirs.get(each) for each in (own.member, peer.member)):
-        return True  # they have met, whatever they have heard of a third member
     if agreements := _agreements(one, other):
         # A bootstrap confirms only one incarnation per member, so any others that were seen do not count.
         # Restored members do not wait for confirmation.

@@ -99,11 +99,7 @@ def stored_suspicion(directory: Path, files: Files | None = None) -> SuspectData
         return None
     except OSError as error:
         raise unusable(directory, error) from None
-    if (
-        found is not None
-        and found.cause is LossCause.UNREADABLE
-        and any(w in found.reason for w in _WAS_PROVEN)
-    ):
+    if found and found.cause is LossCause.UNREADABLE and any(each in found.reason for each in _WAS_PROVEN):
         return msgspec.structs.replace(found, cause=LossCause.REPLACED)
     return found
 

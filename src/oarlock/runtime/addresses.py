@@ -5,15 +5,16 @@ not committed, the previous members stay connected, too, because the change may 
 stay connected for two election timeouts, so that they learn of their removal. The transport also tries the
 addresses from the startup settings, which are the only addresses known to a member with an empty log.
 
-If the settings give this member itself another address than its log, it has moved, or is a copy. It then uses
-only the addresses in the settings, until its cluster has recorded the move.
+If the settings give this member itself a new address, which neither its log nor its previous start had, it
+has moved, or is a copy. It then uses only the addresses in the settings, until its cluster has recorded the
+move.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -50,22 +51,59 @@ def has_moved(member: Member | None, peers: Sequence[Member]) -> bool:
     return {*map(_canonical, given)}.isdisjoint(map(_canonical, member.peer_urls))
 
 
-def urls_of(member: Member, peers: Sequence[Member], *, moved: bool) -> tuple[str, ...]:
+def _listed(member: Member) -> set[str]:
+    return {f"{member.name}={_canonical(url)}" for url in member.peer_urls}
+
+
+def settle(
+    peers: Sequence[Member], settled: tuple[str, ...] | None, committed: Configuration
+) -> tuple[str, ...]:
+    """Return the addresses in the settings that announce no move, each as `name=url`.
+
+    An address is new until the cluster has recorded it. If the log has another one later, the settings are
+    merely out of date, or spell the address differently.
+
+    Args:
+        settled: the previous result. If there is none, only a list that differs throughout is new.
+    """
+    given = {each for peer in peers for each in _listed(peer)}
+    if settled is None:
+        listed = [member for member in committed.members if _given(member, peers)]
+        settled = () if listed and all(has_moved(member, peers) for member in listed) else tuple(given)
+    return tuple(sorted(given & set(settled).union(*map(_listed, committed.members))))
+
+
+def news(peers: Sequence[Member], settled: Collection[str]) -> list[Member]:
+    """Return the members for which the settings announce a move."""
+    return [peer for peer in peers if _listed(peer).isdisjoint(settled)]
+
+
+def urls_of(
+    member: Member, peers: Sequence[Member], settled: Collection[str], *, moved: bool
+) -> tuple[str, ...]:
     """Return the URLs at which to dial a member. `moved` says whether the dialing member has moved."""
-    given = _given(member, peers)
+    if moved:
+        return _given(member, peers)
+    # A name outlasts its ID, but the address of an earlier member with this name may be a stranger's by now.
     by_id = (url for peer in peers if peer.id == member.id for url in peer.peer_urls)
-    return given if moved else tuple(dict.fromkeys((*member.peer_urls, *given, *by_id)))
+    return tuple(dict.fromkeys((*member.peer_urls, *_given(member, news(peers, settled)), *by_id)))
 
 
-def move(configuration: Configuration, own: NodeId, peers: Sequence[Member]) -> Change:
-    """Return the change that records a member's move.
+def move(
+    configuration: Configuration, own: NodeId, peers: Sequence[Member], is_connected: Callable[[NodeId], bool]
+) -> Change | None:
+    """Return the change that records a member's move, or None if that has to wait.
 
-    If the whole cluster has moved, no old address remains, because the original of a copy may run there.
+    If all listed members have moved, they may be copies, whose originals run beside the unlisted members. The
+    move then waits until each of those has dialed this member, is listed, or is removed.
     """
     listed = [member for member in configuration.members if _given(member, peers)]
     is_majority = 2 * sum(member.id in configuration.voters for member in listed) > len(configuration.voters)
     together = is_majority and all(has_moved(member, peers) for member in listed)
-    moving = [member for member in configuration.members if together or member.id == own]
+    unlisted = [member for member in configuration.members if member not in listed and member.peer_urls]
+    if together and not all(is_connected(member.id) for member in unlisted):
+        return None
+    moving = [member for member in listed if together or member.id == own]
     return Change(update=tuple(replace(member, peer_urls=_given(member, peers)) for member in moving))
 
 
@@ -74,13 +112,22 @@ class PeerAddresses:
 
     Args:
         peers: the members, with their addresses from the startup settings.
+        settled: the last result of `settle` in the previous start, if it is known.
     """
 
-    def __init__(self, raft: Raft, transport: Transport, group: int, peers: Sequence[Member]) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        transport: Transport,
+        group: int,
+        peers: Sequence[Member],
+        settled: tuple[str, ...] | None = None,
+    ) -> None:
         self._raft = raft
         self._transport = transport
         self._group = group
         self._peers = peers
+        self._settled = settle(peers, settled, raft.committed_configuration)
         self.moved = self._is_unrecorded()
         """Whether this member was started at an address that its cluster has yet to record."""
         self._known: dict[NodeId, Member] = {}
@@ -99,6 +146,7 @@ class PeerAddresses:
         if raft.id not in members and not raft.removed:
             # A new member has no log, or replays configurations whose addresses may belong to others by now.
             members = {peer.id: peer for peer in self._peers if peer.id not in (0, raft.id)} or members
+        self._settled = settle(self._peers, self._settled, raft.committed_configuration)
         self.moved = self.moved and self._is_unrecorded()
         for node_id in self._known:
             if node_id in members or node_id in self._leaving:
@@ -125,12 +173,13 @@ class PeerAddresses:
     def _with_given_urls(self, member: Member) -> Member:
         if is_lost_voter(member) or (member.id == self._raft.id and not self.moved):
             return member
-        return replace(member, peer_urls=urls_of(member, self._peers, moved=self.moved))
+        return replace(member, peer_urls=urls_of(member, self._peers, self._settled, moved=self.moved))
 
     def _is_unrecorded(self) -> bool:
         raft = self._raft
         configurations = raft.configuration, raft.committed_configuration
-        return any(has_moved(each.member(raft.id), self._peers) for each in configurations)
+        new = news(self._peers, self._settled)
+        return any(has_moved(each.member(raft.id), new) for each in configurations)
 
     def _forget(self, node_id: NodeId) -> None:
         self._leaving.pop(node_id, None)

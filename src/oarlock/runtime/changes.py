@@ -294,7 +294,7 @@ class ChangeRequests:
                 _log.debug("this member's name and addresses are not published yet: %s", error)
                 await asyncio.sleep(delay)
 
-    async def record_move(self, addresses: PeerAddresses) -> None:
+    async def record_move(self, addresses: PeerAddresses, is_connected: Callable[[NodeId], bool]) -> None:
         """Record this member's new address in the configuration, retrying indefinitely."""
         raft = self.raft
         delay = raft.config.election_timeout
@@ -303,11 +303,11 @@ class ChangeRequests:
             "in initial_cluster, which has to list all members, on all members"
         )
         while addresses.moved:
-            change = move(raft.configuration, raft.id, self.peers)
             try:
-                await self.change(
-                    msgspec.structs.replace(change, expected_index=raft.configuration_index), 2 * delay
-                )
+                if change := move(raft.configuration, raft.id, self.peers, is_connected):
+                    await self.change(
+                        msgspec.structs.replace(change, expected_index=raft.configuration_index), 2 * delay
+                    )
             except Stopped:
                 return
             except RequestError as error:

@@ -55,6 +55,7 @@ class Runtime:
         snapshots: stores the snapshots. If `snapshots` is None, this member neither writes nor accepts
             snapshots, and keeps the whole log.
         peers: members with addresses to try in addition to those in the log.
+        settled: the addresses in the previous start's `peers` that announced no move; None if unknown.
         own: the name, client URLs and priority that the configuration should have for this member.
         policy: when to write snapshots.
         group: identifies this group's messages if several groups share the transport.
@@ -83,6 +84,7 @@ class Runtime:
         transport: Transport,
         snapshots: SnapshotStorage | None = None,
         peers: Sequence[Member] = (),
+        settled: tuple[str, ...] | None = None,
         own: MemberAttributes | None = None,
         policy: SnapshotPolicy | None = None,
         group: int = 1,
@@ -104,7 +106,7 @@ class Runtime:
         self._storage = storage
         self._snapshot_storage = snapshots
         self._transport = transport
-        self._peers = peers
+        self._peers, self._settled = peers, settled
         self._own = own
         self._policy = policy or SnapshotPolicy()
         self._group = group
@@ -184,7 +186,9 @@ class Runtime:
         # These tasks are independent, because publishing blocks for as long as another member has the name.
         self._replacing = self._loop.create_task(self._changes.replace_lost_voters())
         if self._addresses.moved:
-            self._moving = self._loop.create_task(self._changes.record_move(self._addresses))
+            self._moving = self._loop.create_task(
+                self._changes.record_move(self._addresses, self.is_connected)
+            )
         if self._own is not None:
             self._publishing = self._loop.create_task(self._changes.publish(self._own))
 
@@ -257,7 +261,7 @@ class Runtime:
         )
         number = host.random.getrandbits(48)
         self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed, self._peers)
-        self._addresses = PeerAddresses(raft, self._transport, group, self._peers)
+        self._addresses = PeerAddresses(raft, self._transport, group, self._peers, self._settled)
         self._transport.connection_observers.append(self._events.connection)
         self._applier = applier = Applier(
             raft,

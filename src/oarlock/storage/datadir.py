@@ -120,6 +120,8 @@ class PeersFileContent(msgspec.Struct, frozen=True):
     peer_urls: tuple[str, ...]
     member_id: str = ""
     """The ID of the member that wrote the file, because a replacement inherits it. 0.1 wrote no ID."""
+    settled: tuple[str, ...] | None = None
+    """The addresses in the settings that announce no move: see `oarlock.runtime.addresses.settle`."""
 
 
 class DataDir:

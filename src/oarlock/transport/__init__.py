@@ -11,7 +11,7 @@ from typing import Any
 
 from oarlock.host.addresses import Address, parse_peer_url
 from oarlock.transport.channels import ChannelNetwork, ChannelTransport
-from oarlock.transport.joining import ask_to_join, invitation_for
+from oarlock.transport.joining import ask_to_join
 from oarlock.transport.status import PeerStatus
 from oarlock.transport.tcp import TcpTransport
 
@@ -23,12 +23,12 @@ __all__ = [
     "PeerStatus",
     "TcpTransport",
     "ask_to_join",
-    "invitation_for",
+    "invitation_for",  # compat: 0.1
     "parse_peer_url",
 ]
 
 
 def __getattr__(name: str) -> Any:
-    if name == "Founding":  # compat: 0.1. The class belongs to a layer above this one.
-        return import_module("oarlock._compat").Founding
+    if name in ("Founding", "invitation_for"):  # compat: 0.1. Their module is in a layer above this one.
+        return getattr(import_module("oarlock._compat"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -118,19 +118,6 @@ async def ask_to_join(
     raise UsageError(line) if final else ConnectionError(line)
 
 
-def invitation_for(configuration: Configuration, cluster_id: int, join: Join) -> JoinResponse | HelloRejected:
-    """Reply to a join request, based on this member's committed configuration."""
-    member = member_for(configuration, join)
-    if isinstance(member, HelloRejected):
-        return member
-    if configuration.is_voter(member.id):
-        return HelloRejected(
-            f"member {member.id:x} is a voter already; a voter that lost its data cannot come back: "
-            "remove it with `oarlock member remove`, then add it again"
-        )
-    return JoinResponse(cluster_id, member.id, configuration.members)
-
-
 def member_for(configuration: Configuration, join: Join) -> Member | HelloRejected:
     """Return the member that a join request refers to, or a rejection if there is none.
 
