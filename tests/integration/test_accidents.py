@@ -179,6 +179,9 @@ async def test_a_sole_founder_returns_to_the_cluster_that_grew_from_it(
 
         (quarantine,) = (await status_of(founder))["quarantined"]
         assert "another cluster has a member at its address" in quarantine["reason"]
+        (finding,) = [line for line in (await doctor(founder)).splitlines() if quarantine["path"] in line]
+        assert finding.upper().startswith("WARNING")
+        assert "writes that it has acknowledged alone are lost to clients" in finding
 
 
 async def test_a_cluster_waits_for_the_volumes_of_its_logs_and_says_so(cluster: Cluster) -> None:

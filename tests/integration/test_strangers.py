@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.client import Client
+from oarlock.errors import OarlockError
 from oarlock.raft.membership import REMOVED_MAX
 from oarlock.server.processes import OARLOCK, MemberProcess
 from tests.integration import poisoned_member
@@ -159,6 +160,21 @@ async def test_a_wiped_member_returns_if_its_flags_list_the_grown_cluster(make: 
     set_flags(last, join=None, initial_cluster=listing(*cluster.members))
     last.start()
     await cluster.serves(keys)
+
+
+@both_kinds
+async def test_a_founder_with_join_never_serves_alone_as_the_guide_says(make: Make, kind) -> None:
+    cluster, keys = await started(make(kind, 1))
+    await grow(cluster, keys, 2)
+    founder, second, _ = cluster.members
+    founder.kill()
+    set_flags(founder, initial_cluster=None, join=second.peer_url)
+    founder.start()
+    await cluster.serves(keys)
+    wipe(founder)
+    founder.start()
+    await cluster.serves(keys)
+    assert not (await status_of(founder))["quarantined"]
 
 
 async def test_a_new_member_joins_although_it_was_first_started_without_existing(make: Make) -> None:
@@ -460,23 +476,56 @@ async def test_a_member_with_the_log_of_another_cluster_is_replaced_as_it_advise
 
 
 async def test_a_sole_member_that_was_claimed_by_mistake_gets_its_keys_back_as_it_advises(make: Make) -> None:
-    older, older_keys = await started(make(Servers, 1))
-    cluster, _ = await started(make(Servers, 1))
-    (sole,), (other,) = cluster.members, older.members
-    keys = await cluster.write(sole, "own") | await cluster.read(sole)
-    sole.kill()
+    cluster, older_keys = await started(make(Servers, 1))
+    await grow(cluster, older_keys, 2)
+    sole, *older = cluster.members
+    cluster.kill()
+    wipe(sole)
     sole.command.append("--auto-replace=false")
     sole.start()
-    claimed = older.new_member()
-    claimed.peer_url = sole.peer_url
-    await persist(partial(older.add, other, claimed))
+    keys = await cluster.write(sole, "own")
+    for member in older:
+        member.start()
     await logs(sole, "If it is meant to be a cluster of its own, stop it and run `oarlock member recover`")
     sole.kill()
     await oarlock("member", "recover", "--data-dir", data_of(sole))
     sole.start()
     await shows(sole, lambda status: status["conflicts"])
-    await cluster.serves(keys)
-    assert await older.read(other) == older_keys
+    await cluster.serves(keys, [sole])
+    await cluster.serves(older_keys, older)
+
+
+@pytest.mark.parametrize(("kind", "size"), [(Servers, 1), (Servers, 70_000), (Replicas, 1)])
+async def test_a_sole_member_with_writes_only_pauses_while_another_cluster_claims_it(
+    make: Make, kind, size: int
+) -> None:
+    older, older_keys = await started(make(kind, 1))
+    cluster = make(kind, 1)
+    (sole,), (other,) = cluster.members, older.members
+    set_flags(sole, name="claimed", initial_cluster=f"claimed={sole.peer_url}")  # for another cluster ID
+    sole.start()
+    key = "k" * size  # the server proposes large writes without a decoded request
+    await persist(partial(cluster.put, sole, key))
+    claimed = older.new_member()
+    claimed.name, claimed.peer_url = "claimed", sole.peer_url
+    await persist(partial(older.add, other, claimed))
+    await logs(sole, "If that cluster is a leftover, stop it")
+    for request in (partial(cluster.put, sole, "refused"), partial(cluster.read, sole)):
+        with pytest.raises(OarlockError, match=r"an older cluster has a member|too many requests"):
+            await request()
+    if size > 1:
+        return
+    other.kill()
+    await cluster.serves({key})
+
+    sole.kill()
+    other.start()
+    sole.start()  # it cannot tell now whether it has writes
+    await shows(sole, lambda status: status["conflicts"] and "leftover" in status["waiting"])
+    await logs(sole, "`oarlock member replace`, and start it with `--join URL`")
+    set_flags(sole, initial_cluster=None, join=other.peer_url)
+    await replace(sole)
+    await older.serves(older_keys, [sole])
 
 
 @pytest.mark.parametrize("way", ["cancel", "join"])

@@ -25,6 +25,7 @@ from tests.model.properties import (
     ONE_CLUSTER,
     ONE_DIRECTORY,
     ONE_LOG,
+    PASSES,
     SEPARATE,
     SERVES,
     SETTLES,
@@ -183,6 +184,14 @@ NEEDED = {
     Clause("a stale sole member yields", _caller, "return LossCause.SPLIT  #", "return None  #"): (
         "copy of a sole founder",
         ONE_CLUSTER,
+    ),
+    Clause("a sole member with writes only pauses", Admission.answer, "self.has_writes()", "False"): (
+        "leftovers beside a sole member",
+        PASSES,
+    ),
+    Clause("a sole member without writes rejoins", Admission.answer, " and self.has_writes()", ""): (
+        "leftovers beside a sole member",
+        HEALS,
     ),
     Clause("only a bootstrap yields", _caller, " and ours.origin == Origin.BOOTSTRAP", ""): (
         "restore",

@@ -40,6 +40,8 @@ class Context(NamedTuple):
     """The ID of the other side, if that only dials back."""
     moved: bool = False
     """Whether its settings have another address for it than its log."""
+    pauses: bool = True
+    """Whether its release can pause."""
 
 
 def urls_at(place: int) -> tuple[str, ...]:
@@ -156,6 +158,8 @@ class Process:
         self.admission = admission = _Admission(
             record, transport, tracker, patience=0, peer_urls=urls_at(member.place), bootstraps=context.young
         )
+        admission.has_writes = lambda: context.pauses and not member.unused
+        admission.pause = lambda reason, seconds: setattr(self, "_member", member.but(paused=True))
         self._lost: list[SuspectDataError] = []
         with suppress(StopIteration):
             admission.begin(

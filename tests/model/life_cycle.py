@@ -209,6 +209,7 @@ class LifeCycle:
         for place in self._places:
             if place not in places and world.members[place].state is not State.STARTING:
                 world = _stop(world, place)
+        world = world.put(*(each.but(paused=False) for each in world.members if each.paused))
         world, path, rest = world.but(spent=()), {}, None
         while (world, places) not in self._rest and world not in path and len(path) < _SETTLING_STEPS_MAX:
             path[world] = None
@@ -267,7 +268,8 @@ class LifeCycle:
             elif member.role is Role.LEADER:
                 yield from self._lead(world, member)
                 if may_write:
-                    yield f"{name} appends a write", _spend(self._append(world, member.place), "write")
+                    used = world.put(member.but(unused=False))
+                    yield f"{name} appends a write", _spend(self._append(used, member.place), "write")
             elif name not in candidates:
                 pass
             elif scenario.slow_elections and _may_stand(member):
@@ -317,7 +319,7 @@ class LifeCycle:
         opened = self._members.open(place, disk.but(forced=flag is not Flag.NONE), world.buggy)
         if opened is None:
             return self._violate(world.put(Member(place, disk, State.HALTED)), properties.SETTLES)
-        world = world.put(opened)
+        world = world.put(opened.but(unused=starting[1] and is_alone(disk)))
         for other in others:
             world = self._connect(world, place, other, starting)
         for other in () if self._scenario.partitions else others:
@@ -794,6 +796,8 @@ def _news(before: World, after: World) -> str:
     for old, new in zip(before.members, after.members, strict=True):
         if new.state is not old.state and (new.state is not State.SERVING or old.listens):
             news += f"; {NAMES[new.place]} is {new.state}" + (f" ({new.cause})" if new.cause else "")
+        elif new.paused and not old.paused:
+            news += f"; {NAMES[new.place]} pauses"
         elif new.forked and not old.forked:
             news += f"; {NAMES[new.place]} notices a fork"
     return news

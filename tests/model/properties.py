@@ -74,6 +74,8 @@ def of_step(before: World, after: World) -> Iterator[str]:
                 and not _is_claimed(before, old, before.led() | after.led())
             ):
                 yield KEEPS_SERVING
+            if new.cause is LossCause.SPLIT and not (old.unused or _shares_cluster_id(before, old)):
+                yield PASSES
             if _is_intact(old.disk) and not is_lone_bootstrap(old.disk) and old.place in before.led():
                 yield UNDISTURBED
             if (
@@ -149,6 +151,11 @@ def _is_claimed(world: World, member: Member, places: Iterable[int]) -> bool:
         disk and not disk.is_copy and disk.history.began <= began and member_at(disk.config, member.place)
         for disk in disks
     )
+
+
+def _shares_cluster_id(world: World, member: Member) -> bool:
+    others = [each.disk for each in world.members if each.disk and each.place != member.place]
+    return any(disk.history.cluster_id == member.disk.history.cluster_id for disk in others)
 
 
 def may_yield(world: World, member: Member) -> bool:
@@ -244,13 +251,14 @@ def intact_majorities(world: World) -> Iterator[tuple[int, tuple[int, ...]]]:
 
 def serves(world: World, lineage: int) -> bool:
     return any(
-        each.disk.lineage == lineage and each.disk.applied == each.disk.log for each in world.leaders()
+        each.disk.lineage == lineage and each.disk.applied == each.disk.log and not each.paused
+        for each in world.leaders()
     )
 
 
 def at_rest(world: World, is_advised: Callable[[Disk, Disk], bool]) -> Iterator[str]:
     """Yield the properties that are violated although all members run, and have nothing left to do."""
-    leaders = world.leaders()
+    leaders = [each for each in world.leaders() if not each.paused]
     for one, other in permutations(leaders, 2):
         if is_lone_bootstrap(one.disk) and _is_claimed(world, one, [other.place]):
             yield YIELDS
@@ -288,6 +296,8 @@ def _is_back(member: Member, leader: Disk) -> bool:
 
 def _needs_operator(world: World, member: Member, leader: Disk) -> bool:
     disk = member.disk
+    if member.paused:
+        return not member.unused
     if member.listens and not disk.log:
         return disk.member in leader.config.removed  # it knows no peer that could tell it so
     if member.cause is LossCause.UNREADABLE and not disk.lineage:

@@ -26,8 +26,8 @@ class PreviousMembers(Members):
         return False
 
     def _process(self, member: Member, context: Context) -> Process:
-        """A `Hello` does not tell two processes apart."""
-        return super()._process(member, context._replace(twin=False))
+        """A `Hello` does not tell two processes apart, and no member pauses."""
+        return super()._process(member, context._replace(twin=False, pauses=False))
 
     def earlier_rules(self, caller: Disk, listener: Disk, calling: Context, listening: Context) -> dict:
         def yields_to_caller(own: Standing, hello: Hello, relation: HistoryRelation) -> LossCause | None:

@@ -541,6 +541,13 @@ SCENARIOS = {
         spares=3,
         reaches=("gives d its seat",),
     ),
+    "leftovers beside a sole member": Scenario(
+        {"election": 2, "write": 1, "crash": 1},
+        {"election": "a b", "crash": "a bc"},
+        prelude=(SETTLE, "crash: bc", "wipe: a", "list itself: a", "a starts"),
+        timed=True,
+        reaches=("a appends a write", "a pauses", "a is suspect (split)"),
+    ),
     "younger cluster": Scenario(
         {"election": 2, "add": 1, "crash": 1},
         {"add": "a", "crash": "a"},

@@ -144,6 +144,10 @@ class Member(Value):
     """For each place whose member had committed more than this one at their handshake: its entries."""
     forked: int = 0
     """The leader that has contradicted a committed entry, so that this member has left its cluster."""
+    unused: bool = False
+    """Whether this process has bootstrapped alone, and has taken no write."""
+    paused: bool = False
+    """Whether it refuses requests. That ends unless a handshake renews it."""
     invited: Config = _NO_CONFIG
     """The members in its join response, which it dials until it has a log."""
 

@@ -16,7 +16,7 @@ from oarlock.raft.membership import after_joint, planned
 from oarlock.raft.types import Change, Configuration, Member
 from oarlock.runtime.replacement import add_replacement, complete_replacement
 from oarlock.transport.joining import ask_to_join
-from oarlock.wire.handshake import HelloRejected, Join, JoinResponse, RejectionCode
+from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 
 ONE, TWO, THREE = [Member(number, f"n{number}", (f"http://n{number}:2380",)) for number in (1, 2, 3)]
 ALL = (ONE, TWO, THREE)
@@ -52,6 +52,10 @@ async def join_cluster(ask, urls=URLS, lost=False) -> JoinResponse:
     return await retry_join(once, print, forever=False)
 
 
+def handler_of(member: Answering) -> JoinHandler:
+    return JoinHandler(member, lambda learner: False, lambda: History(7))
+
+
 def asking(
     successions: JoinHandler,
 ) -> Callable[[Address, Join], asyncio.Future[JoinResponse | HelloRejected]]:
@@ -64,7 +68,7 @@ def asking(
 async def test_a_voter_without_data_never_gets_its_old_id_from_a_member_that_knows_it_as_a_learner() -> None:
     learner = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
     member = Answering(learner, Configuration(voters=(1, 2, 3), members=ALL))
-    successions = JoinHandler(7, member)
+    successions = handler_of(member)
     returned = await join_cluster(ask=asking(successions))
     assert returned.member_id != 3
     assert member.committed_configuration.voters == (1, 2, 3), "the lost member keeps its seat"
@@ -73,7 +77,7 @@ async def test_a_voter_without_data_never_gets_its_old_id_from_a_member_that_kno
 
 async def test_a_member_that_has_closed_refers_a_waiting_server_to_another() -> None:
     added = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
-    successions, join = JoinHandler(7, Answering(added, added)), Join(1, 1, THREE.peer_urls, "n3")
+    successions, join = handler_of(Answering(added, added)), Join(1, 1, THREE.peer_urls, "n3")
     assert successions.answer(join).code == RejectionCode.BUSY
     await successions.close()
     assert successions.answer(join).code == RejectionCode.LATER
@@ -81,7 +85,7 @@ async def test_a_member_that_has_closed_refers_a_waiting_server_to_another() -> 
 
 async def test_a_new_learner_gets_the_id_with_which_it_was_added() -> None:
     added = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
-    successions = JoinHandler(7, Answering(added, added))
+    successions = handler_of(Answering(added, added))
     joined = await join_cluster(ask=asking(successions))
     assert joined.member_id == 3
     await successions.close()
@@ -92,7 +96,7 @@ async def test_a_server_with_the_address_of_a_running_member_does_not_wait_until
 ) -> None:
     monkeypatch.setattr(replacement, "RETRY_SECONDS", 0.1)
     voters = Configuration(voters=(1, 2, 3), members=ALL)
-    successions = JoinHandler(7, Answering(voters, voters, running=3))
+    successions = handler_of(Answering(voters, voters, running=3))
     with pytest.raises(UsageError, match="does another server have the same peer URL"):
         await join_cluster(lost=True, ask=asking(successions))
     await successions.close()
@@ -124,5 +128,5 @@ def test_a_member_returns_although_another_one_has_its_name() -> None:
 async def test_a_voter_keeps_its_slot_if_a_lagging_member_replaces_it_as_a_learner() -> None:
     old = Configuration(voters=(1, 2), learners=(3,), members=ALL)
     member = Answering(old, Configuration(voters=(1, 2, 3), members=ALL))
-    assert (await join_cluster(asking(JoinHandler(7, member)), lost=True)).member_id == 99
+    assert (await join_cluster(asking(handler_of(member)), lost=True)).member_id == 99
     assert member.committed_configuration.voters == (1, 2, 3)

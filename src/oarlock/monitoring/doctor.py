@@ -244,7 +244,8 @@ def _conflicts(view: _ClusterView) -> Iterator[Finding]:
 def _quarantines(view: _ClusterView) -> Iterator[Finding]:
     for status in view.by_id.values():
         for data in status.quarantined:
-            yield info(
+            # A member that ran apart from its cluster may have acknowledged writes that are only here.
+            yield (warning if data.cause == "split" else info)(
                 f"{view.name(status.id)} keeps {data.bytes >> 20} MiB in quarantine since "
                 f"{moment(data.since)}, in {data.path}: {data.reason}",
                 "the member deletes it if it can prove that the cluster has everything in it. Otherwise, "

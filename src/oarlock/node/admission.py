@@ -31,7 +31,7 @@ from oarlock.host.addresses import parse_peer_url
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX, is_confirmed
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
-from oarlock.node.history import HistoryTracker
+from oarlock.node.history import CONFLICT_SECONDS, HistoryTracker
 from oarlock.node.ports import GROUP, NodeTransport
 from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, Standing
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
@@ -54,10 +54,16 @@ _REASONS = {
     LossCause.EMPTY: "this member has lost its data, including its votes, or is new to a running cluster",
     LossCause.REPLACED: "this member's data is stale: it has had another ID since",
     LossCause.SUPERSEDED: "this member's cluster was replaced by a new one, after a majority was lost",
-    LossCause.SPLIT: "this member's data names no other member, but another cluster has a member at "
-    "its address: its data was lost, or is stale. If it is meant to be a cluster of its own, stop it and run "
+    LossCause.SPLIT: "this member's data names no other member, but another cluster has a member at its "
+    "address: its data was lost, or is stale. Any writes that it has acknowledged alone are lost to clients, "
+    "and kept in quarantine. If it is meant to be a cluster of its own, stop it and run "
     "`oarlock member recover` on that data, which lacks the other cluster's writes",
 }
+_CLAIMED = (
+    "an older cluster has a member at this member's address. If that cluster is a leftover, stop it. If this "
+    "member belongs to it, stop this member, run `oarlock member replace`, and start it with `--join URL` "
+    "(server) or `join=` (a Replica), which loses the writes that only it has"
+)
 _CONFLICTS = {
     HistoryRelation.OTHER: "the two members belong to different histories: see `oarlock doctor`",
     HistoryRelation.FORKED: "the two members have different committed entries: see `oarlock doctor`",
@@ -72,11 +78,9 @@ def _evidence(answer: HelloAccepted | HelloRejected) -> tuple[bool, HighWaterMar
 
 
 def _is_peer_url(url: str) -> bool:
-    try:
-        parse_peer_url(url)
-    except UsageError:
-        return False
-    return True
+    with suppress(UsageError):
+        return parse_peer_url(url) is not None
+    return False
 
 
 def _no_entries(index: int) -> None:
@@ -96,6 +100,8 @@ class Admission(HandshakePolicy):
 
     Attributes:
         on_admitted: called when this member starts to participate.
+        has_writes: returns whether clients may have written to this member.
+        pause: called with a reason, and for how many seconds this member has to refuse requests.
         admitted: whether this member participates.
         fork: the error message, if this member has stopped participating because its leader lacks committed
             entries.
@@ -114,6 +120,8 @@ class Admission(HandshakePolicy):
         hold: Callable[[str], bool] = lambda reason: False,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
+        self.has_writes: Callable[[], bool] = lambda: False
+        self.pause: Callable[[str, float], None] = lambda reason, seconds: None
         self.admitted = False
         self.fork = ""
         self._record = record
@@ -270,8 +278,12 @@ class Admission(HandshakePolicy):
             usual = HelloRejected(f"it does not know the learner {hello.sender:x}", RejectionCode.BUSY)
         relation = self._history.meet(hello.sender, theirs, learn=isinstance(usual, HelloAccepted))
         own = self._standing()
-        if hello.urls and (cause := rules.yields_to_caller(own, hello, relation)):
-            self._suspect(cause, urls=hello.urls)
+        if hello.urls and not self._skip and (cause := rules.yields_to_caller(own, hello, relation)):
+            # With another cluster ID, the caller may be a stranger, whose effect has to end when it is gone.
+            if own.alone and theirs.cluster_id != own.history.cluster_id and self.has_writes():
+                self.pause(_CLAIMED, CONFLICT_SECONDS)
+            else:
+                self._suspect(cause, urls=hello.urls)
         if rules.supersedes(own.history, theirs):
             return HelloRejected(
                 f"a forced recovery has made cluster {own.history.cluster_id:x} from the data of cluster "

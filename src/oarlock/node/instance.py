@@ -169,11 +169,13 @@ class MemberInstance:
             refuse_when_full=settings.refuse_when_full,
         )
         runtime.cluster_id = cluster_id
+        self.admission.has_writes = lambda: runtime.has_requests or not is_new
+        self.admission.pause = runtime.pause
         parts.push_async_callback(runtime.close)
         await runtime.start()
 
         parts.callback(self.history.update)
-        joins = JoinHandler(cluster_id, runtime, application.has_started, self.history.current)
+        joins = JoinHandler(runtime, application.has_started, self.history.current)
         parts.push_async_callback(joins.close)
         transport.answer_joins(joins.answer)
         parts.callback(runtime.spawn(self._commit_history_id()).cancel)

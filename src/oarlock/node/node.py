@@ -268,9 +268,8 @@ class Node:
                     return SuspectData(reason, cause=LossCause.EMPTY)
             return None
         if not rules.is_proven(suspicion.cause):
-            if suspicion.cause is LossCause.MIXED or (
-                suspicion.cause is LossCause.UNREADABLE and suspicion.applied_index == 0
-            ):
+            never_opened = suspicion.cause is LossCause.UNREADABLE and suspicion.applied_index == 0
+            if never_opened or suspicion.cause is LossCause.MIXED:
                 clear_suspicion(files, path)  # opening the data shows whether the problem persists
                 return None
             return suspicion  # recorded by a process that had to exit: request one round
@@ -364,10 +363,8 @@ class Node:
         """
         settings, environment = self._settings, self._environment
         self._log_once(logging.INFO, f"asking {', '.join(addresses)} to join their cluster")
-        if not self._new_id:
-            self._new_id = (
-                environment.new_id() if environment.new_id else environment.random.getrandbits(64) or 1
-            )
+        draw = environment.new_id or partial(environment.random.getrandbits, 64)
+        self._new_id = self._new_id or draw() or 1
         ask = partial(
             ask_to_join,
             *(addresses, settings.peer_urls, settings.name, environment.ssl_client),
@@ -497,8 +494,8 @@ class Node:
 
     def _describe(self, status: Status) -> Status:
         quarantined = tuple(
-            QuarantineStatus(path=str(path), reason=record.reason, bytes=record.bytes, since=record.since)
-            for path, record in self._quarantines.items()
+            QuarantineStatus(path=str(path), cause=it.cause, reason=it.reason, bytes=it.bytes, since=it.since)
+            for path, it in self._quarantines.items()
         )
         status = replace(status, state=self.state.value, quarantined=quarantined)
         if self.instance is None or self.runtime is None:

@@ -108,7 +108,7 @@ def move_to_quarantine(files: Files, directory: Path, suspicion: SuspectData, no
             else:
                 _move(owner, path, target / path.relative_to(directory))
         clear_suspicion(files, directory)
-        if (_is_blank(extent) or not _size(files, target, _PARTS)) and not _has_foreign_files(files, target):
+        if (_is_blank(extent) or not _size(files, target)) and not _has_foreign_files(files, target):
             delete(files, target)
             return None
     except OSError as error:
@@ -118,11 +118,9 @@ def move_to_quarantine(files: Files, directory: Path, suspicion: SuspectData, no
 
 def quarantines(files: Files, directory: Path) -> dict[Path, QuarantineRecord]:
     """Return the directories of quarantined data in a data directory, oldest first."""
-    found = {}
-    try:
+    found, names = {}, []
+    with suppress(OSError):  # nothing is deleted then, and a running member does not depend on it
         names = _names(files, directory / QUARANTINE)
-    except OSError:
-        return {}  # nothing is deleted then, and a running member does not depend on it
     for name in names:
         path = directory / QUARANTINE / name
         try:
@@ -178,10 +176,9 @@ def _file_system(files: Files, part: str) -> Files:
 
 
 def _extent(files: Files, directory: Path, applied_index: int) -> LogExtent | None:
-    try:
+    end = None
+    with suppress(FileNotFoundError, WireError):
         end = find_end(files, directory / "wal")
-    except (FileNotFoundError, WireError):
-        return None
     if end is None:
         return None
     last, commit_index = end
@@ -224,10 +221,10 @@ def _data(
                 yield owner, directory / part / name
 
 
-def _size(files: Files, directory: Path, parts: tuple[str, ...] = _PARTS) -> int:
+def _size(files: Files, directory: Path) -> int:
     """Return the total size in bytes of the log, the snapshots and the key-value store."""
     size = 0
-    for owner, path in _data(files, directory, parts):
+    for owner, path in _data(files, directory, _PARTS):
         if path.name not in _NO_DATA and (owner is files or isinstance(files, RealFiles)):
             with closing(owner.open(path)) as file:
                 size += file.size()

@@ -75,21 +75,14 @@ class JoinHandler:
 
     Args:
         member: the running member.
-        has_started: returns whether this learner has run before, in which case it has lost its data. By
-            default, a learner is assumed to be new, and the peer handshake detects a learner that has lost
-            its data.
+        has_started: returns whether this learner has run before, in which case it has lost its data.
         history: returns the member's history, which is included in each join response.
     """
 
     def __init__(
-        self,
-        cluster_id: int,
-        member: Runtime,
-        has_started: Callable[[Member], bool] = lambda member: False,
-        history: Callable[[], History] | None = None,
+        self, member: Runtime, has_started: Callable[[Member], bool], history: Callable[[], History]
     ) -> None:
-        self._history = history or (lambda: History(cluster_id))
-        self._cluster_id = cluster_id
+        self._history = history
         self._member = member
         self._has_started = has_started
         self._replacing: asyncio.Task[None] | None = None
@@ -113,14 +106,14 @@ class JoinHandler:
             )
         history = replace(history, landmarks=())
         if join.successor and configuration.member(join.successor) is not None:
-            return JoinResponse(self._cluster_id, join.successor, configuration.members, history)
+            return JoinResponse(history.cluster_id, join.successor, configuration.members, history)
         found = member_for(configuration, join)
         if isinstance(found, HelloRejected):
             return found
         if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):
             if not self._is_up_to_date(join):
                 return HelloRejected("this member is checking with the leader", RejectionCode.BUSY)
-            return JoinResponse(self._cluster_id, found.id, configuration.members, history)
+            return JoinResponse(history.cluster_id, found.id, configuration.members, history)
         name = found.label or f"{found.id:x}"
         if not join.successor:
             return HelloRejected(

@@ -341,11 +341,9 @@ def history_to_rejoin(cause: LossCause, own: History | None) -> History | None:
 
 def may_replace(own: History, wanted: History | None) -> bool:
     """Return whether this cluster may give a new ID to a member that wants to rejoin the cluster `wanted`."""
-    return (
-        wanted is None
-        or supersedes(own, wanted)
-        or _same_history(HandshakeParty(0, own), HandshakeParty(0, wanted), True)
-    )
+    if wanted is None or supersedes(own, wanted):
+        return True
+    return _same_history(HandshakeParty(0, own), HandshakeParty(0, wanted), True)
 
 
 def obeys_force_flag(*, disarmed: bool, others_answer: bool) -> bool:

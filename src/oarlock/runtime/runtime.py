@@ -36,6 +36,8 @@ from oarlock.runtime.status import Difference, MachineStatus, Status, ended, hex
 _log = logging.getLogger("oarlock.runtime")
 
 _POLL_SECONDS = 0.005
+_OWN_COMMAND_BYTES = 1024
+"""A member's own commands are shorter. A client's large command may come without a `request`."""
 
 
 class Runtime:
@@ -71,6 +73,7 @@ class Runtime:
         describe: a hook that adds life cycle information to the status.
         is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
             entries in larger batches.
+        has_requests: whether this member has proposed a client's command since its start.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
     """
 
@@ -98,7 +101,8 @@ class Runtime:
         self.machine_status: Callable[[], MachineStatus] | None = None
         self.describe: Callable[[Status], Status] = lambda status: status
         self.is_watched: Callable[[], bool] = lambda: True
-        self.snapshot_at_close = False
+        self.has_requests = self.snapshot_at_close = False
+        self._paused, self._paused_until = "", 0.0
         self._loop = loop = asyncio.get_running_loop()
         self._machine = machine
         self._config = config
@@ -372,6 +376,8 @@ class Runtime:
             if lag > self.limits.apply_lag_max:
                 raise Busy(f"this member has yet to apply {lag} entries: retry later, or ask another member")
             self._proposals.add(data, on_done, request, seconds, self._loop.time(), only_in)
+            if request is not None or len(data) > _OWN_COMMAND_BYTES:
+                self.has_requests = True
         except (RequestError, UsageError) as error:
             on_done(None, error)
         else:
@@ -466,10 +472,23 @@ class Runtime:
         """Try to undo `halt` for a state that is intact."""
         self._applier.resume()
 
+    def pause(self, reason: str, seconds: float) -> None:
+        """Refuse commands and reads with `Busy` for this long from now."""
+        if not self._is_paused():
+            _log.error("this member refuses requests while %s", reason)
+        self._paused, self._paused_until = reason, self._loop.time() + seconds
+
+    def _is_paused(self) -> bool:
+        if self._paused and self._loop.time() >= self._paused_until:
+            self._paused = ""
+        return bool(self._paused)
+
     def check_state(self) -> None:
-        """Raise `Stopped` or `Busy` if this member is halted, because its state must not be read then."""
+        """Raise `Stopped` or `Busy` if this member is halted or paused: its state must not be read then."""
         if self._applier.halted is not None:
             raise self._applier.refusal()
+        if self._paused and self._is_paused():
+            raise Busy(self._paused)
 
     def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
         """Fetch a peer's snapshot for this halted member. Return False if the snapshot is unusable now."""
@@ -640,6 +659,8 @@ class Runtime:
             machine=None if self.machine_status is None else self.machine_status(),
         )
         status = self.describe(status)
+        if self._is_paused():
+            status = msgspec.structs.replace(status, waiting=self._paused)
         failure = self._failure()
         return ended(status, failure) if failure else status
 

@@ -284,6 +284,8 @@ class QuarantineStatus(msgspec.Struct, frozen=True, kw_only=True):
     bytes: int
     since: int
     """Unix time."""
+    cause: str = ""
+    """The kind of data loss, such as "stale" or "split"."""
 
 
 def moment(seconds: int) -> str:
