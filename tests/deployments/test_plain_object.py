@@ -7,6 +7,8 @@ import enum
 import itertools
 import uuid
 from collections import defaultdict
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -137,13 +139,7 @@ def test_a_new_attribute_that_commands_fill_during_the_rollout_is_the_same_on_al
             cluster.call(name, "query", Visits.read)
             cluster.deploy(name, WithGuests)
             cluster.submit(name, Visits.visit, name)
-
-        def agree(_: object) -> bool:
-            with suppress(Refusal):  # during a repair
-                return cluster.ask_all(Visits.read) == [(4, ["c", "a", "b"])] * 3
-            return False
-
-        cluster.until("a", agree)
+        cluster.until("a", lambda _: cluster.ask_all(Visits.read) == [(4, ["c", "a", "b"])] * 3)
         cluster.until("a", lambda status: status.machine.quarantined)
 
 
@@ -153,11 +149,11 @@ class Doubled(Visits):
         self.total += 2
 
 
-def comparing_after(signal: Path, cls: type[Visits]) -> Visits:
+def comparing_after(signal: Path, make: Callable[[], Visits]) -> Visits:
     """Stands for a rollout that is faster than the comparisons."""
     request = ReplicaCheck._request_if_due
     ReplicaCheck._request_if_due = lambda self: signal.exists() and request(self)
-    return cls()
+    return make()
 
 
 def test_changed_logic_that_leaves_three_states_during_the_rollout_ends_with_one(tmp_path: Path) -> None:
@@ -184,15 +180,23 @@ def unwilling() -> WithGuests:
 
 
 def test_a_member_keeps_its_state_if_the_one_with_the_older_attribute_offers_none(tmp_path: Path) -> None:
-    with Deployment(tmp_path, kill=False) as cluster:
-        cluster.start("abc", Visits)
-        for name, make in (("c", unwilling), ("a", WithGuests)):
-            cluster.submit(name, Visits.visit, f"before {name}")
-            cluster.deploy(name, make)
-        cluster.until("a", lambda status: "fetching the state of c" in status.machine.halted)
-        cluster.until("a", lambda status: not status.machine.halted)
-        cluster.submit("b", Visits.visit, "late")
-        assert cluster.call("a", "query", Visits.read) == (3, ["late"])
+    def waits_in(call: tuple[Any, ...], state: tuple[int, list[str]]) -> None:
+        with Deployment(tmp_path / call[0], kill=False) as cluster:
+            signal = cluster.directory / "signal"
+            cluster.start("abc", partial(comparing_after, signal, Visits))
+            for name, make in (("c", unwilling), ("a", WithGuests)):
+                cluster.submit(name, Visits.visit, f"before {name}")
+                cluster.deploy(name, partial(comparing_after, signal, make))
+            signal.touch()
+            cluster.until("a", lambda status: "fetching the state of c" in status.machine.halted)
+            cluster.call("a", *call)
+            assert not cluster.call("a", "status").machine.halted
+            cluster.submit("b", Visits.visit, "late")
+            assert cluster.call("a", "query", Visits.read) == state
+
+    calls = [("wait_for_leader",), ("query", Visits.read), ("submit", Visits.visit, "held")]
+    with ThreadPoolExecutor(len(calls)) as pool:
+        [*pool.map(waits_in, calls, [(3, ["late"]), (3, ["late"]), (4, ["held", "late"])])]
 
 
 def test_a_member_that_does_not_know_the_age_of_its_new_attribute_is_not_followed(tmp_path: Path) -> None:

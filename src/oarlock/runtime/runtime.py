@@ -717,6 +717,11 @@ class Runtime:
         return [member for member in self.raft.configuration.ids if member != self._config.id]
 
     @property
+    def pending(self) -> int:
+        """The number of this member's proposals that have no result yet."""
+        return len(self._proposals)
+
+    @property
     def halted(self) -> OarlockError | None:
         """The error that halted this member, or None."""
         return None if self._ready_loop is None else self._applier.halted

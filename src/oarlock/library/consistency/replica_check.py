@@ -23,7 +23,7 @@ import logging
 from array import array
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 
 import msgspec
 
@@ -104,6 +104,7 @@ class ReplicaCheck:
         trusted: Cleared when one of this member's results differs from the majority's, until the state has
             been verified.
         restorable: The index of the latest change whose state is small, and would be restored exactly.
+        holding: Holds requests back while this member follows another. A majority may follow at once.
     """
 
     def __init__(
@@ -122,6 +123,7 @@ class ReplicaCheck:
         self._clock = asyncio.get_running_loop().time
         self.trusted = asyncio.Event()
         self.trusted.set()
+        self.holding: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
         self._sent = self._compared = 0
         """The last log index whose result checksum was sent, and the last one that was compared."""
         self._results: dict[NodeId, deque[ResultChecksums]] = {}
@@ -178,7 +180,10 @@ class ReplicaCheck:
     async def _get_repaired(self) -> None:
         self._mark(wrong=True)
         if self._follows:
-            await self._repair.follow(self._wrong[0])
+            source = self._wrong[0]
+            async with self.holding():
+                if self._runtime.halted is None:
+                    await self._repair.follow(source)
             self._end_rollout()  # one attempt, because the member does not serve meanwhile
         else:
             await self._repair.replace_state(self._latest, self._wrong)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import asynccontextmanager, suppress
 from types import MethodType
 from typing import Any
 
@@ -26,6 +26,7 @@ from oarlock.runtime.rollout import Rollout
 _SWITCH_SECONDS = 2.0
 """How long a command that needs a newer state machine version waits for the cluster to upgrade."""
 _RETRY_SECONDS = 0.1
+_DRAIN_SECONDS = 2.0
 
 
 class Frontend:
@@ -90,6 +91,20 @@ class Frontend:
                     await self._peers.wait(timeout)
         except TimeoutError:
             raise RequestTimeout(timeout, False, "the cluster is still starting") from None
+
+    @asynccontextmanager
+    async def holding(self) -> AsyncIterator[None]:
+        """Finish the pending commands, and hold back further requests, so that a short halt fails none."""
+        self.proposer.flush()
+        self.proposer.is_open, self.reads.holding = False, True
+        try:
+            with suppress(TimeoutError, Stopped):
+                await asyncio.wait_for(self.runtime.until(lambda: not self.runtime.pending), _DRAIN_SECONDS)
+            yield
+        finally:
+            self.reads.holding = False
+            if self._prepared.is_set():
+                self.proposer.open()
 
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""

@@ -119,6 +119,7 @@ class LocalAccess(MemberAccess):
                 _restored(data_dir, runtime),
                 self._safeguards.peers,
             )
+            self._safeguards.check.holding = self.frontend.holding
             self.frontend.features.had_data = had_data
             parts.callback(Watchdog(self._machine).close)
             await self._safeguards.start(parts, self._admin_handlers())

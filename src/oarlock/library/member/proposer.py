@@ -42,7 +42,7 @@ _SHARE = 0.1
 
 
 class Proposer:
-    """Proposes validated commands on one member, once `open` was called."""
+    """Proposes validated commands on one member, while it is open."""
 
     def __init__(self, runtime: Runtime, machine: MachineAdapter, waits: Waits) -> None:
         self._runtime = runtime

@@ -24,6 +24,7 @@ T = TypeVar("T")
 
 _UNVERIFIED = "this member's results differ from the majority's, and its state is being verified"
 _TICK = encode_close(0)
+_RETRY_SECONDS = 0.05
 
 
 class Reads:
@@ -42,6 +43,8 @@ class Reads:
         self._valid_until = math.inf
         self.watchers = 0
         """How many callers wait in `next_change`."""
+        self.holding = False
+        """Whether `barrier` waits for a halted member to resume."""
         self._ticking: asyncio.Future[BaseException | None] | None = None
 
     @property
@@ -69,10 +72,26 @@ class Reads:
 
     async def barrier(self, timeout: float, max_staleness: float = 0.0) -> None:
         """Wait until the state is recent enough to read, and no consistency check is blocking reads."""
-        await self.runtime.barrier(timeout, max_staleness)
+        try:
+            await self.runtime.barrier(timeout, max_staleness)
+        except Busy:
+            if not self.holding:
+                raise
+            await self._retry_barrier(timeout)
         if not self._trusted.is_set():
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._trusted.wait(), timeout)
+
+    async def _retry_barrier(self, timeout: float) -> None:
+        """Run a barrier once this member accepts requests again. Raises `Busy` if it does not in time."""
+        deadline = self._loop.time() + timeout
+        while True:
+            try:
+                return await self.runtime.barrier(max(deadline - self._loop.time(), _RETRY_SECONDS))
+            except Busy:
+                if self._loop.time() >= deadline:
+                    raise
+            await asyncio.sleep(_RETRY_SECONDS)
 
     def check_readable(self) -> None:
         """Raise `Stopped` or `Busy` if the state must not be read."""
@@ -105,9 +124,9 @@ class Reads:
     async def wait_for_leader(self, timeout: float) -> None:
         """Wait until there is a leader. The `RequestTimeout` names the members that are disconnected."""
         try:
-            await self.runtime.barrier(timeout)
-        except RequestTimeout as error:
-            raise RequestTimeout(error.seconds, False, disconnected_peers(self.runtime.status())) from None
+            await self._retry_barrier(timeout)
+        except RequestTimeout:
+            raise RequestTimeout(timeout, False, disconnected_peers(self.runtime.status())) from None
 
     async def next_change(self, after: int) -> StateChange:
         """Wait indefinitely until the application's state has changed after a log index."""

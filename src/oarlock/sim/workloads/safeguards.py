@@ -139,6 +139,7 @@ class SafeguardsWorkload:
         frontend = Frontend(
             runtime, machine.adapter, safeguards.rollout, safeguards.check.trusted, None, safeguards.peers
         )
+        safeguards.check.holding = frontend.holding
         parts = AsyncExitStack()
         try:
             await safeguards.start(parts, {})
