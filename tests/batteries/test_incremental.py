@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from copy import deepcopy
+from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
@@ -12,6 +13,7 @@ import msgspec
 import pytest
 
 from oarlock.batteries import Counter, Dict, List, Parts, Queue, Set
+from oarlock.batteries.battery import unshared
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, at
 
@@ -110,3 +112,29 @@ def test_clearing_a_dict_during_an_iteration_fails_as_for_any_dict() -> None:
     with pytest.raises(RuntimeError, match="changed size"):
         next(keys)
     assert adapter.prepare(capture.chunks()).state.items == [(1, 1), (2, 2)]
+
+
+@dataclass
+class Box:
+    content: Any
+
+
+@dataclass(slots=True)
+class Slotted:
+    content: Any
+
+
+@dataclass
+class Counted:
+    content: int
+
+    def __deepcopy__(self, memo: Any) -> Counted:
+        return Counted(self.content + 1)
+
+
+@pytest.mark.parametrize("item", [Box(1), Box([1]), Slotted([1]), Counted(1)])
+def test_an_item_that_a_snapshot_reads_is_copied_as_deepcopy_would(item: Any) -> None:
+    copy = unshared(item)
+    assert copy == deepcopy(item)
+    assert copy is not item
+    assert (copy.content is item.content) == (item == Box(1))

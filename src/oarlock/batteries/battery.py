@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
+from copy import deepcopy
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -19,6 +20,9 @@ T = TypeVar("T")
 
 MAXSIZE = 100_000
 """The default capacity. The state is kept in memory."""
+_COPY_HOOKS = frozenset(
+    {"__slots__", "__new__", "__deepcopy__", "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__"}
+)
 
 
 class Full(OarlockError):
@@ -93,6 +97,17 @@ def lend(battery: Holder, place: Any, item: T, copy: T) -> T:
         return copy
     loans = current_loans.get()
     return copy if loans is None or loans.direct else loans.lend(battery, place, item, copy)
+
+
+def unshared(item: T) -> T:
+    """Return a deep copy of an item that a snapshot is reading. A flat dataclass takes a quicker way."""
+    kind = type(item)
+    is_plain = kind.__base__ is object and "__dataclass_fields__" in vars(kind)
+    if is_plain and _COPY_HOOKS.isdisjoint(vars(kind)) and ATOMS.issuperset(map(type, vars(item).values())):
+        twin = object.__new__(kind)
+        vars(twin).update(vars(item))
+        return twin
+    return deepcopy(item)
 
 
 def note_read(battery: Holder, place: Any, item: object) -> None:

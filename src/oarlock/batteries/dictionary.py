@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from copy import deepcopy
 from typing import Any, Generic, TypeVar
 
-from oarlock.batteries.battery import Battery, Stored, lend
+from oarlock.batteries.battery import Battery, Stored, lend, unshared
 from oarlock.machine import command, query
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
@@ -182,10 +181,13 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         """Return a key's value for modification, copying it first if a snapshot shares it."""
         if type(value := self._items[key]) in ATOMS:
             return value
-        if self._replaced_values and any(self._readers) and key not in self._copied:
-            self._preserve(key)
-            self._items[key] = value = deepcopy(value)
-            self._copied[key] = None
+        if self._replaced_values:
+            if not any(self._readers):
+                self._replaced_values = []
+            elif key not in self._copied:
+                self._preserve(key)
+                self._items[key] = value = unshared(value)
+                self._copied[key] = None
         if (loans := current_loans.get()) is not None:  # `note_read`, inlined
             loans.read = self, key, value
         return value

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from copy import deepcopy
 from itertools import chain
 from typing import Any, Generic, TypeVar
 
-from oarlock.batteries.battery import Battery, Stored, lend, note_read
+from oarlock.batteries.battery import Battery, Stored, lend, note_read, unshared
 from oarlock.machine import command, query
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 
@@ -108,7 +107,7 @@ class List(Battery, CopyOnWriteMachine, Generic[T]):
             return [self._own(each) for each in range(len(self))[index]]
         item = self._items[index]
         if self._is_shared(item) and not self._copied[index]:
-            self._items[index] = item = deepcopy(item)
+            self._items[index] = item = unshared(item)
             self._copied[index] = True
         note_read(self, index, item)
         return item
