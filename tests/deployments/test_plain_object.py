@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import itertools
+import os
 import uuid
 from collections import defaultdict
 from collections.abc import Callable
@@ -131,15 +132,34 @@ class WithGuests(Visits):
         self.guests.append(who)
 
 
+def comparing_after(signal: Path, make: Callable[[], Visits]) -> Visits:
+    """Stands for a rollout that is faster than the comparisons."""
+    request = ReplicaCheck._request_if_due
+    ReplicaCheck._request_if_due = lambda self: signal.exists() and request(self)
+    return make()
+
+
+def end_with(cluster: Deployment, state: tuple[int, list[str]]) -> None:
+    """Let the comparisons begin, and wait until all members have a state."""
+
+    def agree(_: object) -> bool:
+        with suppress(Refusal):  # during a repair
+            return cluster.ask_all(Visits.read) == [state] * 3
+        return False
+
+    (cluster.directory / "signal").touch()
+    cluster.until("a", agree)
+
+
 def test_a_new_attribute_that_commands_fill_during_the_rollout_is_the_same_on_all(tmp_path: Path) -> None:
     with Deployment(tmp_path, kill=False) as cluster:
-        cluster.start("abc", Visits)
+        cluster.start("abc", partial(comparing_after, tmp_path / "signal", Visits))
         cluster.submit("a", Visits.visit, "early")
         for name in "cab":
             cluster.call(name, "query", Visits.read)
-            cluster.deploy(name, WithGuests)
+            cluster.deploy(name, partial(comparing_after, tmp_path / "signal", WithGuests))
             cluster.submit(name, Visits.visit, name)
-        cluster.until("a", lambda _: cluster.ask_all(Visits.read) == [(4, ["c", "a", "b"])] * 3)
+        end_with(cluster, (4, ["c", "a", "b"]))
         cluster.until("a", lambda status: status.machine.quarantined)
 
 
@@ -149,13 +169,6 @@ class Doubled(Visits):
         self.total += 2
 
 
-def comparing_after(signal: Path, make: Callable[[], Visits]) -> Visits:
-    """Stands for a rollout that is faster than the comparisons."""
-    request = ReplicaCheck._request_if_due
-    ReplicaCheck._request_if_due = lambda self: signal.exists() and request(self)
-    return make()
-
-
 def test_changed_logic_that_leaves_three_states_during_the_rollout_ends_with_one(tmp_path: Path) -> None:
     with Deployment(tmp_path, kill=False) as cluster:
         cluster.start("abc", partial(comparing_after, tmp_path / "signal", Visits))
@@ -163,15 +176,48 @@ def test_changed_logic_that_leaves_three_states_during_the_rollout_ends_with_one
             cluster.submit(name, Visits.visit, name)
             cluster.deploy(name, partial(comparing_after, tmp_path / "signal", Doubled))
         assert cluster.ask_all(Visits.read) == [(4, []), (3, []), (5, [])]
-        (tmp_path / "signal").touch()
-
-        def agree(_: object) -> bool:
-            with suppress(Refusal):  # during a repair
-                return cluster.ask_all(Visits.read) == [(5, [])] * 3
-            return False
-
-        cluster.until("a", agree)
+        end_with(cluster, (5, []))
         cluster.until("b", lambda status: status.machine.quarantined)
+
+
+def test_a_canary_is_not_followed_while_a_voter_with_the_majority_s_state_is_down(tmp_path: Path) -> None:
+    old, new = (partial(comparing_after, tmp_path / "signal", each) for each in (Visits, Doubled))
+    with Deployment(tmp_path, kill=False) as cluster:
+        cluster.start("abc", old)
+        cluster.submit("c", Visits.visit, "early")
+        cluster.deploy("c", new)
+        cluster.submit("a", Visits.visit, "late")
+        assert cluster.ask_all(Visits.read) == [(2, []), (2, []), (3, [])]
+        cluster.deploy("a", new)
+        cluster.stop("b")
+        (tmp_path / "signal").touch()
+        cluster.until("a", lambda status: status.difference)
+        assert cluster.call("a", "query", Visits.read) == (2, [])
+        cluster.start("b", new)
+        end_with(cluster, (2, []))
+
+
+class Stamped(Visits):
+    @oarlock.command
+    def stamp(self) -> None:
+        self.total = os.getpid()
+
+
+class StampedAndDoubled(Stamped, Doubled):
+    pass
+
+
+def test_a_changed_command_that_has_not_run_explains_no_difference(tmp_path: Path) -> None:
+    old, new = (partial(comparing_after, tmp_path / "signal", each) for each in (Stamped, StampedAndDoubled))
+    with Deployment(tmp_path, kill=False) as cluster:
+        cluster.start("abc", old)
+        cluster.submit("a", Stamped.stamp)
+        states = cluster.ask_all(Visits.read)
+        cluster.deploy("abc", new)
+        (tmp_path / "signal").touch()
+        for name in "abc":
+            cluster.until(name, lambda status: status.difference and status.difference.state)
+        assert cluster.ask_all(Visits.read) == states
 
 
 def unwilling() -> WithGuests:

@@ -65,7 +65,7 @@ class ClusterHandle(Requests[M]):
         Raises:
             RequestTimeout: No majority could be reached in time. The error message lists the disconnected
                 members, and why each is disconnected.
-            Busy: This member was still being repaired when the time was up.
+            Busy: This member still refused requests when the time was up, for example during a repair.
             Stopped: This member has stopped.
         """
         await self._access.wait_for_leader(self._timeout if timeout is None else timeout)

@@ -53,14 +53,15 @@ class CheckedMachine:
             strictly.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
         omissions: What a snapshot would not restore, as of the latest look at the state.
-        has_new_logic: Whether a command has changed since the last start, without a declared version.
+        new_logic: The commands that have changed since the last start, without a declared version.
     """
 
     def __init__(self, adapter: MachineAdapter, data_dir: Path | None) -> None:
         self.adapter = adapter
         self.files: ChecksumFiles | None = None
         self.halted: Callable[[], OarlockError | None] = lambda: None
-        self.closing = self.has_new_logic = False
+        self.closing = False
+        self.new_logic: list[str] = []
         self.snapshot_problem = ""
         self._data_dir = data_dir
         self._opened = False
@@ -242,7 +243,7 @@ class CheckedMachine:
             is_same = recorded.code.sources == self.code.sources
             self._previous = recorded.canary_of if is_same else recorded.code.sources
             common = [name for name in self.code.commands if name in recorded.code.commands]
-            self.has_new_logic = not is_same and bool(self.code.changed(recorded.code, common))
+            self.new_logic = [] if is_same else self.code.changed(recorded.code, common)
         self.note_majority(self._majority)
         self.expect(ReplayCheck(self.adapter, recorded, self.code, str(directory)))
 

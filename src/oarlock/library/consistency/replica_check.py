@@ -92,6 +92,8 @@ class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
     since: int = 0
     """The index from which the sender has run new code; 0 if that cannot explain a difference."""
     sources: int = 0
+    ran_new_logic: bool = False
+    """Whether the sender has run a command that its latest deployment has changed."""
 
 
 Message = ResultChecksums | ChecksumRequest | StateChecksums
@@ -354,8 +356,9 @@ class ReplicaCheck:
 
     def _publish(self, index: int, sums: StateSums) -> None:
         machine = self._machine
-        since = max(machine.replaced_at, 1) if machine.added or self._checked.has_new_logic else 0
-        state = StateChecksums(index, sums, machine.schema_checksum, since, self._checked.code.sources)
+        since = max(machine.replaced_at, 1) if machine.added or self._checked.new_logic else 0
+        ran = any(name in machine.last_run for name in self._checked.new_logic)
+        state = StateChecksums(index, sums, machine.schema_checksum, since, self._checked.code.sources, ran)
         self._send_results()  # first, so that the others can name the command if the states differ
         self._send(state)
         self._add_state(self._runtime.node_id, state)
@@ -397,8 +400,9 @@ class ReplicaCheck:
                 self._report(self._suspects(index), index, values, keys=differing)
             if verdict is Verdict.WRONG:
                 self._distrust(sources, follows=False)
-        decided = again or not self._awaits_others(stated)
-        if decided and Verdict.DISPUTED in verdicts and Verdict.WRONG not in verdicts:
+        # A voter that is down may complete a majority, which counts for more than age.
+        complete = {*runtime.configuration.voters} <= stated.keys()
+        if complete and Verdict.DISPUTED in verdicts and Verdict.WRONG not in verdicts:
             self._follow_eldest(stated, differing)
         if (
             verdicts - {Verdict.UNCONFIRMED} == {Verdict.RIGHT}
@@ -418,7 +422,7 @@ class ReplicaCheck:
 
     def _end_rollout(self) -> None:
         """Note that the latest deployment cannot explain a later difference."""
-        self._machine.added, self._checked.has_new_logic = frozenset(), False
+        self._machine.added, self._checked.new_logic = frozenset(), []
 
     def _distrust(self, sources: list[NodeId], *, follows: bool) -> None:
         self._wrong, self._follows = sources, follows
@@ -429,11 +433,6 @@ class ReplicaCheck:
     def _follow_eldest(self, stated: Mapping[NodeId, StateSums], differing: Sequence[str]) -> None:
         """Take the state of the member that has run the new code longest, if that explains the difference."""
         own, said = self._runtime.node_id, self._latest_of
-        added = {name.lstrip("_") for name in self._machine.added}
-        if not self._checked.has_new_logic and any(
-            added.isdisjoint(name.lstrip("_") for name in describe(key).split(".")) for key in differing
-        ):
-            return
         values = {
             each: [*map(stated[each].get, differing)]
             for each in sorted(stated)
@@ -444,7 +443,12 @@ class ReplicaCheck:
         )
         # A member that has restarted again does not know its age, and may be the eldest.
         is_certain = all(values[each] == values[eldest] for each in values if not said[each].since)
-        if is_certain and said[own].since and values[eldest] != values[own]:
+        added = {name.lstrip("_") for name in self._machine.added}
+        is_explained = said[eldest].ran_new_logic or not any(
+            added.isdisjoint(name.lstrip("_") for name in describe(key).split(".")) for key in differing
+        )
+        is_possible = said[own].since and self._machine.snapshots_enabled
+        if is_certain and is_explained and is_possible and values[eldest] != values[own]:
             self._distrust([eldest], follows=True)
 
     def _is_confirmed(self, stated: Mapping[NodeId, StateSums]) -> bool:

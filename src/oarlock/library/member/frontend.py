@@ -72,9 +72,10 @@ class Frontend:
                 try:
                     await self.features.prepare()
                     self._prepared.set()
-                    self.proposer.open()
+                    if not self.reads.holding:
+                        self.proposer.open()
                 except RequestError as error:
-                    if not (isinstance(error, RequestTimeout) or error.outcome_unknown):
+                    if not (isinstance(error, RequestTimeout) or error.outcome_unknown or self.reads.holding):
                         self.proposer.reject(error)
                     await asyncio.sleep(_RETRY_SECONDS)
         finally:

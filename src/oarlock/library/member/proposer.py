@@ -118,7 +118,7 @@ class Proposer:
 
     def open(self) -> None:
         """Propose the commands that were held back, and hold back no others."""
-        self.is_open, held, self._held = True, self._held, {}
+        self.is_open, held, self._held, self._held_bytes = True, self._held, {}, 0
         for result, (command, request, deadline, timer) in held.items():
             timer.cancel()
             self.batch.append((command, request, result, max(deadline - self._loop.time(), 0.001)))
