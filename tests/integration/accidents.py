@@ -162,6 +162,10 @@ class Replicas(Cluster):
         if all(each["name"] != new.name for each in (await status_of(member))["configuration"]["members"]):
             await _request(member, "add", new.name, new.peer_url)
 
+    async def remove(self, member: MemberProcess, name: str) -> None:
+        if any(each["name"] == name for each in (await status_of(member))["configuration"]["members"]):
+            await _request(member, "remove", name)
+
     async def hand_over(self, leader: MemberProcess, to: MemberProcess) -> None:
         await _request(leader, "transfer", to.name)
 

@@ -55,6 +55,8 @@ async def carry_out(replica: oarlock.Replica[Keys], request: str, *arguments: st
             return await replica.backup(*arguments, timeout=BACKUP_SECONDS)
         case "add":
             return await replica.add_member(*arguments)
+        case "remove":
+            return await replica.remove(*arguments)
     return await replica.transfer_leadership(*arguments)
 
 

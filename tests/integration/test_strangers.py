@@ -15,7 +15,7 @@ import pytest
 from oarlock.client import Client
 from oarlock.errors import OarlockError
 from oarlock.raft.membership import REMOVED_MAX
-from oarlock.server.processes import OARLOCK, MemberProcess
+from oarlock.server.processes import OARLOCK, MemberProcess, http_get
 from tests.integration import poisoned_member
 from tests.integration.accidents import (
     Cluster,
@@ -353,6 +353,10 @@ async def test_a_clone_as_in_the_guide_never_contacts_production(make: Make, kin
     assert not any("rejected" in each.log_file.read_text() for each in (*cluster.members, *staging.members))
 
 
+def urls_in(status: dict) -> set[str]:
+    return {url for member in status["configuration"]["members"] for url in member["peer_urls"]}
+
+
 async def test_a_clone_dials_only_the_addresses_that_it_was_given(make: Make) -> None:
     cluster, keys = await started(make(Replicas))
     ids, staging = await ids_of(*cluster.members), make(Replicas, 2)
@@ -360,10 +364,16 @@ async def test_a_clone_dials_only_the_addresses_that_it_was_given(make: Make) ->
     for original, clone in zip(cluster.members, staging.members, strict=False):
         put_back(clone, copy_data(original, "copy"))
     cluster.members[2].start()
-    for round_ in ("first start", "second start"):
+    for round_ in ("first start", "second start", "after the move is recorded"):
         staging.kill()
         staging.start()
         await staging.write(staging.members[0], round_)
+        if round_ == "second start":  # the move waits for the member that was not cloned
+            await persist(partial(staging.remove, staging.members[0], cluster.members[2].name))
+            for member in staging.members:
+                await shows(
+                    member, lambda status: urls_in(status) == {each.peer_url for each in staging.members}
+                )
         assert cluster.members[2].peer_url not in "".join(
             each.log_file.read_text() for each in staging.members
         )
@@ -495,17 +505,24 @@ async def test_a_sole_member_that_was_claimed_by_mistake_gets_its_keys_back_as_i
     await cluster.serves(older_keys, older)
 
 
-@pytest.mark.parametrize(("kind", "size"), [(Servers, 1), (Servers, 70_000), (Replicas, 1)])
+@pytest.mark.parametrize(
+    ("kind", "write"), [(Servers, "key"), (Servers, "large key"), (Servers, "role"), (Replicas, "key")]
+)
 async def test_a_sole_member_with_writes_only_pauses_while_another_cluster_claims_it(
-    make: Make, kind, size: int
+    make: Make, kind, write: str
 ) -> None:
     older, older_keys = await started(make(kind, 1))
     cluster = make(kind, 1)
     (sole,), (other,) = cluster.members, older.members
     set_flags(sole, name="claimed", initial_cluster=f"claimed={sole.peer_url}")  # for another cluster ID
     sole.start()
-    key = "k" * size  # the server proposes large writes without a decoded request
-    await persist(partial(cluster.put, sole, key))
+    key = "k" * (70_000 if write == "large key" else 1)  # that is proposed without a decoded request
+    if write == "role":
+        await sole.wait_ready()
+        async with Client(sole.endpoint, timeout=PATIENCE) as client:
+            await client.role_add("reader")
+    else:
+        await persist(partial(cluster.put, sole, key))
     claimed = older.new_member()
     claimed.name, claimed.peer_url = "claimed", sole.peer_url
     await persist(partial(older.add, other, claimed))
@@ -513,8 +530,12 @@ async def test_a_sole_member_with_writes_only_pauses_while_another_cluster_claim
     for request in (partial(cluster.put, sole, "refused"), partial(cluster.read, sole)):
         with pytest.raises(OarlockError, match=r"an older cluster has a member|too many requests"):
             await request()
-    if size > 1:
+    status, page = await http_get(sole.client_port, "/health")
+    assert (status, "an older cluster has a member" in page.decode()) == (503, True)
+    if write != "key":
         return
+    (finding,) = [line for line in (await doctor(sole)).splitlines() if "an older cluster has" in line]
+    assert finding.upper().startswith("CRITICAL")
     other.kill()
     await cluster.serves({key})
 

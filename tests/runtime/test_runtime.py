@@ -56,6 +56,15 @@ async def test_a_single_member_is_its_own_majority() -> None:
         assert node.runtime.leader_id == 1
 
 
+async def test_a_request_counts_although_it_is_bundled_with_a_command_of_the_member() -> None:
+    async with Cluster(size=1) as cluster:
+        runtime = (await cluster.leader()).runtime
+        await runtime.submit(b"own")
+        assert not runtime.has_requests
+        await asyncio.gather(runtime.submit(b"own"), runtime.submit(b"client's", request=True))
+        assert runtime.has_requests
+
+
 async def test_the_commands_of_one_iteration_take_one_message_and_one_write() -> None:
     async with Cluster() as cluster:
         follower = await cluster.follower()

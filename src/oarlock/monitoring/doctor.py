@@ -222,7 +222,7 @@ def _waiting(view: _ClusterView) -> Iterator[Finding]:
         if status.waiting and not status.failed:
             state = "" if status.state == "serving" else f" ({status.state})"
             yield Finding(
-                Severity.WARNING if view.progressing() else Severity.CRITICAL,
+                Severity.WARNING if view.progressing() and status is not view.leader else Severity.CRITICAL,
                 f"{status.name or status.id} does not participate{state}: {status.waiting}",
                 _WAITING.get(status.state, "wait, and check that the other members run"),
                 status.id,

@@ -4,8 +4,9 @@ The health checks return 200 under these conditions:
 
 - /livez: the process serves requests, and its member has not failed. A member counts as live even while it
   waits for its peers, for its data or for an operator.
-- /health: the member knows a leader, and no alarm is active. ``exclude=NOSPACE`` ignores the NOSPACE alarm.
-  On a member that is cut off from the majority, /health fails within two election timeouts.
+- /health: the member knows a leader and is not paused, and no alarm is active. ``exclude=NOSPACE`` ignores
+  the NOSPACE alarm. On a member that is cut off from the majority, /health fails within two election
+  timeouts.
 - /health?serializable=true: no alarm is active, with or without a leader. For a liveness probe, add
   ``exclude=NOSPACE``, or use /livez.
 - /readyz: the member is not a learner, knows a leader and has caught up since startup, and there is no
@@ -108,7 +109,7 @@ class StatusPages:
         problem = next((f"ALARM {alarm.name}" for alarm in self._alarms() if alarm.name not in excluded), "")
         if not problem and not serializable and not status.leader:
             problem = "RAFT NO LEADER"
-        problem = problem or stopped(status)
+        problem = problem or stopped(status) or ("" if serializable else status.waiting)
         health = health_because(problem)
         return health.status, _TEXT, msgspec.json.encode(health.page)
 

@@ -73,7 +73,7 @@ class Runtime:
         describe: a hook that adds life cycle information to the status.
         is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
             entries in larger batches.
-        has_requests: whether this member has proposed a client's command since its start.
+        has_requests: whether this member was given a client's command since its start.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
     """
 
@@ -364,6 +364,8 @@ class Runtime:
                 the command fails with `NotLeader` instead of being retried in a later term.
         """
         seconds = self.limits.request_timeout if timeout is None else timeout  # `_seconds`, inlined
+        if not self.has_requests:
+            self.has_requests = request is not None or len(data) > _OWN_COMMAND_BYTES
         try:
             if not self._closed and self._proposals.join(data, on_done, request, seconds, only_in):
                 return  # the rest was done for the first proposal of its bundle
@@ -376,8 +378,6 @@ class Runtime:
             if lag > self.limits.apply_lag_max:
                 raise Busy(f"this member has yet to apply {lag} entries: retry later, or ask another member")
             self._proposals.add(data, on_done, request, seconds, self._loop.time(), only_in)
-            if request is not None or len(data) > _OWN_COMMAND_BYTES:
-                self.has_requests = True
         except (RequestError, UsageError) as error:
             on_done(None, error)
         else:

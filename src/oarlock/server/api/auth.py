@@ -97,7 +97,7 @@ class AuthService(Service):
     async def _submit(self, call: Call, command: bytes) -> bytes:
         """Replicate a change to users or roles on behalf of the caller, and return the encoded response."""
         signed = self._authorizer.signed(call, command)
-        result: AuthResult = await self._replica.submit(signed, timeout=self._timeout)
+        result: AuthResult = await self._replica.submit(signed, commands.decode(command), self._timeout)
         return self._headers.encode(result.revision)
 
     # ---- Authentication
