@@ -70,7 +70,14 @@ class LogForked(InvariantViolated):
     """The leader lacks committed entries.
 
     The cause is either a bug, or a majority of members that was started with stale data.
+
+    Attributes:
+        same_term: Whether the conflicting entries have the same term, which thus had two leaders.
     """
+
+    def __init__(self, *args: object, same_term: bool = False) -> None:
+        super().__init__(*args)
+        self.same_term = same_term
 
 
 def invariant(condition: object, message: str) -> None:

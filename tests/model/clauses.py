@@ -11,10 +11,14 @@ from oarlock.node.admission import Admission
 from oarlock.node.bootstrap import is_confirmed
 from oarlock.node.high_water_marks import HighWaterMarks
 from oarlock.node.history import HistoryTracker
+from oarlock.node.instance import MemberInstance
+from oarlock.node.replacement import JoinHandler
 from oarlock.raft.log import RaftLog
 from oarlock.runtime import addresses
+from oarlock.runtime.replacement import complete_replacement
 from oarlock.transport.handshake import Handshaker
 from tests.model.properties import (
+    ADDRESSED,
     CONFINED,
     CONNECTED,
     HEALS,
@@ -267,14 +271,15 @@ NEEDED = {
         "clone",
         CONFINED,
     ),
-    Clause("staleness is stored", rules.is_proven, "LossCause.STALE, ", ""): ("forgetful peers", SERVES),
-    Clause("an order is stored", rules.is_proven, ", LossCause.ORDERED", ""): (
+    Clause("staleness is stored", rules.is_stored, "LossCause.STALE, ", ""): ("forgetful peers", SERVES),
+    Clause("an order is stored", rules.is_stored, ", LossCause.ORDERED", ""): (
         "late log beside another history",
         HEALS,
     ),
-    Clause(
-        "other suspicions are not stored", rules.is_proven, "return cause in", "return True or cause in"
-    ): ("late logs", SERVES),
+    Clause("other suspicions are not stored", rules.is_stored, "return proven", "return True"): (
+        "late logs",
+        SERVES,
+    ),
     Clause("staleness is examined again", rules.still_applies, "cause is LossCause.STALE", "False"): (
         "stale log",
         SERVES,
@@ -391,11 +396,11 @@ NEEDED = {
         "late volumes, new ID, name not committed",
         SEPARATE,
     ),
-    Clause("a replacement is stored", rules.is_proven, "LossCause.REPLACED, ", ""): (
+    Clause("a replacement is stored", rules.is_stored, "LossCause.REPLACED, ", ""): (
         "replaced directory",
         STAYS_OUT,
     ),
-    Clause("a split is stored", rules.is_proven, "LossCause.SPLIT, ", ""): ("sole founder", STAYS_OUT),
+    Clause("a split is stored", rules.is_stored, "LossCause.SPLIT, ", ""): ("sole founder", STAYS_OUT),
     Clause("a bug is not damage", rules.remedy, "rebuilt and damaged", "rebuilt"): ("damage", TRUSTED),
     Clause("diverged data is kept", _redundant, "LossCause.DIVERGED, ", "None, "): ("damage", STATE_KEPT),
     Clause("ordered data is kept", _redundant, ", LossCause.ORDERED", ", None"): (
@@ -418,10 +423,84 @@ NEEDED = {
         "fork, and its leader dies",
         NO_SPLICE,
     ),
-    Clause("a fork outlasts its leader", Admission._rejection, "if not self.fork:", "if True:"): (
+    Clause("a fork rejects all peers", Admission._rejection, "if not self.fork:", "if True:"): (
         "fork of uncommitted entries, and its leader dies",
         NO_SPLICE,
     ),
+    Clause("a fork ends with its leader", Admission.unreachable, "peer == self._fork_ends_with", "False"): (
+        "fork, and its stale leader dies",
+        PASSES,
+    ),
+    Clause(
+        "a fork in the leader's term lasts",
+        Admission.forked,
+        " and self._raft.log.last_term < self._raft.term",
+        "",
+    ): ("fork before a term with two leaders", NO_SPLICE),
+    Clause("a fork within a term lasts", Admission.forked, "if self._raft and", "if True or"): (
+        "fork of uncommitted entries, and its leader dies",
+        NO_SPLICE,
+    ),
+    Clause("a member that exits stores why", rules.is_stored, " or not can_reopen", ""): (
+        "recover, replicas",
+        HEALS,
+    ),
+    Clause("the next start asks for a new ID", rules.still_applies, " or not opening_shows_it", ""): (
+        "recover, replicas",
+        HEALS,
+    ),
+    Clause(
+        "only a member that would yield waits", Admission._is_held, "cause is LossCause.SUPERSEDED and ", ""
+    ): ("recover beside a majority", KEEPS_SERVING),
+    Clause(
+        "a join needs the same history",
+        JoinHandler.answer,
+        "not rules.may_replace(history, join.history)",
+        "False",
+    ): ("late log beside another history", STAYS),
+    Clause(
+        "a voter never gets its ID again", JoinHandler.answer, "configuration.is_voter(found.id) or ", ""
+    ): ("wiped after its promotion", ONE_DIRECTORY),
+    Clause(
+        "a join needs the latest configuration", JoinHandler.answer, "not self._is_up_to_date(join)", "False"
+    ): ("wiped after its promotion", ONE_DIRECTORY),
+    Clause("a learner with stale data is replaced", JoinHandler.answer, "join.lost or ", ""): (
+        "wiped learner",
+        SETTLES,
+    ),
+    Clause(
+        "a running member is not replaced", JoinHandler.answer, "self._member.is_connected(found.id)", "False"
+    ): ("running copy", CONNECTED),
+    Clause(
+        "a voter with data takes its seat back",
+        complete_replacement,
+        "own is not None and is_lost_voter(own)",
+        "False",
+    ): ("lost directories", HEALS),
+    Clause("an address stays settled", addresses.settle, "set(settled).union", "set().union"): (
+        "settings out of date",
+        ADDRESSED,
+    ),
+    Clause("a recorded address is settled", addresses.settle, "*map(_listed, committed.members)", ""): (
+        "settings out of date",
+        ADDRESSED,
+    ),
+    Clause("one unknown address is no move", addresses.settle, "else tuple(given)", "else ()"): (
+        "settings out of date",
+        ADDRESSED,
+    ),
+    Clause(
+        "a list of unknown addresses is a move", addresses.settle, "() if listed and", "() if False and"
+    ): ("clone of release 0.2", CONFINED),
+    Clause(
+        "a history is named once all have met", MemberInstance._commit_history_id, "and all(", "or all("
+    ): ("late volumes, upgraded", HEALS),
+    Clause(
+        "a log has to agree with the landmarks",
+        HistoryTracker.attach,
+        "if rules.has_forked(",
+        "if False and rules.has_forked(",
+    ): ("stale log of the same length", HEALS),
     Clause("a learner says so", Admission.introduce, "learner=not votes", "learner=False"): (
         "rehearsal beside a sole member",
         KEEPS_SERVING,

@@ -1,13 +1,14 @@
-"""Runs the product's `Admission`, `HistoryTracker`, `Handshaker` and `Incarnations` on a member of the model.
+"""Runs the product's `Admission`, `HistoryTracker`, `Handshaker`, `Incarnations` and `JoinHandler`.
 
-Only their surroundings are stand-ins: the clock, the transport, and a read-only view of the Raft core.
+Only their surroundings are stand-ins: the clock, the transport, the runtime, and a view of the Raft core.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterator, Mapping
-from contextlib import contextmanager, suppress
+import logging
+from collections.abc import Collection, Coroutine, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from functools import cache
 from types import SimpleNamespace
 from typing import NamedTuple
@@ -15,16 +16,23 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from oarlock import raft
+from oarlock.errors import RequestTimeout, Stopped
 from oarlock.node import rules
 from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
+from oarlock.node.instance import MemberInstance
+from oarlock.node.replacement import JoinHandler
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft.log import RaftLog
+from oarlock.raft.types import Change
+from oarlock.runtime.replacement import add_replacement
 from oarlock.storage import Incarnations
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.status import PeerStatus
-from oarlock.wire.handshake import History
-from tests.model.world import NAMES, Config, Member, place_of
+from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse
+from tests.model.world import NAMES, Config, Member, member_at, place_of
+
+_log = logging.getLogger("oarlock.node")
 
 
 class Context(NamedTuple):
@@ -45,7 +53,12 @@ class Context(NamedTuple):
 
 
 def urls_at(place: int) -> tuple[str, ...]:
-    return (NAMES[place],)
+    return (f"http://{NAMES[place]}:2380",)
+
+
+@cache
+def place_at(url: str) -> int:
+    return next(place for place in range(len(NAMES)) if url in urls_at(place))
 
 
 @cache
@@ -63,16 +76,37 @@ def configuration_of(config: Config) -> raft.Configuration:
     )
 
 
+@cache
+def roster_of(config: Config) -> raft.Configuration:
+    """Return a configuration in which each learner has taken the name and the address of a lost voter."""
+    plain, members = configuration_of(config), []
+    for each in plain.members:
+        place = config.address(each.id)
+        member, successor = replace(each, name=NAMES[place]), member_at(config, place)
+        if successor != each.id:
+            (member,) = add_replacement(raft.Configuration(voters=plain.voters), member, successor).update
+        members.append(member)
+    return replace(plain, members=tuple(members), joining=plain.learners)
+
+
 class Loop:
-    """An event loop whose time passes only on request, and that runs no tasks."""
+    """An event loop whose time passes only on request, and that runs only tasks that never wait."""
 
     now = 0.0
+    runs_tasks = False
 
     def time(self) -> float:
         return self.now
 
-    def create_task(self, coroutine: Coroutine[object, object, object]) -> None:
+    def create_task(self, coroutine: Coroutine[object, object, object]) -> SimpleNamespace:
+        result = None
+        if self.runs_tasks:
+            try:
+                coroutine.send(None)
+            except StopIteration as end:
+                result = end.value
         coroutine.close()
+        return SimpleNamespace(done=lambda: True, result=lambda: result)
 
 
 @contextmanager
@@ -81,11 +115,81 @@ def running(earlier_rules: Mapping[str, object]) -> Iterator[Loop]:
     today = {name: getattr(rules, name) for name in earlier_rules}
     vars(rules).update(earlier_rules)
     asyncio._set_running_loop(loop := Loop())
+    _log.disabled = True
     try:
         yield loop
     finally:
+        _log.disabled = False
         asyncio._set_running_loop(None)
         vars(rules).update(today)
+
+
+def answer_join(
+    join: Join,
+    history: History,
+    known: Config,
+    latest: Config | None,
+    connected: Collection[int],
+    has_started: bool,
+) -> JoinResponse | HelloRejected | Change:
+    """Return a member's answer to a repeated request, or the change that it proposes instead.
+
+    Args:
+        known: the last configuration that it knows to be committed.
+        latest: the one that it has after a read barrier; None if it has no working leader.
+    """
+    proposed: list[Change] = []
+
+    async def barrier() -> None:
+        if latest is None:
+            raise RequestTimeout(1.0, False)
+        runtime.committed_configuration = roster_of(latest)
+
+    async def change_membership(change: Change) -> None:
+        proposed.append(change)
+        raise Stopped("the model commits the change")
+
+    runtime = SimpleNamespace(
+        committed_configuration=roster_of(known),
+        committed_configuration_index=0,
+        is_connected=connected.__contains__,
+        barrier=barrier,
+        change_membership=change_membership,
+    )
+    handler = JoinHandler(runtime, lambda learner: has_started, lambda: history)
+    with running({}) as loop:
+        loop.runs_tasks = True
+        answer = handler.answer(join)
+        if isinstance(answer, HelloRejected):
+            answer = handler.answer(join)
+    return proposed[0] if proposed else answer
+
+
+def choose_history_id(history: History, config: Config, own: int, peers: Collection[int], drawn: int) -> int:
+    """Return the ID that a leader with these peers proposes for its history; 0 if it proposes none."""
+    proposed: list[Change] = []
+
+    async def change_membership(change: Change) -> None:
+        proposed.append(change)
+
+    configuration = roster_of(config)
+    runtime = SimpleNamespace(
+        node_id=own,
+        role=raft.Role.LEADER,
+        raft=SimpleNamespace(id=own, committed_configuration=configuration),
+        configuration=configuration,
+        is_connected=peers.__contains__,
+        change_membership=change_membership,
+    )
+    instance = SimpleNamespace(
+        runtime=runtime,
+        history=SimpleNamespace(peers=peers, current=lambda: history),
+        _environment=SimpleNamespace(random=SimpleNamespace(getrandbits=lambda bits: drawn)),
+        _settings=SimpleNamespace(config=SimpleNamespace(heartbeat_interval=0)),
+    )
+    with closing(MemberInstance._commit_history_id(instance)) as attempts, suppress(StopIteration):
+        attempts.send(None)
+    return proposed[0].history if proposed else 0
 
 
 class _Tracker(HistoryTracker):
@@ -117,7 +221,7 @@ class Process:
         self._member = member
         disk = member.disk
         own, configuration = disk.member, configuration_of(disk.config)
-        committed = disk.applied[-1].config if disk.applied else Config()
+        committed = disk.committed_config
         others = {url for each in configuration.members if each.id != own for url in each.peer_urls}
         self.handshaker = Handshaker(
             history.cluster_id,
@@ -158,6 +262,7 @@ class Process:
         self.admission = admission = _Admission(
             record, transport, tracker, patience=0, peer_urls=urls_at(member.place), bootstraps=context.young
         )
+        admission._hold = lambda reason: True
         admission.has_writes = lambda: context.pauses and not member.unused
         admission.pause = lambda reason, seconds: setattr(self, "_member", member.but(paused=True))
         self._lost: list[SuspectDataError] = []
@@ -171,7 +276,7 @@ class Process:
                 raft=core,
             ).send(None)
         # What the process has learned in earlier steps.
-        admission.fork = "forked" if member.forked else ""
+        admission.fork, admission._fork_ends_with = "forked" if member.forked else "", member.fork_ends_with
         admission._missing -= member.confirmed_by
         admission._marks._known.update(member.marks)
         admission._has_asked = context.reached is not None
@@ -192,7 +297,8 @@ class Process:
 
     def member(self) -> Member:
         """Return the member with what it has learned, apart from a suspicion."""
-        member, content = self._member, self._record._content
+        admission, content = self.admission, self._record._content
+        member = self._member.but(forked=bool(admission.fork), fork_ends_with=admission._fork_ends_with)
         disk = member.disk.but(history=replace(self._tracker.current(), landmarks=()))
         if content is not None:
             bound = (
@@ -201,7 +307,7 @@ class Process:
             disk = disk.but(bound=tuple(bound))
         if not disk.unconfirmed or self._lost:
             return member.but(disk=disk)
-        if missing := self.admission._missing:
+        if missing := admission._missing:
             return member.but(disk=disk, confirmed_by=disk.config.voters - missing - {disk.member})
         return member.but(disk=disk.but(unconfirmed=0), state=rules.State.SERVING, confirmed_by=frozenset())
 

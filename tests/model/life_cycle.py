@@ -10,10 +10,11 @@ from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.rules import LossCause, State
 from oarlock.raft import Role
 from oarlock.raft.messages import AppendEntriesReply
-from oarlock.wire.handshake import History, Origin
+from oarlock.raft.types import Change
+from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, Origin
 from tests.model import properties
-from tests.model.handshake import Context
-from tests.model.members import Members, has_data, is_alone, write
+from tests.model.handshake import Context, urls_at
+from tests.model.members import Members, changed, has_data, is_alone, write
 from tests.model.world import (
     NAMES,
     PLACES,
@@ -65,6 +66,11 @@ class Scenario:
     """Whether other steps may come between a candidacy and a vote."""
     joiners_dial: bool = False
     """Whether a member with a new ID dials the others before it has a log. Otherwise, it waits for a call."""
+    keeps_ids: bool = False
+    """Whether a learner without data may be new, and get the ID under which it was added. Otherwise, it is
+    known to have run before, and is replaced."""
+    replicas: bool = False
+    """Whether a member that has applied an entry exits when it must not use its data, as a `Replica` does."""
     compacts: bool = False
     spares: int = 0
     """How many of the machines d, e and f exist. They are off until an accident uses them."""
@@ -87,7 +93,7 @@ class LifeCycle:
         self, scenario: Scenario, members: type[Members] = Members, checks: Collection[str] | None = None
     ) -> None:
         self._scenario = scenario
-        self._members = members(scenario.compacts)
+        self._members = members(scenario.compacts, scenario.replicas)
         self._checks = set(properties.ALL) - set(scenario.waived) if checks is None else set(checks)
         self._founders = frozenset(NAMES.index(name) + 1 for name in scenario.founders)
         self._rest: dict[tuple[World, tuple[int, ...]], World | None] = {}
@@ -120,6 +126,9 @@ class LifeCycle:
             "forget removals": self._forget_removals,
             "clone": self._clone,
             "move": self._move,
+            "give first addresses": lambda world, place: _give(world, place, (0, 1, 2)),
+            "forget settings": _forget_settings,
+            "remove from copy": self._remove_from_copy,
             "give new addresses": lambda world, place: _give(world, place, (3, 4, 5)),
             "give two new addresses": lambda world, place: _give(world, place, (3, 4)),
             "give new address of a": lambda world, place: _give(world, place, (3, 1, 2)),
@@ -242,6 +251,10 @@ class LifeCycle:
             if member.place not in led:
                 yield from self._elections(world, member, led)
         yield from self._timeouts(world)
+        yield from self._joins(world)
+        for member in world.members:
+            if member.fork_ends_with and not _runs(world, member.fork_ends_with):
+                yield "", world.put(self._members.miss(member, member.fork_ends_with))
 
     # ── what members do by themselves ──────────────────────────────────────────────────────────────
 
@@ -261,8 +274,14 @@ class LifeCycle:
         scenario = self._scenario
         yield from self._handshakes(world)
         yield from self._timeouts(world)
+        yield from self._joins(world)
         for member in world.members:
             name = NAMES[member.place]
+            if member.fork_ends_with:  # a leader that runs may be unreachable, too
+                yield (
+                    f"{name} misses its leader",
+                    world.put(self._members.miss(member, member.fork_ends_with)),
+                )
             if member.state is State.STARTING or self._examines_again(member):
                 yield from self._starts(world, member.place)
             elif member.role is Role.LEADER:
@@ -281,9 +300,11 @@ class LifeCycle:
                 yield from self._sweep(world, member)
 
     def _timeouts(self, world: World) -> Steps:
-        """Let members stop waiting for their confirmations."""
+        """Let members stop waiting for their confirmations, or for a recovered member."""
         for member in world.members:
-            if member.state is State.BOOTSTRAPPING and any(
+            if member.held_by is not None:
+                yield f"{NAMES[member.place]} ends its start", self._hold(world, member.place, member.held_by)
+            elif member.state is State.BOOTSTRAPPING and any(
                 each.role is Role.LEADER for each in world.peers(member)
             ):
                 yield f"{NAMES[member.place]} stops waiting", world.put(self._members.outwait(member))
@@ -309,7 +330,11 @@ class LifeCycle:
         member, flag = world.members[place], world.machines[place].flag
         if flag is not Flag.NONE and member.state is State.STARTING:
             world = self._force_by_flag(world, place, others).equip(place, flag=Flag.FORGOTTEN)
-        disk = world.members[place].disk
+        disk = (
+            self._members.give_up_round(member)
+            if member.state is State.SUSPECT
+            else world.members[place].disk
+        )
         founders = world.machines[place].founders or self._founders
         starting = place, disk is None
         if disk is None:
@@ -319,7 +344,7 @@ class LifeCycle:
         opened = self._members.open(place, disk.but(forced=flag is not Flag.NONE), world.buggy)
         if opened is None:
             return self._violate(world.put(Member(place, disk, State.HALTED)), properties.SETTLES)
-        world = world.put(opened.but(unused=starting[1] and is_alone(disk)))
+        world = self._settle(world.put(opened.but(unused=starting[1] and is_alone(disk))), place)
         for other in others:
             world = self._connect(world, place, other, starting)
         for other in () if self._scenario.partitions else others:
@@ -327,9 +352,28 @@ class LifeCycle:
         for other in others:  # only now does it know whether it is isolated
             if world.members[other].disk.history.parent[0] == disk.history.cluster_id:
                 world = self._connect(world, place, other)
+                if world.members[place].state is State.SERVING:
+                    world = self._hold(world, place, other)
         if starting[1] and not self._scenario.partitions and properties.ignores_predecessor(world, place):
             return self._violate(world, properties.YIELDS)
         return world
+
+    def _hold(self, world: World, place: int, other: int) -> World:
+        """Let a member's start wait, or end, depending on what a recovered member answers."""
+        member, peer = world.members[place], world.members[other]
+        to = peer.listens and self._routes(world, place).get(other)
+        if to and self._members.is_held(member, peer, to, world.reached(place)):
+            return world.put(member.but(state=State.BOOTSTRAPPING, held_by=other))
+        return world.put(member.but(state=State.SERVING, held_by=None))
+
+    def _settle(self, world: World, place: int) -> World:
+        """Update the file PEERS of a member that runs: see `MemberInstance._store_peers`."""
+        member = world.members[place]
+        disk = member.disk
+        settled = self._members.settle(world.machines[place].given, disk.settled, disk.committed_config)
+        if settled == disk.settled or not member.listens:
+            return world
+        return world.put(member.but(disk=disk.but(settled=settled)))
 
     def _bootstrap(self, world: World, place: int, founders: frozenset[int]) -> tuple[World, Disk]:
         world, incarnation = world.draw(place)
@@ -338,7 +382,7 @@ class LifeCycle:
         cluster_id = BOOTSTRAPPED + sum(1 << each for each in founders)
         history = History(cluster_id, 0, Origin.BOOTSTRAP, world.now, ((member, incarnation),))
         disk = Disk(member, history, Wal(1, 0, log, member), log, bound=bound, born=incarnation)
-        return world, disk.but(unconfirmed=incarnation if bound else 0)
+        return world, disk.but(unconfirmed=incarnation if bound else 0, settled=None)
 
     def _handshakes(self, world: World) -> Steps:
         for one, other in permutations([each.place for each in world.members if each.listens], 2):
@@ -355,9 +399,18 @@ class LifeCycle:
         )
 
     def _routes(self, world: World, place: int) -> dict[int, int]:
-        member = world.members[place]
-        config = member.disk.config if member.disk.log else member.invited
-        return self._members.routes(config, member.disk.member, world.machines[place].given)
+        member, given = world.members[place], world.machines[place].given
+        disk = member.disk
+        config = disk.config if disk.log else member.invited
+        return self._members.routes(config, disk.member, given, disk.settled, self._has_moved(world, place))
+
+    def _has_moved(self, world: World, place: int, log_of: Disk | None = None) -> bool:
+        """Return whether a member has a new address, according to its own log or to that of `log_of`."""
+        if not (given := world.machines[place].given):
+            return False
+        disk = world.members[place].disk
+        log = log_of or disk
+        return self._members.has_moved(log.config, log.committed_config, disk.member, given, disk.settled)
 
     def _connect(self, world: World, one: int, other: int, starting: Starting = None) -> World:
         """Let a member dial an address that it knows. If it is welcome, the listener dials back."""
@@ -372,7 +425,7 @@ class LifeCycle:
         own, config = caller.disk.member, caller.disk.config
         if config.address(own) != one and self._routes(world, other).get(one) != own:
             # The listener dials the address in the caller's log, unless the caller knows that it has moved.
-            announces = not self._members.has_moved(config, own, world.machines[one].given)
+            announces = not self._has_moved(world, one)
             third = world.members[config.address(own)]
             if announces and third.place != other and third.listens:
                 world, welcome = self._dial(world, other, third.place, own, starting)
@@ -389,11 +442,13 @@ class LifeCycle:
     ) -> tuple[World, bool]:
         caller, listener = world.members[one], world.members[other]
         ours, theirs = caller.disk, listener.disk
-        moved = self._members.has_moved(ours.config, ours.member, world.machines[one].given)
-        calling, listening = Context(moved=moved), Context(has_dialed=back * ours.member)
+        calling, listening = (
+            Context(moved=self._has_moved(world, one)),
+            Context(has_dialed=back * ours.member),
+        )
         if ours.history.cluster_id != theirs.history.cluster_id or is_alone(theirs) or not has_data(theirs):
             led = world.led()  # otherwise, no rule asks for this
-            calling = calling._replace(led=one in led, reached=None if starting else len(world.peers(caller)))
+            calling = calling._replace(led=one in led, reached=None if starting else world.reached(one))
             listening = listening._replace(led=other in led, young=starting == (other, True))
         twin = any(each.disk.member == ours.member and each.place != one for each in world.peers(listener))
         caller, listener, welcome = self._members.dial(
@@ -477,7 +532,7 @@ class LifeCycle:
 
     def _apply(self, world: World, place: int, index: int) -> World:
         member, forks = self._members.commit(world.members[place], index)
-        world = world.put(member)
+        world = self._settle(world.put(member), place)
         for other in forks:
             world = world.link(place, other, False)
         return world
@@ -525,32 +580,29 @@ class LifeCycle:
                 yield f"{name} replicates to {NAMES[each.place]}{_news(world, after)}", after
         if disk.applied != disk.log:
             return
-        present = {each.place for each in (leader, *followers)}
-        complete = all(config.address(each) in present for each in config.voters | config.learners)
-        if self._members.names_histories and complete and not config.history:
-            drawn = world.but(drawn=world.drawn + 1)
-            for via, after in self._change(drawn, place, config.but(history=disk.history.id or drawn.drawn)):
+        drawn, peers = world.drawn + 1, _connected(world, leader)
+        named = self._members.choose_history_id(disk.history, config, disk.member, peers, drawn)
+        if named and self._members.names_histories:
+            for via, after in self._change(world.but(drawn=drawn), place, config.but(history=named)):
                 yield f"{name} names the history{via}", after
         for each in (leader, *followers):
             given = world.machines[each.place].given
-            peers = frozenset(peer.disk.member for peer in world.peers(each)) if given else frozenset()
-            if moved := self._members.move(config, each.disk.member, given, peers):
+            if self._has_moved(world, each.place, disk) and (
+                moved := self._members.move(config, each.disk.member, given, _connected(world, each))
+            ):
                 for via, after in self._change(world, place, moved):
+                    if moved.address(each.disk.member) != each.place:
+                        after = self._violate(after, properties.ADDRESSED)
                     yield f"{name} records the move of {NAMES[each.place]}{via}", after
-        for each in followers:
-            member, learner = each.disk.member, member_at(config, each.place)
-            if learner in config.learners and each.disk.log == disk.log:
-                # The learner takes the seat, or the voter that has its data again takes the seat back.
-                leaving = {
-                    other for other in config.voters | config.learners if config.address(other) == each.place
-                }
-                leaving -= {member}
-                voters, learners = config.voters - leaving | {member}, config.learners - {learner}
-                seated = config.but(voters=voters, learners=learners, removed=config.removed | leaving)
+        for each in (leader, *followers):
+            # The learner takes the seat, or the voter that has its data again takes the seat back.
+            if each.disk.log == disk.log and (
+                seated := self._members.seat(config, each.disk.member, each.place)
+            ):
                 for via, after in self._change(world, place, seated):
                     yield f"{name} gives {NAMES[each.place]} its seat{via}", after
         for each in world.members:
-            if each.state is State.SUSPECT and member_at(config, each.place):
+            if each.state is State.SUSPECT:
                 yield from self._replace(world, leader, each)
 
     def _change(self, world: World, place: int, new: Config) -> Steps:
@@ -573,33 +625,78 @@ class LifeCycle:
             if found:
                 return
 
+    def _ask(
+        self,
+        world: World,
+        suspect: Member,
+        member: Member,
+        successor: int,
+        known: Config,
+        latest: Config | None,
+    ) -> JoinResponse | HelloRejected | Change:
+        """Send a member the join request of a suspect one: see `answer_join`."""
+        urls, history = urls_at(_claimed(world, suspect)), self._members.history_to_rejoin(suspect)
+        join = Join(1, 1, urls, "", successor, suspect.disk is not None, history)
+        return self._members.answer_join(
+            join, member.disk.history, known, latest, _connected(world, member), not self._scenario.keeps_ids
+        )
+
+    def _joins(self, world: World) -> Steps:
+        """Yield the steps in which any member tells a server the ID under which it was added."""
+        for suspect, member in permutations(world.members, 2) if self._scenario.keeps_ids else ():
+            if suspect.state is State.SUSPECT and member.state is State.SERVING:
+                leaders = [each.disk for each in world.leaders() if member in (each, *world.peers(each))]
+                latest = next((disk.config for disk in leaders if disk.applied == disk.log), None)
+                drawn, number = world.draw(suspect.place)
+                answer = self._ask(world, suspect, member, number, member.disk.committed_config, latest)
+                if isinstance(answer, JoinResponse):
+                    after = self._admit(drawn, suspect, member.disk, answer, born=number)
+                    yield f"{NAMES[member.place]} admits {NAMES[suspect.place]}", after
+
     def _replace(self, world: World, leader: Member, suspect: Member) -> Steps:
-        place, disk, config = suspect.place, leader.disk, leader.disk.config
-        if not self._members.may_replace(disk.history, suspect.cause, suspect.disk and suspect.disk.history):
+        config, step = leader.disk.config, f"{NAMES[leader.place]} replaces {NAMES[suspect.place]}"
+        world, successor = world.draw(suspect.place)
+        change = self._ask(world, suspect, leader, successor, config, config)
+        if not isinstance(change, Change):
             return
-        if not properties.may_leave(world, suspect.disk, disk.lineage):
-            world = self._violate(world, properties.STAYS)
-        world, member = world.draw(place)
-        leaving = config.learners & {member_at(config, place)}
-        new = config.but(learners=config.learners - leaving | {member}, removed=config.removed | leaving)
-        forced = world.machines[place].flag is not Flag.NONE
-        fresh = Disk(
-            member, disk.history, Wal(owner=member), forced=forced, lineage=disk.lineage, is_copy=disk.is_copy
-        )
-        successor = Member(
-            place, fresh.but(quarantines=self._members.move_to_quarantine(suspect)), State.SERVING
-        )
-        if self._scenario.joiners_dial:
-            successor = successor.but(invited=new)
+        if (claimed := _claimed(world, suspect)) != suspect.place:
+            # The original would lose its address. If it is down, it takes that back when it returns.
+            if (leader.place, claimed) in world.links and properties.CONNECTED in self._checks:
+                yield step, self._violate(world, properties.CONNECTED)
+            return
+        new = changed(config, change)
+        answer = self._ask(world, suspect, leader, successor, new, new)
+        assert isinstance(answer, JoinResponse), answer
         for via, after in self._change(world, leader.place, new):
-            after = after.put(successor)
-            for other in () if self._scenario.partitions else self._places:
-                after = after if other == place else self._connect(after, other, place)
-            yield f"{NAMES[leader.place]} replaces {NAMES[place]}{via}", after
+            yield step + via, self._admit(after, suspect, after.members[leader.place].disk, answer)
+
+    def _admit(self, world: World, suspect: Member, host: Disk, answer: JoinResponse, born: int = 0) -> World:
+        """Let a member move its data into quarantine, and start with the ID in this answer of `host`."""
+        place, member = suspect.place, answer.member_id
+        if not properties.may_leave(world, suspect.disk, host.lineage):
+            world = self._violate(world, properties.STAYS)
+        disk = Disk(
+            member,
+            answer.history,
+            Wal(owner=member),
+            settled=None,
+            forced=world.machines[place].flag is not Flag.NONE,
+            quarantines=self._members.move_to_quarantine(suspect),
+            lineage=host.lineage,
+            born=born,
+            is_copy=host.is_copy,
+        )
+        successor = Member(place, disk, State.SERVING)
+        if self._scenario.joiners_dial:
+            successor = successor.but(invited=host.committed_config)
+        world = self._settle(world.put(successor), place)
+        for other in () if self._scenario.partitions else self._places:
+            world = world if other == place else self._connect(world, other, place)
+        return world
 
     def _sweep(self, world: World, member: Member) -> Steps:
         disk = member.disk
-        if disk.quarantines and disk.applied and disk.member in disk.applied[-1].config.voters:
+        if disk.applied:  # a member may also wait, as it does for a leader
             for each in disk.quarantines:
                 if self._members.redundant(*each, disk.history, disk.applied):
                     kept = tuple(other for other in disk.quarantines if other != each)
@@ -676,7 +773,7 @@ class LifeCycle:
             RESTORED + token + len(config.voters), 0, Origin.RESTORE, world.now, ((member, incarnation),)
         )
         disk = Disk(member, history, Wal(1, 0, log, member), log, forced=self._members.restore_disarms_flag)
-        return world.put(Member(place, disk.but(born=incarnation)))
+        return world.put(Member(place, disk.but(born=incarnation, settled=None)))
 
     def _recover(self, world: World, place: int, meant: bool = True, moves: bool = False) -> World | None:
         """Run `oarlock member recover --force`: see `force_new_cluster.begin_new_cluster`."""
@@ -691,7 +788,8 @@ class LifeCycle:
         config = config.with_address(member, place) if moves else config
         log = (*disk.log, Entry(len(disk.log) + 1, disk.wal.term + 1, 1000 * new, config))
         wal = Wal(disk.wal.term + 1, member, log, member)
-        world = world.put(Member(place, disk.but(history=history, wal=wal, lost=None, lineage=new)))
+        disk = disk.but(history=history, wal=wal, lost=None, settled=None, lineage=new)
+        world = world.put(Member(place, disk))
         return self._commit(world, place)
 
     def _force_by_flag(self, world: World, place: int, running: list[int]) -> World:
@@ -724,6 +822,15 @@ class LifeCycle:
                 return after.equip(spare, off=False)
         return None
 
+    def _remove_from_copy(self, world: World, place: int) -> World | None:
+        """Remove the member with this address from a clone."""
+        for leader in world.leaders():
+            disk = leader.disk
+            if disk.is_copy and disk.applied == disk.log:
+                new = changed(disk.config, Change(remove=(member_at(disk.config, place),)))
+                return next((after for _, after in self._change(world, leader.place, new)), None)
+        return None
+
     def _forget_removals(self, world: World, place: int) -> World | None:
         """Add and remove so many members that the configuration lists none of the earlier removed IDs."""
         config = world.members[place].disk.config.but(removed=frozenset())
@@ -753,6 +860,27 @@ def _stop(world: World, place: int) -> World:
 
 def _give(world: World, place: int, given: tuple[int, ...]) -> World:
     return _stop(world, place).equip(place, given=given, founders=frozenset(each + 1 for each in given))
+
+
+def _forget_settings(world: World, place: int) -> World:
+    """Make a directory one of release 0.2, which did not store its settings."""
+    return world.put(Member(place, world.members[place].disk.but(settled=None)))
+
+
+def _runs(world: World, member: int) -> bool:
+    return any(each.listens and each.disk.member == member for each in world.members)
+
+
+def _connected(world: World, member: Member) -> frozenset[int]:
+    return frozenset(each.disk.member for each in world.peers(member))
+
+
+def _claimed(world: World, member: Member) -> int:
+    """Return the address in a member's settings. A copy has that of its original, unless it is given one."""
+    disk = member.disk
+    if disk and disk.is_copy and disk.log and not world.machines[member.place].given:
+        return disk.config.address(disk.member)
+    return member.place
 
 
 def _for_good(world: World | None, place: int) -> World | None:
@@ -794,7 +922,9 @@ def _news(before: World, after: World) -> str:
     """Describe how a step has changed the members' states."""
     news = ""
     for old, new in zip(before.members, after.members, strict=True):
-        if new.state is not old.state and (new.state is not State.SERVING or old.listens):
+        if new.held_by is not None and old.held_by is None:
+            news += f"; {NAMES[new.place]} waits to be added"
+        elif new.state is not old.state and (new.state is not State.SERVING or old.listens):
             news += f"; {NAMES[new.place]} is {new.state}" + (f" ({new.cause})" if new.cause else "")
         elif new.paused and not old.paused:
             news += f"; {NAMES[new.place]} pauses"

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 from functools import cache
 from itertools import pairwise
+from types import SimpleNamespace
 
 from msgspec.structs import replace
 
 from oarlock import raft
-from oarlock.errors import LogForked
+from oarlock.errors import DataLost, LogForked
 from oarlock.monitoring.doctor import diagnose
 from oarlock.node import rules
 from oarlock.node.admission import GRACE_SECONDS
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
-from oarlock.node.history import landmark_at
+from oarlock.node.history import HistoryTracker, landmark_at
 from oarlock.node.rules import (
     LogExtent,
     LogPosition,
@@ -29,11 +30,22 @@ from oarlock.node.rules import (
 from oarlock.raft import Role
 from oarlock.raft.log import RaftLog
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
-from oarlock.raft.types import CompactedPrefix, EntryKind
+from oarlock.raft.types import Change, CompactedPrefix, EntryKind
 from oarlock.runtime import addresses
+from oarlock.runtime.replacement import complete_replacement
 from oarlock.runtime.status import ConfigurationStatus, MemberStatus, Status, status_without_core
 from oarlock.wire.handshake import HelloAccepted, History, Landmark
-from tests.model.handshake import Context, Process, configuration_of, running, urls_at
+from tests.model.handshake import (
+    Context,
+    Process,
+    answer_join,
+    choose_history_id,
+    configuration_of,
+    place_at,
+    roster_of,
+    running,
+    urls_at,
+)
 from tests.model.world import (
     NAMES,
     Config,
@@ -45,6 +57,7 @@ from tests.model.world import (
     Wal,
 )
 
+Settled = tuple[str, ...]
 _NO_MARK = HighWaterMark()
 _REOPENINGS_MAX = 3
 
@@ -94,6 +107,19 @@ def _peers(given: tuple[int, ...]) -> list[raft.Member]:
     return [raft.Member(0, name, urls_at(place)) for name, place in zip(NAMES, given, strict=False)]
 
 
+def changed(config: Config, change: Change) -> Config:
+    gone, promoted = frozenset(change.remove), frozenset(change.promote)
+    learners = config.learners - gone - promoted | {each.id for each in change.add}
+    return config.but(
+        voters=config.voters - gone | promoted, learners=learners, removed=config.removed | gone
+    )
+
+
+def _have_rival_leaders(one: Log, other: Log) -> bool:
+    ours, theirs = ({each.term: each for each in reversed(log)} for log in (one, other))
+    return any(theirs.get(term, first) != first for term, first in ours.items())
+
+
 def _status(disk: Disk) -> Status:
     voters = tuple(f"{each:x}" for each in disk.config.voters)
     members = tuple(MemberStatus(id=f"{each.id:x}") for each in configuration_of(disk.config).members)
@@ -111,6 +137,7 @@ class Members:
     Args:
         compacts: whether members remove each entry from memory as soon as they have applied it, and
             know no checksums.
+        replicas: whether a member that has applied an entry has to exit, instead of being reopened.
     """
 
     names_histories = True
@@ -120,8 +147,11 @@ class Members:
     lasting: tuple[LossCause, ...] = ()
     """The suspicions that only a restart examines again."""
 
-    def __init__(self, compacts: bool) -> None:
+    def __init__(self, compacts: bool, replicas: bool) -> None:
         self.compacts = compacts
+        self._replicas = replicas
+        self.answer_join = cache(answer_join)
+        self.choose_history_id = cache(choose_history_id)
         for name in (
             "routes",
             "move",
@@ -136,7 +166,10 @@ class Members:
             "follow",
             "commit",
             "redundant",
-            "may_replace",
+            "settle",
+            "seat",
+            "is_held",
+            "miss",
         ):
             setattr(self, name, cache(getattr(self, name)))
         self._marks = cache(self._marks)
@@ -150,7 +183,7 @@ class Members:
             if self.still_applies(cause, mark, disk.wal and _position(disk.wal)):
                 return Member(place, disk, State.SUSPECT, cause)
             disk = disk.but(lost=None)
-        if not is_readable(disk) or disk.damage is Damage.FILE:
+        if disk.wal is None or disk.damage is Damage.FILE or not self._accepts_log(disk):
             return self.suspect(Member(place, disk), LossCause.UNREADABLE)
         entry = len(disk.applied) if buggy else 0
         for attempt in range(_REOPENINGS_MAX):
@@ -165,18 +198,35 @@ class Members:
                 disk = disk.but(damage=Damage.NONE)
         return None
 
+    def _accepts_log(self, disk: Disk) -> bool:
+        core = SimpleNamespace(
+            id=disk.member, log=self._log(disk.log, 0), committed_configuration=configuration_of(disk.config)
+        )
+        try:
+            HistoryTracker(disk.member, self.history(disk.history, disk.applied)).attach(core)
+        except DataLost:
+            return False
+        return True
+
     def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> RecoveryAction:
         return rules.remedy(rebuilt=rebuilt, damaged=damaged, entry=entry, failed_before=entry * rebuilt)
 
     def suspect(self, member: Member, cause: LossCause, mark: HighWaterMark = _NO_MARK) -> Member:
-        disk = member.disk.but(lost=(cause, mark)) if self.is_proven(cause) else member.disk
-        return Member(member.place, disk, State.SUSPECT, cause)
+        """Return a member after `Node._handle`: it asks for a new ID, or has exited."""
+        exits = self._replicas and member.listens and len(member.disk.applied) > BOOTSTRAP_INDEX
+        disk = member.disk.but(lost=(cause, mark)) if self.is_stored(cause, not exits) else member.disk
+        return Member(member.place, disk, State.STARTING if exits else State.SUSPECT, cause)
 
-    def is_proven(self, cause: LossCause) -> bool:
-        return rules.is_proven(cause)
+    def give_up_round(self, member: Member) -> Disk | None:
+        """Return the directory of a suspect member that has asked for a new ID in vain."""
+        disk = member.disk
+        return disk if disk is None or self.is_stored(member.cause, True) else disk.but(lost=None)
+
+    def is_stored(self, cause: LossCause, can_reopen: bool) -> bool:
+        return rules.is_stored(cause, can_reopen=can_reopen)
 
     def still_applies(self, cause: LossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
-        return rules.still_applies(cause, mark, own)
+        return rules.still_applies(cause, mark, own, was_open=False)
 
     def obeys_force_flag(self, disk: Disk | None, others_answer: bool) -> bool:
         disarmed = disk is not None and disk.forced
@@ -218,26 +268,37 @@ class Members:
 
     # ── addresses: `PeerAddresses` ─────────────────────────────────────────────────────────────────
 
-    def routes(self, config: Config, own: int, given: tuple[int, ...]) -> dict[int, int]:
+    def settle(self, given: tuple[int, ...], settled: Settled | None, committed: Config) -> Settled:
+        return addresses.settle(_peers(given), settled, configuration_of(committed))
+
+    def routes(
+        self, config: Config, own: int, given: tuple[int, ...], settled: Settled, moved: bool
+    ) -> dict[int, int]:
         """Return the places that a member dials, each with the ID that it expects there."""
-        moved = self.has_moved(config, own, given)
         return {
-            NAMES.index(url): member.id
+            place_at(url): member.id
             for member in configuration_of(config).members
-            for url in addresses.urls_of(member, _peers(given), (), moved=moved)
+            for url in addresses.urls_of(member, _peers(given), settled, moved=moved)
             if member.id != own
         }
 
-    def has_moved(self, config: Config, own: int, given: tuple[int, ...]) -> bool:
-        return addresses.has_moved(configuration_of(config).member(own), _peers(given))
+    def has_moved(
+        self, config: Config, committed: Config, own: int, given: tuple[int, ...], settled: Settled
+    ) -> bool:
+        core = SimpleNamespace(
+            id=own,
+            configuration=configuration_of(config),
+            committed_configuration=configuration_of(committed),
+        )
+        return addresses.PeerAddresses(core, None, 0, _peers(given), settled).moved
 
     def move(self, config: Config, own: int, given: tuple[int, ...], peers: frozenset[int]) -> Config | None:
-        """Return the configuration that records a member's move, if it has moved and need not wait."""
+        """Return the configuration that records a member's move; None if that has to wait."""
         change = addresses.move(configuration_of(config), own, _peers(given), peers.__contains__)
-        if change is None or not self.has_moved(config, own, given):
+        if change is None:
             return None
         for each in change.update:
-            config = config.with_address(each.id, NAMES.index(*each.peer_urls))
+            config = config.with_address(each.id, place_at(*each.peer_urls))
         return config
 
     # ── the handshake: `Handshaker` and `Admission` ────────────────────────────────────────────────
@@ -257,6 +318,24 @@ class Members:
             answer = dialer.admission.review(to, dialed.handshaker.answer(dialer.handshaker.hello(to, urls)))
         caller, listener = self._after(dialer, listener, to), self._after(dialed, caller, own)
         return caller, listener, isinstance(answer, HelloAccepted) and caller.listens and listener.listens
+
+    def is_held(self, member: Member, peer: Member, to: int, reached: int) -> bool:
+        """Return whether the answer of this peer delays a member's start."""
+        calling = Context(reached=reached)
+        with running(self.earlier_rules(member.disk, peer.disk, calling, Context())):
+            own, theirs = self._process(member, calling), self._process(peer, Context())
+            own.admission.review(
+                to, theirs.handshaker.answer(own.handshaker.hello(to, urls_at(member.place)))
+            )
+            return own.admission._is_held()
+
+    def miss(self, member: Member, peer: int) -> Member:
+        """Return a member that has found a fork, after it has failed to reach a peer."""
+        with running({}):
+            process = self._process(member, Context())
+            process.admission.unreachable(peer)
+        after = process.member()
+        return after.but(met_rival=member.met_rival and after.forked)
 
     def outwait(self, member: Member) -> Member:
         """Return a member that is not admitted, after it has heard from a leader for a long time."""
@@ -331,8 +410,11 @@ class Members:
             )
         try:
             follower = self._append(follower, log, len(committed))
-        except LogForked:
-            return leader, follower.but(forked=sender, role=Role.FOLLOWER), False
+        except LogForked as error:
+            with running({}):
+                process = self._process(follower.but(role=Role.FOLLOWER), Context())
+                process.admission.forked(sender, error)
+            return leader, process.member().but(met_rival=_have_rival_leaders(disk.log, log)), False
         leader = self.hear(leader, AppendEntriesReply(wal.term, own, sender, True, len(log)))
         return leader, follower.but(role=Role.FOLLOWER), True
 
@@ -354,10 +436,17 @@ class Members:
         agreed = previous + own.first_conflict(_real(log[previous:]))[0]
         return write(follower, log=disk.log[:agreed] + log[agreed:]) if agreed < len(log) else follower
 
-    # ── replacement: `Successions`, `quarantine` and `Node._sweep` ─────────────────────────────────
+    # ── replacement: `Node`, `ChangeRequests` and `quarantine` ─────────────────────────────────────
 
-    def may_replace(self, cluster: History, cause: LossCause, own: History | None) -> bool:
-        return rules.may_replace(cluster, rules.history_to_rejoin(cause, own))
+    def history_to_rejoin(self, member: Member) -> History | None:
+        return rules.history_to_rejoin(member.cause, member.disk and member.disk.history)
+
+    def seat(self, config: Config, member: int, place: int) -> Config | None:
+        """Return the configuration in which a member that has caught up is the voter at its place."""
+        change = complete_replacement(roster_of(config), member, urls_at(place))
+        if change is None and member in config.learners:
+            change = Change(promote=(member,))  # a leader does that by itself
+        return change and changed(config, change)
 
     def move_to_quarantine(self, member: Member) -> tuple[tuple[LossCause, Disk], ...]:
         """Return a directory's quarantines after its data was moved there."""

@@ -26,6 +26,7 @@ UNDISTURBED = "(3) an intact member that follows a leader with a quorum stays in
 TRUSTED = "intact data is never found stale or damaged"
 NOT_LOST = "before the first commit, a machine's first directory is never taken for a lost one"
 HEALS = "a cluster that serves gets each member back, unless that has data of another history or a fork"
+ADDRESSED = "a member records a move only to an address at which it runs"
 SETTLES = "without accidents, the members come to rest"
 KEEPS_SERVING = (
     "(4) a majority keeps serving beside copies and other histories, through elections and restarts"
@@ -38,7 +39,7 @@ YIELDS = "(6) a member that bootstrapped alone stops once an older, working clus
 EVENTUAL = (KEEPS_SERVING, PASSES, YIELDS, ONE_CLUSTER, SERVES, HEALS, SETTLES)
 ALL = (
     *(SEPARATE, ONE_LOG, ONE_DIRECTORY, NO_SPLICE, STAYS_OUT, KEPT, KEPT_IF_KNOWN, STATE_KEPT),
-    *(CONFINED, CONNECTED, KEEPS_ID, STAYS, UNDISTURBED, TRUSTED, NOT_LOST, *EVENTUAL),
+    *(CONFINED, CONNECTED, KEEPS_ID, STAYS, UNDISTURBED, TRUSTED, NOT_LOST, ADDRESSED, *EVENTUAL),
 )
 
 
@@ -200,7 +201,7 @@ def is_divided(world: World | None, places: tuple[int, ...]) -> bool:
     """Return whether a stale copy or a second restore has divided this majority, which must not serve."""
     members = [] if world is None else [world.members[place] for place in places]
     return any(
-        (one.disk.lineage in world.misled and (one.forked or _contradicts(other.disk, one.disk)))
+        (one.disk.lineage in world.misled and (one.met_rival or _contradicts(other.disk, one.disk)))
         or _met_different_restores(one.disk, other.disk)
         for one, other in permutations(members, 2)
     )
@@ -290,8 +291,10 @@ def _is_listed(world: World, member: Member, leader: Member) -> bool:
 
 
 def _is_back(member: Member, leader: Disk) -> bool:
-    disk = member.disk
-    return member.state is State.SERVING and disk.member in leader.config.voters and disk.log == leader.log
+    disk, config = member.disk, leader.config
+    if member.state is not State.SERVING or disk.member not in config.voters:
+        return False
+    return disk.log == leader.log and member_at(config, config.address(disk.member)) == disk.member
 
 
 def _needs_operator(world: World, member: Member, leader: Disk) -> bool:
@@ -306,6 +309,8 @@ def _needs_operator(world: World, member: Member, leader: Disk) -> bool:
         return False
     if disk.lineage in world.ended and leader.history.parent[0] == disk.history.cluster_id:
         return bool(world.peers(member)) or not _includes(leader, disk)
+    if _met_different_restores(disk, leader):
+        return True  # it may have committed entries with the other directory
     return disk.lineage != leader.lineage or _differ(disk.applied, leader.applied)
 
 

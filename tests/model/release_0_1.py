@@ -59,7 +59,7 @@ class OldMembers(PreviousMembers):
             | {"merged": lambda own, peer: own.history}
         )
 
-    def is_proven(self, cause: LossCause) -> bool:
+    def is_stored(self, cause: LossCause, can_reopen: bool) -> bool:
         """`lost_data.give_up` writes LOST for every cause."""
         return True
 
@@ -71,9 +71,9 @@ class OldMembers(PreviousMembers):
         """`Healing` gives the data up after any second failure."""
         return RecoveryAction.REPLACE if rebuilt else RecoveryAction.REBUILD
 
-    def may_replace(self, cluster: History, cause: LossCause, own: History | None) -> bool:
+    def history_to_rejoin(self, member: Member) -> History | None:
         """`Successions.answer` only looks at the address."""
-        return True
+        return None
 
     def move_to_quarantine(self, member: Member) -> tuple[tuple[LossCause, Disk], ...]:
         """`lost_data.remove_lost_data` deletes the data."""

@@ -6,7 +6,7 @@ from oarlock.node import rules
 from oarlock.node.rules import HandshakeParty, HistoryRelation, LossCause, Standing
 from oarlock.wire.handshake import Hello, History, Origin
 from tests.model.handshake import Context, Process
-from tests.model.members import Members
+from tests.model.members import Members, Settled
 from tests.model.world import Config, Disk, Member
 
 
@@ -17,7 +17,13 @@ class PreviousMembers(Members):
     rejection_cuts_member = True
     lasting = (LossCause.SUPERSEDED,)
 
-    def has_moved(self, config: Config, own: int, given: tuple[int, ...]) -> bool:
+    def settle(self, given: tuple[int, ...], settled: Settled | None, committed: Config) -> Settled:
+        """`PeerAddresses` dials all given addresses."""
+        return ()
+
+    def has_moved(
+        self, config: Config, committed: Config, own: int, given: tuple[int, ...], settled: Settled
+    ) -> bool:
         """`PeerAddresses` only adds the given addresses to the stored ones."""
         return False
 

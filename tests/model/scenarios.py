@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from tests.model.life_cycle import REPLICATE, SETTLE, Scenario
 from tests.model.properties import (
-    HEALS,
     KEPT,
     NO_SPLICE,
     ONE_DIRECTORY,
@@ -46,7 +45,16 @@ _C_REPLACED = (
 )
 _UPGRADED_NEW_ID = (*_WITHOUT_ID, *_C_REPLACED, "upgrade: abc")
 """Release 0.1 has given c an ID that is not an initial member's."""
+_C_MISSES_A = ("restore: abc", "b starts", "c starts", "a starts without reaching c", "c elects b in term 2")
+"""Needs `partitions`. Only b knows the restored directory of a."""
 _SECOND_WITHOUT_ID = ("unmount: abc", *_WITHOUT_ID)
+_C_JOINS = (SETTLE, "add: b", SETTLE, "add: c", REPLICATE, "c starts", "a admits c", REPLICATE)
+"""Needs `keeps_ids`. c is a learner that has caught up."""
+_FORKED = (
+    *(SETTLE, "copy: b", "a appends a write", "a replicates to b", "crash: a", "roll back: b", "b starts"),
+    *("c elects b in term 3", "a starts", "b replicates to a"),
+)
+"""Needs `lagging`. The stale copy b leads, and a has noticed that it lacks a committed entry."""
 
 SCENARIOS = {
     # ── directories that vanish ────────────────────────────────────────────────────────────────────
@@ -187,6 +195,24 @@ SCENARIOS = {
         founders="a",
         reaches=("a is suspect (split)",),
     ),
+    "wiped learner": Scenario(
+        {"election": 1, "wipe": 1},
+        {"election": "b", "wipe": "c"},
+        prelude=_C_JOINS,
+        founders="a",
+        keeps_ids=True,
+        lagging=True,
+        reaches=("a admits c", "replaces c"),
+    ),
+    "wiped after its promotion": Scenario(
+        {"election": 1},
+        {"election": "a"},
+        prelude=(*_C_JOINS, "a gives c its seat, with b", "crash: a", "wipe: c"),
+        founders="a",
+        keeps_ids=True,
+        lagging=True,
+        reaches=("a replaces c", "gives c its seat"),
+    ),
     # ── stale copies that a peer notices ───────────────────────────────────────────────────────────
     "restarts": Scenario(
         {"election": 1, "crash": 1},
@@ -254,6 +280,13 @@ SCENARIOS = {
         lagging=True,
         reaches=("b is suspect (stale)", "mount log: b"),
     ),
+    "stale log of the same length": Scenario(
+        {"election": 1},
+        {"election": "a b"},
+        prelude=(*_TAIL, "copy: a", REPLICATE, "roll back log: a", "crash: bc"),
+        lagging=True,
+        reaches=("a is suspect (unreadable)", "replaces a"),
+    ),
     # ── stale copies that participate ──────────────────────────────────────────────────────────────
     "copy of a sole founder": Scenario(
         {"election": 2, "roll back": 1, "crash": 1},
@@ -278,6 +311,14 @@ SCENARIOS = {
         lagging=True,
         waived=(ONE_LOG, KEPT),
         reaches=("c elects a in term 3",),
+    ),
+    "fork, and its stale leader dies": Scenario(
+        {"election": 1, "destroy": 1},
+        {"election": "a c", "destroy": "b"},
+        prelude=_FORKED,
+        lagging=True,
+        waived=(ONE_LOG, SERVES),
+        reaches=("a misses its leader", "c elects a in term 4", "a elects c in term 4"),
     ),
     "disk snapshots": Scenario(
         {"election": 1, "write": 1},
@@ -323,6 +364,17 @@ SCENARIOS = {
         {"election": "a c"},
         prelude=(*(step for step in _SNAPSHOTS if step != "a replicates to b"), *_SECOND_LEADER_DIES),
         lagging=True,
+    ),
+    "fork before a term with two leaders": Scenario(
+        {"election": 1},
+        {"election": "a c"},
+        prelude=(
+            *(SETTLE, "copy: bc", "a appends a write", "a replicates to b", "crash: a", "a starts"),
+            *("b elects a in term 3", "crash: a", "roll back: bc", *_STARTED, "c elects b in term 3"),
+            *("b appends a write", "b replicates to a", "b replicates to c", "destroy: b"),
+        ),
+        lagging=True,
+        waived=(ONE_LOG,),
     ),
     "fork and damage": Scenario(
         {"election": 1, "wipe log": 1, "roll back log": 1, "damage file": 1},
@@ -404,17 +456,20 @@ SCENARIOS = {
     "restore a member again": Scenario(
         {"election": 1, "restore": 1},
         {"election": "c", "restore": "a"},
-        prelude=(
-            "restore: abc",
-            "b starts",
-            "c starts",
-            "a starts without reaching c",
-            "c elects b in term 2",
-        ),
+        prelude=_C_MISSES_A,
         partitions=True,
         lagging=True,
-        waived=(ONE_LOG, ONE_DIRECTORY, TRUSTED, SERVES, HEALS),
+        waived=(ONE_LOG, ONE_DIRECTORY, TRUSTED, SERVES),
         reaches=("a elects c in term 3",),
+    ),
+    "restore a member again, and replace its witness": Scenario(
+        {"order replacement": 1},
+        {"order replacement": "b"},
+        prelude=(*_C_MISSES_A, "restore: a", SETTLE),
+        partitions=True,
+        lagging=True,
+        waived=(SERVES,),
+        reaches=("gives b its seat",),
     ),
     "restore a leader again": Scenario(
         {"election": 1},
@@ -437,7 +492,7 @@ SCENARIOS = {
     "recover": Scenario(
         {"election": 2, "recover": 1, "add": 1, "crash": 1},
         {"recover": "a", "crash": "bc", "add": "b"},
-        reaches=("b is suspect (superseded)", "gives b its seat"),
+        reaches=("b is suspect (superseded)", "gives b its seat", "c waits to be added", "c ends its start"),
     ),
     "recover the one that lags": Scenario(
         {"election": 1, "recover": 1, "add": 1, "damage file": 1},
@@ -470,6 +525,13 @@ SCENARIOS = {
         {"recover": "a", "add": "b"},
         prelude=(*_UPGRADED, "wipe: c"),
         reaches=("b is suspect (superseded)",),
+    ),
+    "recover, replicas": Scenario(
+        {"election": 1, "add": 1, "crash": 1},
+        {"add": "b", "election": "a", "crash": "a"},
+        prelude=(SETTLE, "destroy: c", "crash: b", "recover: a", "a starts", "a elects itself"),
+        replicas=True,
+        reaches=("b waits to be added", "b is suspect (superseded)", "gives b its seat"),
     ),
     "recover twice": Scenario(
         {"election": 1, "recover": 1, "add": 1},
@@ -570,6 +632,16 @@ SCENARIOS = {
         spares=1,
         reaches=("records the move of d",),
     ),
+    "settings out of date": Scenario(
+        {"election": 1, "crash": 1, "forget settings": 1},
+        {"election": "b", "crash": "d", "forget settings": "d"},
+        prelude=(
+            *(SETTLE, "give first addresses: abc", SETTLE),
+            *("move: a", "give first addresses: d", SETTLE, "update address: a"),
+        ),
+        spares=1,
+        reaches=("b dials d", "d starts"),
+    ),
     # ── copies and strangers beside a cluster ──────────────────────────────────────────────────────
     "recover beside a majority": Scenario(
         {"election": 1, "write": 1, "crash": 1, "add": 1},
@@ -628,11 +700,18 @@ SCENARIOS = {
         reaches=("d is suspect (stale)", "elects b"),
     ),
     "clone": Scenario(
-        {"election": 2},
-        {"election": "c d"},
+        {"election": 2, "remove from copy": 1},
+        {"election": "c d", "remove from copy": "c"},
         prelude=(SETTLE, "crash: abc", "clone: ab", "give two new addresses: de"),
         spares=2,
-        reaches=("elects d", "elects c"),
+        reaches=("elects d", "elects c", "records the move"),
+    ),
+    "clone of release 0.2": Scenario(
+        {"election": 1},
+        {"election": "d"},
+        prelude=(SETTLE, "forget settings: ab", "clone: ab", "give two new addresses: de", "destroy: ab"),
+        spares=2,
+        reaches=("elects d",),
     ),
     # ── state machines ─────────────────────────────────────────────────────────────────────────────
     "damage": Scenario(

@@ -106,6 +106,8 @@ class Disk(Value):
     bound: tuple[tuple[int, int | None], ...] = ()
     """The file FOUNDING: the first incarnation that was heard of each other initial member."""
     lost: tuple[LossCause, HighWaterMark] | None = None
+    settled: tuple[str, ...] | None = ()
+    """The file PEERS: the addresses in the settings that announce no move."""
     forced: bool = False
     damage: Damage = Damage.NONE
     quarantines: tuple[tuple[LossCause, Disk], ...] = ()
@@ -128,6 +130,10 @@ class Disk(Value):
         wal = self.wal
         return wal.log[-1].config if wal and wal.log else _NO_CONFIG
 
+    @property
+    def committed_config(self) -> Config:
+        return self.applied[-1].config if self.applied else _NO_CONFIG
+
 
 class Member(Value):
     """A process and the directory that it sees. Only `place` and `disk` outlast the process."""
@@ -142,8 +148,14 @@ class Member(Value):
     confirmed_by: frozenset[int] = frozenset()
     ahead: tuple[tuple[int, Log], ...] = ()
     """For each place whose member had committed more than this one at their handshake: its entries."""
-    forked: int = 0
-    """The leader that has contradicted a committed entry, so that this member has left its cluster."""
+    forked: bool = False
+    """Whether a leader has contradicted its log, so that this member has left its cluster."""
+    fork_ends_with: int = 0
+    """That leader, if this member returns once it is gone."""
+    met_rival: bool = False
+    """Ghost: whether that leader's log and this member's have a term from different leaders."""
+    held_by: int | None = None
+    """The place of the recovered member for which its start waits. Its state is BOOTSTRAPPING meanwhile."""
     unused: bool = False
     """Whether this process has bootstrapped alone, and has taken no write."""
     paused: bool = False
@@ -233,6 +245,10 @@ class World(Value):
         """Return the members with which this one can exchange votes and entries."""
         place, links = member.place, self.links
         return [each for each in self.members if (place, each.place) in links and each.state is State.SERVING]
+
+    def reached(self, place: int) -> int:
+        """Return how many members have accepted the one at this place, even if they do not participate."""
+        return sum(one == place for one, _ in self.links)
 
     def leaders(self) -> list[Member]:
         """Return the leaders that are connected to a quorum, so that their clusters serve."""

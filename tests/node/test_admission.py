@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from oarlock.errors import DataLost, LogForked
 from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
+from oarlock.raft import Config, Raft, bootstrap
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, PreVote
-from oarlock.raft.types import Configuration, Member
+from oarlock.raft.types import Configuration, Entry, EntryKind, HardState, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
 from oarlock.transport import Founding, TcpTransport
@@ -175,18 +176,65 @@ async def test_a_start_does_not_wait_for_a_member_that_has_lost_its_data() -> No
         assert takes_part.is_set()
 
 
-async def test_a_member_that_has_found_a_fork_stays_out_after_that_leader_is_gone() -> None:
+async def begin_with_core(admission: Admission, terms: tuple[int, ...], committed: int) -> Raft:
+    """Admit member 1 of three, which has entries of these terms after the bootstrap entry."""
+    _, first = bootstrap(
+        Configuration(voters=(1, 2, 3), members=tuple(Member(n, f"n{n}") for n in (1, 2, 3)))
+    )
+    entries = [Entry(index, term, EntryKind.COMMAND, b"own") for index, term in enumerate(terms, 2)]
+    state = HardState(terms[-1], commit_index=committed)
+    raft = Raft(Config(id=1), state, (*first, *entries), random=Random(1), now=0.0)
+    await admission.begin(
+        lambda: raft.configuration,
+        position=lambda: (raft.term, raft.log.last_index),
+        take_part=lambda: None,
+        fail=lambda error: None,
+        raft=raft,
+    )
+    return raft
+
+
+@pytest.mark.parametrize(
+    ("terms", "committed", "theirs", "returns"),
+    [((2, 2), 3, 4, True), ((2, 2, 4), 3, 4, False), ((2, 3), 2, 3, False)],
+    ids=["other terms", "two leaders of its term", "two leaders of an earlier term"],
+)
+async def test_a_fork_ends_with_its_leader_unless_a_term_had_two_leaders(terms, committed, theirs, returns):
     """The third member may have that leader's entries, without knowing that they are committed."""
     (one, admission), (leader, _), (third, _) = [await member(node_id) for node_id in (1, 2, 3)]
     async with closing(one, leader, third):
+        raft = await begin_with_core(admission, terms, committed)
         one.set_members(GROUP, [member_of(leader), member_of(third)])
         await until(lambda: one.peer_status()[2].connected)
-        admission.forked(2, LogForked("entry 3 differs"))
+        with pytest.raises(LogForked) as fork:
+            raft.step(
+                AppendEntries(4, 2, 1, 2, 2, 2, entries=(Entry(3, theirs, EntryKind.COMMAND, b""),)), 0.0
+            )
+        admission.forked(2, fork.value)
+        admission.unreachable(3)
+        assert "different committed entries" in one.handshaker.answer(third.handshaker.hello(1)).reason
         await leader.close()
         await until(lambda: admission._replies[2] is None)
-        answer = one.handshaker.answer(third.handshaker.hello(1))
-        assert not isinstance(answer, HelloAccepted)
-        assert "different committed entries" in answer.reason
+        assert isinstance(one.handshaker.answer(third.handshaker.hello(1)), HelloAccepted) == returns
+        assert bool(admission.fork) != returns
+
+
+async def test_a_member_lets_each_peer_with_more_committed_entries_campaign_first_but_only_once() -> None:
+    one, admission = await member(1)
+    async with closing(one):
+        raft = await begin_with_core(admission, (2,), 2)
+
+        def defers_to(peer: int, committed: int) -> bool:
+            raft.timer.deadline = 0.0
+            admission.review(peer, HelloAccepted(1, history=History(77, landmarks=(Landmark(committed, 2),))))
+            return raft.timer.deadline > raft.config.election_timeout
+
+        assert [defers_to(2, 2), defers_to(2, 3), defers_to(2, 3), defers_to(3, 3)] == [
+            False,
+            True,
+            False,
+            True,
+        ]
 
 
 @pytest.mark.parametrize("landmarks", [(), (Landmark(60, 6),)], ids=["empty learner", "voter"])

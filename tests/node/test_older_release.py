@@ -1,4 +1,4 @@
-"""Releases that do not know the file LOST refuse the data that it marks."""
+"""What earlier releases make of the small files in a data directory."""
 
 from __future__ import annotations
 
@@ -7,10 +7,20 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from oarlock.node.quarantine import move_to_quarantine
-from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion, stored_suspicion
+from oarlock.node.suspect_data import (
+    PEERS,
+    SuspectData,
+    clear_suspicion,
+    store_suspicion,
+    stored_peers,
+    stored_suspicion,
+)
 from oarlock.storage import DataDir, RealFiles
-from tests.older_release import BUILDS_OF_0_1, extract
+from oarlock.storage.datadir import PeersFileContent, write_file
+from tests.older_release import BUILDS_OF_0_1, RELEASE, environment_of, extract
 
 IDENTIFY = """
 import sys
@@ -18,6 +28,24 @@ from pathlib import Path
 from oarlock.storage import DataDir
 print(DataDir.identity(Path(sys.argv[1])))
 """
+REWRITE_PEERS = """
+import sys
+from pathlib import Path
+from oarlock.storage import RealFiles
+from oarlock.storage.datadir import PeersFileContent, read_file, write_file
+files, directory = RealFiles(), Path(sys.argv[1])
+write_file(files, directory, "PEERS", read_file(files, directory / "PEERS", PeersFileContent))
+"""
+
+
+def test_the_previous_release_ignores_settled_addresses_and_its_own_file_has_none(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    files, urls = RealFiles(), ("http://b:2380",)
+    write_file(files, tmp_path, PEERS, PeersFileContent(urls, "a", ("b=http://b:2380",)))
+    environment = {**os.environ, **environment_of(RELEASE, tmp_path_factory)}
+    subprocess.run((sys.executable, "-c", REWRITE_PEERS, tmp_path), env=environment, check=True, timeout=60)
+    assert stored_peers(tmp_path, files) == PeersFileContent(urls, "a", settled=None)
 
 
 def test_an_older_release_refuses_data_that_must_not_be_used(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import closing
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 
 from oarlock import Replica, recover
 from oarlock.batteries import Dict
-from oarlock.server.processes import PortReservation
+from oarlock.server.processes import PortReservation, http_get
 from tests.polling import PATIENCE, comes_true
 
 
@@ -22,6 +23,7 @@ class Site:
         self.path = path
         self.ip = {name: f"http://127.0.0.1:{ports.take()}" for name in "abcd"}
         self.dns = {name: url.replace("127.0.0.1", "localhost") for name, url in self.ip.items()}
+        self.monitor = ports.take()
         self.founders = {name: self.ip[name] for name in "abc"}
         self._replicas: list[Replica] = []
 
@@ -116,23 +118,22 @@ async def test_the_old_address_of_a_name_is_not_dialed(site: Site, caplog: pytes
     await other.submit(Dict.set, "oar", 2)
 
 
-async def test_a_start_waits_until_the_recovered_member_has_added_it(
-    site: Site, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_start_waits_until_the_recovered_member_has_added_it(site: Site) -> None:
     a, b, c = await site.found()
     await asyncio.gather(b.close(), c.close())
     await site.stop()
     latest, _, earliest = sorted("abc", key=lambda name: -recover(site.path / name, dry_run=True).index)
     recover(site.path / latest)
     (a,) = await site.serve(site.replica(latest, initial_cluster=site.founders))
-    b = site.replica(earliest, initial_cluster=site.founders)
+    b = site.replica(earliest, initial_cluster=site.founders, monitor=site.monitor)
     start = asyncio.create_task(b.start())
 
-    async def refused() -> None:
-        assert "add it first" in caplog.text
+    async def waits() -> None:
+        status, page = await http_get(site.monitor, "/status")
+        assert status == 200
+        assert "add it first" in json.loads(page)["waiting"]
 
-    await comes_true(refused)
-    await asyncio.wait([start], timeout=1)  # time for a start that does not wait
+    await comes_true(waits)
     assert not start.done()
     await a.add_member(earliest, site.ip[earliest])
     await asyncio.wait_for(start, PATIENCE)

@@ -52,7 +52,7 @@ NODE = tuple(
             _always(
                 "suspicion_never_examined_again",
                 "a member uses its data again when the right volume is mounted",
-                rules.is_proven,
+                rules.is_stored,
                 "True",
             ),
         ),

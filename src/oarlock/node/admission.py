@@ -124,6 +124,7 @@ class Admission(HandshakePolicy):
         self.pause: Callable[[str, float], None] = lambda reason, seconds: None
         self.admitted = False
         self.fork = ""
+        self._fork_ends_with = NOBODY
         self._record = record
         self._transport = transport
         self._timeout = patience
@@ -239,11 +240,14 @@ class Admission(HandshakePolicy):
             self._suspect(LossCause.REPLACED)
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
-        """Reject all peers until a restart, because `leader` and its followers have lost entries."""
+        """Reject all peers, because `leader` and its followers have lost entries."""
         if self.fork:
             return
         self.fork = f"the leader {leader:x} has lost acknowledged writes: {error}"
         _log.error("%s. This member keeps its data, and no longer participates", self.fork)
+        # Others may have that leader's entries. Raft tells them from this member's only by their terms.
+        if self._raft and self._raft.log.last_term < self._raft.term and not error.same_term:
+            self._fork_ends_with = leader
         self._disconnect_all(leader)
 
     def _disconnect_all(self, *more: NodeId) -> None:
@@ -331,6 +335,9 @@ class Admission(HandshakePolicy):
                 self.review(peer, answer)
 
     def unreachable(self, peer: NodeId) -> None:
+        if peer == self._fork_ends_with:
+            _log.warning("the leader %x is gone, so this member participates again", peer)
+            self.fork, self._fork_ends_with = "", NOBODY
         self._replies[peer] = None
         self._changed.set()
 

@@ -48,8 +48,7 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
                 return
             answering = await _probe(recovered, environment)
             if not obeys(others_answer=bool(answering)):
-                _log.error("--force-new-cluster has no effect: %s is still reachable", answering)
-                return
+                raise UsageError(f"{answering} is still reachable")
             cluster_id = await to_completion(
                 in_thread(begin_new_cluster, files, directory, environment.random, environment.date())
             )

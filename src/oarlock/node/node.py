@@ -71,7 +71,7 @@ class Node:
 
     Attributes:
         state: where the member is in its life cycle.
-        on_state: called when `state` changes.
+        on_state: called when `state` changes, and while a start is held.
         runtime: runs the member. `runtime` is None until the member has loaded its log, and while the member
             is closed.
         instance: the member's components, as of the last time that it was opened.
@@ -124,12 +124,11 @@ class Node:
             of the disk is unknown.
         """
         error = await self._application.diagnose(error)
-        if not isinstance(error, _RECOVERABLE):
-            if not isinstance(error, DataDirError):
-                return None
-            await self._close(error)
-            raise error
+        if not isinstance(error, (*_RECOVERABLE, DataDirError)):
+            return None
         await self._close(error)
+        if not isinstance(error, _RECOVERABLE):
+            raise error
         return await self._open_eventually(error)
 
     def stop(self) -> None:
@@ -206,7 +205,7 @@ class Node:
         suspicion, path = self._suspicion_of(error), self._settings.data_dir
         if path is None or not self._others(path, suspicion):
             raise error
-        if rules.is_proven(suspicion.cause) or not self._application.can_reopen:
+        if rules.is_stored(suspicion.cause, can_reopen=self._application.can_reopen):
             store_suspicion(self._files, path, suspicion)
         if not self._application.can_reopen:
             raise DataLost(
@@ -267,22 +266,15 @@ class Node:
                     reason = f"{path}: this member was in a cluster, but has no data"
                     return SuspectData(reason, cause=LossCause.EMPTY)
             return None
-        if not rules.is_proven(suspicion.cause):
-            never_opened = suspicion.cause is LossCause.UNREADABLE and suspicion.applied_index == 0
-            if never_opened or suspicion.cause is LossCause.MIXED:
-                clear_suspicion(files, path)  # opening the data shows whether the problem persists
-                return None
-            return suspicion  # recorded by a process that had to exit: request one round
         position = None
         if suspicion.cause is LossCause.STALE:
             position = await environment.host().in_thread(force_new_cluster.read_position, files, path)
-        if rules.still_applies(suspicion.cause, suspicion.mark, position):
+        was_open = suspicion.applied_index > 0
+        if rules.still_applies(suspicion.cause, suspicion.mark, position, was_open=was_open):
             return suspicion
-        _log.warning(
-            "%s now holds different data, so the data loss recorded earlier no longer applies: %s",
-            path,
-            suspicion.reason,
-        )
+        if position is not None:
+            text = "%s now holds different data, so the data loss recorded earlier no longer applies: %s"
+            _log.warning(text, path, suspicion.reason)
         clear_suspicion(files, path)
         return None
 
@@ -324,8 +316,8 @@ class Node:
                     "this member rejoins as %x, and will receive its data from the leader",
                     join_response.member_id,
                 )
-            elif not rules.is_proven(suspicion.cause):
-                clear_suspicion(self._files, path)
+            elif not rules.is_stored(suspicion.cause):
+                clear_suspicion(self._files, path)  # a process that had to exit has left it for one round
         self._enter(State.STARTING, "" if join_response else self._waiting)
         return join_response
 
@@ -432,6 +424,7 @@ class Node:
 
     def _hold(self, reason: str) -> bool:
         self._waiting = reason
+        self.on_state(self.state)  # a `Replica` begins to serve its status only then
         return not self._stopping
 
     async def _find_others(self, instance: MemberInstance) -> None:

@@ -311,25 +311,28 @@ def yields_to_peer(own: Standing, theirs: History, *, added: bool) -> LossCause 
     return None
 
 
-def is_proven(cause: LossCause) -> bool:
+def is_stored(cause: LossCause, *, can_reopen: bool = True) -> bool:
     """Return whether this kind of data loss must be recorded on disk, because the data does not reveal it.
 
-    Other kinds of data loss are detected again at the next start.
+    Other kinds are detected again at the next start, but too late for a member that cannot be reopened.
     """
-    return cause in (LossCause.STALE, LossCause.REPLACED, LossCause.SPLIT, LossCause.ORDERED)
+    proven = cause in (LossCause.STALE, LossCause.REPLACED, LossCause.SPLIT, LossCause.ORDERED)
+    return proven or not can_reopen
 
 
-def still_applies(cause: LossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
+def still_applies(cause: LossCause, mark: HighWaterMark, own: LogPosition | None, *, was_open: bool) -> bool:
     """Return whether the data loss recorded by an earlier run still applies to the current data.
 
     A different volume may have been mounted since the loss was recorded.
 
     Args:
         own: the data's current position; None if it is unreadable.
+        was_open: whether that run had applied entries.
     """
     if cause is LossCause.STALE:
         return own is None or is_stale(own, mark)
-    return is_proven(cause)
+    opening_shows_it = cause is LossCause.MIXED or (cause is LossCause.UNREADABLE and not was_open)
+    return is_stored(cause) or not opening_shows_it
 
 
 def history_to_rejoin(cause: LossCause, own: History | None) -> History | None:

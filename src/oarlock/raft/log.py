@@ -231,7 +231,9 @@ class RaftLog:
         """
         # Initial members may know each other by different addresses, so their first entries may differ.
         if entry.index > 1 and self.entry(entry.index) != entry:
-            raise LogForked(f"the leader has another entry at index {entry.index}, of the same term")
+            raise LogForked(
+                f"the leader has another entry at index {entry.index}, of the same term", same_term=True
+            )
 
     def agreement_hint(self, index: Index, term: Term) -> tuple[Index, Term]:
         """Return the last index at which this log may match a peer's log, and the local term at that index.
