@@ -369,10 +369,10 @@ class LifeCycle:
     def _settle(self, world: World, place: int) -> World:
         """Update the file PEERS of a member that runs: see `MemberInstance._store_peers`."""
         member = world.members[place]
-        disk = member.disk
-        settled = self._members.settle(world.machines[place].given, disk.settled, disk.committed_config)
-        if settled == disk.settled or not member.listens:
+        disk, given = member.disk, world.machines[place].given
+        if (not given and disk.settled == ()) or not member.listens:
             return world
+        settled = self._members.settle(given, disk.settled, disk.committed_config)
         return world.put(member.but(disk=disk.but(settled=settled)))
 
     def _bootstrap(self, world: World, place: int, founders: frozenset[int]) -> tuple[World, Disk]:
@@ -580,21 +580,23 @@ class LifeCycle:
                 yield f"{name} replicates to {NAMES[each.place]}{_news(world, after)}", after
         if disk.applied != disk.log:
             return
-        drawn, peers = world.drawn + 1, _connected(world, leader)
-        named = self._members.choose_history_id(disk.history, config, disk.member, peers, drawn)
-        if named and self._members.names_histories:
-            for via, after in self._change(world.but(drawn=drawn), place, config.but(history=named)):
-                yield f"{name} names the history{via}", after
+        if self._members.names_histories and not config.history:
+            drawn, peers = world.drawn + 1, _connected(world, leader)
+            if named := self._members.choose_history_id(disk.history, config, disk.member, peers, drawn):
+                for via, after in self._change(world.but(drawn=drawn), place, config.but(history=named)):
+                    yield f"{name} names the history{via}", after
         for each in (leader, *followers):
             given = world.machines[each.place].given
-            if self._has_moved(world, each.place, disk) and (
-                moved := self._members.move(config, each.disk.member, given, _connected(world, each))
+            if (
+                given
+                and self._has_moved(world, each.place, disk)
+                and (moved := self._members.move(config, each.disk.member, given, _connected(world, each)))
             ):
                 for via, after in self._change(world, place, moved):
                     if moved.address(each.disk.member) != each.place:
                         after = self._violate(after, properties.ADDRESSED)
                     yield f"{name} records the move of {NAMES[each.place]}{via}", after
-        for each in (leader, *followers):
+        for each in (leader, *followers) if config.learners else ():
             # The learner takes the seat, or the voter that has its data again takes the seat back.
             if each.disk.log == disk.log and (
                 seated := self._members.seat(config, each.disk.member, each.place)
@@ -696,7 +698,10 @@ class LifeCycle:
 
     def _sweep(self, world: World, member: Member) -> Steps:
         disk = member.disk
-        if disk.applied:  # a member may also wait, as it does for a leader
+        if not (disk.quarantines and disk.applied):
+            return
+        # With `lagging`, a learner waits for its seat, which saves many states.
+        if not self._scenario.lagging or disk.member in disk.committed_config.voters:
             for each in disk.quarantines:
                 if self._members.redundant(*each, disk.history, disk.applied):
                     kept = tuple(other for other in disk.quarantines if other != each)
