@@ -6,12 +6,14 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from oarlock.monitoring import doctor
-from oarlock.node import history, rules
+from oarlock.node import force_new_cluster, history, quarantine, replace_request, rules
 from oarlock.node.admission import Admission
 from oarlock.node.bootstrap import is_confirmed
+from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.high_water_marks import HighWaterMarks
 from oarlock.node.history import HistoryTracker
 from oarlock.node.instance import MemberInstance
+from oarlock.node.node import Node
 from oarlock.node.replacement import JoinHandler
 from oarlock.raft.log import RaftLog
 from oarlock.runtime import addresses
@@ -19,6 +21,7 @@ from oarlock.runtime.replacement import complete_replacement
 from oarlock.transport.handshake import Handshaker
 from tests.model.properties import (
     ADDRESSED,
+    CAUGHT_UP,
     CONFINED,
     CONNECTED,
     HEALS,
@@ -38,6 +41,7 @@ from tests.model.properties import (
     STAYS_OUT,
     TRUSTED,
     UNDISTURBED,
+    WAITS,
     YIELDS,
 )
 from tests.raft.mutation import Mutation
@@ -61,6 +65,7 @@ _same, _caller, _peer, _heard, _redundant = (
     HighWaterMarks.heard,
     rules.is_redundant,
 )
+_initial = MemberInstance._initial_configuration
 
 NEEDED = {
     Clause("histories are compared", rules.relation, "not _same_history(own, peer, known)", "False"): (
@@ -523,5 +528,172 @@ NEEDED = {
     Clause(
         "doctor reports a forgotten member", doctor._membership, "elif view.members and", "elif False and"
     ): ("forgotten removal", HEALS),
+    Clause(
+        "a member adopts the history that it joins",
+        MemberInstance._new_history,
+        "join_response is not None and",
+        "False and",
+    ): ("sole founder, no ID", KEEPS_SERVING),
+    Clause(
+        "a replacement does not bootstrap alone",
+        _initial,
+        "bootstrap.sole_cluster_id(member_id) != cluster_id",
+        "False",
+    ): ("restarted replacement of a sole founder", ONE_LOG),
+    Clause("stored IDs outrank the flags", Node._open, "and stored is not None", "and False"): (
+        "interrupted replacement",
+        HEALS,
+    ),
+    Clause(
+        "only a learner gets its ID again", JoinHandler.answer, "configuration.is_voter(found.id)", "False"
+    ): ("wiped learner, restarted leader", SERVES),
+    Clause("a failure is stored at once", Node._remember_failure, "path is not None and", "False and"): (
+        "killed when it is found replaced",
+        STAYS_OUT,
+    ),
+    Clause("a suspicion is stored", Node._handle, "if rules.is_stored(", "if False and rules.is_stored("): (
+        "forgetful peers",
+        SERVES,
+    ),
+    Clause("damage that opening misses stays suspect", rules.still_applies, " and not was_open", ""): (
+        "damage while a replica runs",
+        SETTLES,
+    ),
+    Clause("a record says that the member was open", Node._examine, "suspicion.applied_index > 0", "False"): (
+        "damage while a replica runs",
+        SETTLES,
+    ),
+    Clause("mixed volumes wait", Node._obstacle, "suspicion.cause is LossCause.MIXED", "False"): (
+        "log of another history",
+        WAITS,
+    ),
+    Clause("automatic replacement can be off", Node._obstacle, "not self._settings.auto_replace", "False"): (
+        "no automatic replacement",
+        WAITS,
+    ),
+    Clause("an order overrides that", Node._obstacle, " and suspicion.cause is not LossCause.ORDERED", ""): (
+        "no automatic replacement",
+        HEALS,
+    ),
+    Clause(
+        "a joining member then proposes no ID", Node._request_join, "lost or settings.auto_replace", "True"
+    ): ("no automatic replacement, --join", WAITS),
+    Clause("a quarantine needs room", quarantine.space_shortage, "free >= size", "True"): (
+        "no room for a quarantine",
+        WAITS,
+    ),
+    Clause("a deletion waits for a leader", MemberInstance._sweep, "runtime.leader_id and ", ""): (
+        "no room for a quarantine",
+        CAUGHT_UP,
+    ),
+    Clause(
+        "a deletion waits until all is applied",
+        MemberInstance._sweep,
+        " and runtime.applied_index >= runtime.commit_index",
+        "",
+    ): ("no room for a quarantine", CAUGHT_UP),
+    Clause(
+        "only a blank directory is dropped",
+        quarantine._is_blank,
+        " and max(extent.last.index, extent.commit_index) <= BOOTSTRAP_INDEX",
+        "",
+    ): ("ordered replacement", STATE_KEPT),
+    Clause(
+        "applied entries count as committed",
+        quarantine._extent,
+        "commit_index, applied_index, ",
+        "commit_index, ",
+    ): ("fork and damage", KEPT),
+    Clause(
+        "a log has the directory's history ID", history.check_log_belongs, "if log_id and", "if False and"
+    ): ("log of another history", WAITS),
+    Clause(
+        "a cancelled order restores the record",
+        replace_request.cancel_replacement,
+        "order.earlier is None",
+        "True",
+    ): ("cancelled replacement", ONE_LOG),
+    Clause(
+        "a start remembers the flag",
+        force_new_cluster.remember_flag,
+        "if given != ",
+        "if False and given != ",
+    ): ("force flag", SERVES),
+    Clause(
+        "an empty caller of 0.2 is a learner", Admission.answer, "replace(hello, learner=True)", "hello"
+    ): ("rehearsal with release 0.2", KEEPS_SERVING),
+    Clause("a caller of 0.2 with entries is a voter", Admission.answer, " or theirs.landmarks", ""): (
+        "sole founder, peers of release 0.2",
+        YIELDS,
+    ),
+    Clause("a caller of 0.1 is rejected", Admission.answer, "HelloRejected(TOO_OLD)", "usual"): (
+        "stranger of release 0.1",
+        SEPARATE,
+    ),
+    Clause(
+        "a listener of 0.1 is rejected",
+        Admission.review,
+        "isinstance(answer, HelloAccepted) else",
+        "False else",
+    ): ("stranger of release 0.1", SEPARATE),
+    Clause("a learner that has run is replaced", JoinHandler.answer, " or self._has_started(found)", ""): (
+        "sole founder",
+        HEALS,
+    ),
 }
 """With the scenario that has a counterexample without the clause, and the property that it violates."""
+
+REACHING = {
+    Clause("a bootstrap has a date", MemberInstance._new_history, "int(self._environment.date())", "0"): (
+        "restore with a new token",
+        "a is suspect (split)",
+    ),
+    Clause(
+        "a record of an exit lasts one round",
+        Node._seek_replacement,
+        "not rules.is_stored(suspicion.cause)",
+        "False",
+    ): ("recover, replicas, and the recovered one dies", "elects b"),
+    Clause(
+        "an interrupted recovery is completed",
+        force_new_cluster.complete_recovery,
+        "identity.recovering",
+        "False",
+    ): ("interrupted recovery", "a elects itself"),
+    Clause(
+        "a restore disarms the flag",
+        force_new_cluster.mark_as_restored,
+        "write_file(files, path, FORCED, ForcedFileContent())",
+        "pass",
+    ): ("force flag after a restore", "elects a in term 2"),
+    Clause("an initial member writes its log", _initial, "return initial", "return None"): (
+        "interrupted first start",
+        "elects c",
+    ),
+    Clause("a sole member finishes its start elsewhere", _initial, "history is None or", "True or"): (
+        "interrupted first start, new address",
+        "d elects itself",
+    ),
+    Clause("PEERS without IDENTITY is no first start", Node._examine, "== {PEERS}", "is None"): (
+        "interrupted replacement",
+        "a starts; a is suspect (empty)",
+    ),
+    Clause("an interrupted move is finished", Node._examine, " and suspicion.quarantine", " and False"): (
+        "interrupted move",
+        "b starts; b is suspect (empty)",
+    ),
+    Clause(
+        "a repeated recovery keeps its parent",
+        force_new_cluster._complete,
+        "old.parent if never_ran",
+        "old.parent if False",
+    ): ("repeated recovery", "gives b its seat"),
+    Clause("the flag revives a suspect sole member", apply_force_flag, " or recovered.given_up", ""): (
+        "force flag on a suspect sole member",
+        "a elects itself",
+    ),
+    Clause(
+        "the bootstrap check can be skipped", Admission.begin, "own.has_data or self._skip", "own.has_data"
+    ): ("skipped bootstrap check", "b elects a"),
+}
+"""With a scenario, and the step in its `reaches` that it no longer takes without the clause."""

@@ -27,9 +27,9 @@ from oarlock.raft.log import RaftLog
 from oarlock.raft.types import Change
 from oarlock.runtime.replacement import add_replacement
 from oarlock.storage import Incarnations
-from oarlock.transport.handshake import Handshaker
+from oarlock.transport.handshake import HandshakePolicy, Handshaker
 from oarlock.transport.status import PeerStatus
-from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Join, JoinResponse
 from tests.model.world import NAMES, Config, Member, member_at, place_of
 
 _log = logging.getLogger("oarlock.node")
@@ -50,6 +50,9 @@ class Context(NamedTuple):
     """Whether its settings have another address for it than its log."""
     pauses: bool = True
     """Whether its release can pause."""
+    release: str = ""
+    skips_check: bool = False
+    """See `Machine`."""
 
 
 def urls_at(place: int) -> tuple[str, ...]:
@@ -94,6 +97,17 @@ class Loop:
 
     now = 0.0
     runs_tasks = False
+    sleeps = 0
+    """How many sleeps end at once. The next one raises `TimeoutError`."""
+
+    def create_future(self) -> Coroutine[object, object, None]:
+        self.sleeps -= 1
+        if self.sleeps < 0:
+            raise TimeoutError
+        return _nothing()
+
+    def call_later(self, *arguments: object) -> SimpleNamespace:
+        return SimpleNamespace(cancel=_ignore)
 
     def time(self) -> float:
         return self.now
@@ -260,7 +274,13 @@ class Process:
             record.begin()
         self._tracker = tracker = _Tracker(own, history)
         self.admission = admission = _Admission(
-            record, transport, tracker, patience=0, peer_urls=urls_at(member.place), bootstraps=context.young
+            record,
+            transport,
+            tracker,
+            patience=0,
+            skip=context.skips_check,
+            peer_urls=urls_at(member.place),
+            bootstraps=context.young,
         )
         admission._hold = lambda reason: True
         admission.has_writes = lambda: context.pauses and not member.unused
@@ -281,6 +301,16 @@ class Process:
         admission._marks._known.update(member.marks)
         admission._has_asked = context.reached is not None
         tracker.peers = dict.fromkeys(range(-(context.reached or 0), 0), history)
+        self._release = context.release
+        if context.release == "0.1":
+            self.handshaker.guard = HandshakePolicy()  # it knows nothing of histories
+
+    def dial(self, peer: Process, to: int, urls: tuple[str, ...]) -> HelloAccepted | HelloRejected:
+        """Return the answer of a peer on which this member acts."""
+        hello: Hello = self.handshaker.hello(to, urls)
+        if self._release:
+            hello = replace(hello, learner=False, process=0)
+        return self.handshaker.guard.review(to, peer.handshaker.answer(hello))
 
     @property
     def suspicion(self) -> SuspectData | None:
@@ -310,6 +340,10 @@ class Process:
         if missing := admission._missing:
             return member.but(disk=disk, confirmed_by=disk.config.voters - missing - {disk.member})
         return member.but(disk=disk.but(unconfirmed=0), state=rules.State.SERVING, confirmed_by=frozenset())
+
+
+async def _nothing() -> None:
+    pass
 
 
 def _ignore(*arguments: object) -> None:

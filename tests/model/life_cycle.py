@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import combinations, permutations
+from itertools import combinations, permutations, product
 
-from oarlock.node.high_water_marks import HighWaterMark
+from msgspec.structs import replace
+
+from oarlock.node.instance import MemberIds
 from oarlock.node.rules import LossCause, State
-from oarlock.raft import Role
+from oarlock.raft import Configuration, Role
 from oarlock.raft.messages import AppendEntriesReply
 from oarlock.raft.types import Change
-from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, Origin
-from tests.model import properties
-from tests.model.handshake import Context, urls_at
-from tests.model.members import Members, changed, has_data, is_alone, write
+from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse
+from tests.model import directory, properties
+from tests.model.handshake import Context, place_at, urls_at
+from tests.model.members import Members, changed, has_data, is_alone, is_mixed, write
 from tests.model.world import (
     NAMES,
     PLACES,
@@ -23,19 +25,22 @@ from tests.model.world import (
     Disk,
     Entry,
     Flag,
+    Lost,
     Machine,
     Member,
     Wal,
     World,
+    cluster_id_of,
     member_at,
+    place_of,
 )
 
 Steps = Iterator[tuple[str, World]]
 
 Starting = tuple[int, bool] | None
 """During a start: the place, and whether its member has just bootstrapped."""
-BOOTSTRAPPED, RESTORED = 1000, 2000
-"""The cluster IDs that follow from the flags, and from the flags and the backup."""
+RESTORED = 2000
+"""The cluster ID that follows from the flags and the backup."""
 SETTLE = "settle"
 """In a prelude: the members run without accidents until they come to rest."""
 REPLICATE = "replicate"
@@ -48,7 +53,8 @@ class Scenario:
     """A beginning, and bounds on what may follow. Every order of the possible steps is explored."""
 
     bounds: Mapping[str, int]
-    """How often there may be an `election`, a `write`, and each of `LifeCycle.accidents`."""
+    """How often there may be an `election`, a `write`, an `interrupted replacement`, and each of
+    `LifeCycle.accidents`."""
     victims: Mapping[str, str] = field(default_factory=dict)
     """Whom an accident may hit: "a bc" is a alone, or b and c at once. By default any one machine."""
     prelude: tuple[str, ...] = (SETTLE,)
@@ -71,6 +77,9 @@ class Scenario:
     known to have run before, and is replaced."""
     replicas: bool = False
     """Whether a member that has applied an entry exits when it must not use its data, as a `Replica` does."""
+    killed: bool = False
+    """Whether a serving member is killed as soon as its data becomes suspect."""
+    auto_replace: bool = True
     compacts: bool = False
     spares: int = 0
     """How many of the machines d, e and f exist. They are off until an accident uses them."""
@@ -93,7 +102,7 @@ class LifeCycle:
         self, scenario: Scenario, members: type[Members] = Members, checks: Collection[str] | None = None
     ) -> None:
         self._scenario = scenario
-        self._members = members(scenario.compacts, scenario.replicas)
+        self._members = members(scenario.compacts, scenario.replicas, scenario.killed)
         self._checks = set(properties.ALL) - set(scenario.waived) if checks is None else set(checks)
         self._founders = frozenset(NAMES.index(name) + 1 for name in scenario.founders)
         self._rest: dict[tuple[World, tuple[int, ...]], World | None] = {}
@@ -110,6 +119,15 @@ class LifeCycle:
             "damage store": lambda world, place: self._damage(world, place, Damage.STORE),
             "damage snapshot": lambda world, place: self._damage(world, place, Damage.SNAPSHOT),
             "damage file": lambda world, place: self._damage(world, place, Damage.FILE),
+            "hide damage": lambda world, place: self._damage(world, place, Damage.HIDDEN),
+            "fill disk": lambda world, place: world.equip(place, full=True),
+            "interrupt first start": self._interrupt_first_start,
+            "interrupt recovery": lambda world, place: self._recover(world, place, mishap="killed"),
+            "repeat recovery": lambda world, place: self._recover(world, place, mishap="repeated"),
+            "cancel replacement": lambda world, place: self._order_replacement(world, place, cancel=True),
+            "skip check": lambda world, place: _stop(world, place).equip(place, skips_check=True),
+            "run 0.1": lambda world, place: _stop(world, place).equip(place, release="0.1"),
+            "run 0.2": lambda world, place: _stop(world, place).equip(place, release="0.2"),
             "install bug": lambda world, place: _stop(world, place).but(buggy=True),
             "restore": self._restore,
             "restore alone": lambda world, place: self._restore(world, place, (place,)),
@@ -135,13 +153,16 @@ class LifeCycle:
             "recover at its address": lambda world, place: self._recover(world, place, moves=True),
             "add to copy": lambda world, place: self._add(world, place, to_copy=True),
         }
-        assert {*scenario.victims} <= {*scenario.bounds} <= {"election", "write", *self.accidents}
+        bounded = {"election", "write", "interrupted replacement", *self.accidents}
+        assert {*scenario.victims} <= {*scenario.bounds} <= bounded
         self._places = tuple(range(len(PLACES) + scenario.spares))
         world = World(
             tuple(map(Member, self._places)), tuple(Machine(off=each not in PLACES) for each in self._places)
         )
+        self._interruptions = 1  # a prelude has no bounds
         for step in scenario.prelude:
             world = self._play(world, step)
+        self._interruptions = scenario.bounds.get("interrupted replacement", 0)
         self.initial = world.but(spent=())
 
     def _play(self, world: World, step: str) -> World:
@@ -255,6 +276,24 @@ class LifeCycle:
         for member in world.members:
             if member.fork_ends_with and not _runs(world, member.fork_ends_with):
                 yield "", world.put(self._members.miss(member, member.fork_ends_with))
+        # Last, an operator does for a suspect member what only an operator may do.
+        for member in world.members if leaders else ():
+            if member.state is State.SUSPECT:
+                yield "", world.equip(member.place, full=False)
+                if member.disk and self._needs_order(member.disk):
+                    yield "", self._order_replacement(world, member.place)
+                elif self._needs_order(member.disk):
+                    yield from self._add_again(world, leaders[0], member.place)
+
+    def _add_again(self, world: World, leader: Member, place: int) -> Steps:
+        """Run `oarlock member remove` and `oarlock member add` for this address."""
+        config = leader.disk.config
+        if (old := member_at(config, place)) in config.voters:
+            for _, after in self._change(world, leader.place, changed(config, Change(remove=(old,)))):
+                yield "", self._add(after, place) or world
+
+    def _needs_order(self, disk: Disk | None) -> bool:
+        return (is_mixed(disk) or not self._scenario.auto_replace) and not (disk and disk.given_up)
 
     # ── what members do by themselves ──────────────────────────────────────────────────────────────
 
@@ -300,7 +339,7 @@ class LifeCycle:
                 yield from self._sweep(world, member)
 
     def _timeouts(self, world: World) -> Steps:
-        """Let members stop waiting for their confirmations, or for a recovered member."""
+        """Let members stop waiting for their confirmations or for a recovered member, or find damage."""
         for member in world.members:
             if member.held_by is not None:
                 yield f"{NAMES[member.place]} ends its start", self._hold(world, member.place, member.held_by)
@@ -308,6 +347,9 @@ class LifeCycle:
                 each.role is Role.LEADER for each in world.peers(member)
             ):
                 yield f"{NAMES[member.place]} stops waiting", world.put(self._members.outwait(member))
+            elif member.listens and member.disk.damage is Damage.HIDDEN:
+                after = world.put(self._members.suspect(member, LossCause.UNREADABLE))
+                yield f"{NAMES[member.place]} finds damage{_news(world, after)}", after
 
     def _examines_again(self, member: Member) -> bool:
         return member.state is State.SUSPECT and member.cause not in self._members.lasting
@@ -336,12 +378,30 @@ class LifeCycle:
             else world.members[place].disk
         )
         founders = world.machines[place].founders or self._founders
-        starting = place, disk is None
-        if disk is None:
-            if place + 1 not in founders:
-                return world.put(Member(place, None, State.SUSPECT, LossCause.EMPTY))  # it asks to join
-            world, disk = self._bootstrap(world, place, founders)
-        opened = self._members.open(place, disk.but(forced=flag is not Flag.NONE), world.buggy)
+        if disk is not None:
+            disk, cause = self._members.examine(disk)
+            if cause:
+                return world.put(Member(place, disk, State.SUSPECT, cause))
+        stored = MemberIds(disk.history.cluster_id, disk.member) if disk and disk.member else None
+        ids = self._members.identify(stored, founders, place)
+        if ids is None:
+            return world.put(Member(place, disk, State.SUSPECT, LossCause.EMPTY))  # it asks to join
+        if stored not in (None, ids):
+            return world.put(Member(place, disk, State.HALTED))  # `DataDir` refuses to open
+        if stored is None:
+            quarantines = () if disk is None else disk.quarantines
+            world, disk = self._first_files(world, place, founders)
+            disk = disk.but(quarantines=quarantines)
+        starting = place, False
+        if disk.wal and not disk.log and not disk.applied:
+            history = disk.history
+            if initial := self._members.initial_configuration(
+                founders, place, history.cluster_id, disk.member, history
+            ):
+                log = (Entry(1, 1, 1, _config_of(initial)),)
+                disk, starting = disk.but(wal=Wal(1, 0, log, disk.member), applied=log), (place, True)
+        forced = self._members.remember_flag(disk.forced, flag is not Flag.NONE)
+        opened = self._members.open(place, disk.but(forced=forced), world.buggy)
         if opened is None:
             return self._violate(world.put(Member(place, disk, State.HALTED)), properties.SETTLES)
         world = self._settle(world.put(opened.but(unused=starting[1] and is_alone(disk))), place)
@@ -375,13 +435,13 @@ class LifeCycle:
         settled = self._members.settle(given, disk.settled, disk.committed_config)
         return world.put(member.but(disk=disk.but(settled=settled)))
 
-    def _bootstrap(self, world: World, place: int, founders: frozenset[int]) -> tuple[World, Disk]:
+    def _first_files(self, world: World, place: int, founders: frozenset[int]) -> tuple[World, Disk]:
+        """Return the directory of an initial member before it writes its log."""
         world, incarnation = world.draw(place)
-        member, log = place + 1, (Entry(1, 1, 1, Config(founders)),)
+        member = place + 1
         bound = tuple((each, None) for each in sorted(founders - {member}))
-        cluster_id = BOOTSTRAPPED + sum(1 << each for each in founders)
-        history = History(cluster_id, 0, Origin.BOOTSTRAP, world.now, ((member, incarnation),))
-        disk = Disk(member, history, Wal(1, 0, log, member), log, bound=bound, born=incarnation)
+        history = directory.new_history(cluster_id_of(founders), member, None, incarnation, world.now)
+        disk = Disk(member, history, Wal(owner=member), bound=bound, born=incarnation)
         return world, disk.but(unconfirmed=incarnation if bound else 0, settled=None)
 
     def _handshakes(self, world: World) -> Steps:
@@ -442,9 +502,10 @@ class LifeCycle:
     ) -> tuple[World, bool]:
         caller, listener = world.members[one], world.members[other]
         ours, theirs = caller.disk, listener.disk
+        here, there = world.machines[one], world.machines[other]
         calling, listening = (
-            Context(moved=self._has_moved(world, one)),
-            Context(has_dialed=back * ours.member),
+            Context(moved=self._has_moved(world, one), release=here.release, skips_check=here.skips_check),
+            Context(has_dialed=back * ours.member, release=there.release, skips_check=there.skips_check),
         )
         if ours.history.cluster_id != theirs.history.cluster_id or is_alone(theirs) or not has_data(theirs):
             led = world.led()  # otherwise, no rule asks for this
@@ -635,10 +696,15 @@ class LifeCycle:
         successor: int,
         known: Config,
         latest: Config | None,
-    ) -> JoinResponse | HelloRejected | Change:
-        """Send a member the join request of a suspect one: see `answer_join`."""
-        urls, history = urls_at(_claimed(world, suspect)), self._members.history_to_rejoin(suspect)
-        join = Join(1, 1, urls, "", successor, suspect.disk is not None, history)
+    ) -> JoinResponse | HelloRejected | Change | None:
+        """Send a member the join request of a suspect one, unless that waits: see `answer_join`."""
+        disk, full = suspect.disk, world.machines[suspect.place].full
+        request = self._members.ask_in_vain(disk and suspect.cause, self._scenario.auto_replace, full)
+        if not request.asks:
+            return None
+        history = disk.history if request.names_history else None
+        urls = urls_at(_claimed(world, suspect))
+        join = Join(1, 1, urls, "", successor * request.proposes_id, request.says_lost, history)
         return self._members.answer_join(
             join, member.disk.history, known, latest, _connected(world, member), not self._scenario.keeps_ids
         )
@@ -670,7 +736,15 @@ class LifeCycle:
         answer = self._ask(world, suspect, leader, successor, new, new)
         assert isinstance(answer, JoinResponse), answer
         for via, after in self._change(world, leader.place, new):
+            if self._needs_order(suspect.disk) or world.machines[suspect.place].full:
+                after = self._violate(after, properties.WAITS)
             yield step + via, self._admit(after, suspect, after.members[leader.place].disk, answer)
+            kind = "interrupted replacement"
+            if suspect.disk and world.spent.count(kind) < self._interruptions:
+                moving = suspect.disk.but(lost=Lost(suspect.cause), moving=True)
+                for when, disk in (("during", moving), ("after", self._members.emptied(suspect))):
+                    killed = _spend(after.put(Member(suspect.place, disk)), kind)
+                    yield f"{step}{via}, killed {when} its move", killed
 
     def _admit(self, world: World, suspect: Member, host: Disk, answer: JoinResponse, born: int = 0) -> World:
         """Let a member move its data into quarantine, and start with the ID in this answer of `host`."""
@@ -679,7 +753,7 @@ class LifeCycle:
             world = self._violate(world, properties.STAYS)
         disk = Disk(
             member,
-            answer.history,
+            directory.new_history(answer.cluster_id, member, answer),
             Wal(owner=member),
             settled=None,
             forced=world.machines[place].flag is not Flag.NONE,
@@ -702,10 +776,13 @@ class LifeCycle:
             return
         # With `lagging`, a learner waits for its seat, which saves many states.
         if not self._scenario.lagging or disk.member in disk.committed_config.voters:
-            for each in disk.quarantines:
-                if self._members.redundant(*each, disk.history, disk.applied):
+            # Whoever leads now, the member may still know of a leader or not, and may lag in applying.
+            for each, (leader, backlog) in product(disk.quarantines, ((1, 0), (0, 0), (1, 1))):
+                if self._members.sweeps(*each, disk.history, disk.applied, leader, backlog):
                     kept = tuple(other for other in disk.quarantines if other != each)
                     after = world.put(member.but(disk=disk.but(quarantines=kept)))
+                    if backlog or not leader:
+                        after = self._violate(after, properties.CAUGHT_UP)
                     yield f"{NAMES[member.place]} deletes a quarantine", after
 
     # ── accidents and operators ────────────────────────────────────────────────────────────────────
@@ -723,9 +800,11 @@ class LifeCycle:
             if back := machine.unmounted:
                 yield f"mount: {NAMES[place]}", world.put(Member(place, back)).equip(place, unmounted=None)
             elif disk and machine.unmounted_wal:
-                back = disk.but(wal=_returning(machine.unmounted_wal, disk.wal, machine))
+                back = _with_log(disk, _returning(machine.unmounted_wal, disk.wal, machine))
                 after = world.put(Member(place, back)).equip(place, unmounted_wal=None)
                 yield f"mount log: {NAMES[place]}", after
+            if machine.full:
+                yield f"enlarge disk: {NAMES[place]}", world.equip(place, full=False)
         if world.buggy:
             halted = [Member(each.place, each.disk) for each in world.members if not each.listens]
             yield "fix bug", world.put(*halted).but(buggy=False)
@@ -743,7 +822,7 @@ class LifeCycle:
         disk, machine = world.members[place].disk, world.machines[place]
         if disk is None or machine.unmounted or machine.unmounted_wal:
             return None
-        return world.put(Member(place, disk.but(wal=None))).equip(place, unmounted_wal=disk.wal)
+        return world.put(Member(place, disk.but(wal=None))).equip(place, unmounted_wal=_log_of(disk))
 
     def _copy(self, world: World, place: int) -> World | None:
         disk = world.members[place].disk
@@ -757,40 +836,52 @@ class LifeCycle:
 
     def _mount_copy_of_log(self, world: World, place: int) -> World | None:
         copy, after = world.machines[place].copy, self._unmount_log(world, place)
-        return copy and after and after.put(Member(place, after.members[place].disk.but(wal=copy.wal)))
+        return (
+            copy and after and after.put(Member(place, _with_log(after.members[place].disk, _log_of(copy))))
+        )
+
+    def _interrupt_first_start(self, world: World, place: int) -> World | None:
+        """Kill an initial member before it has written its log."""
+        if world.members[place].disk:
+            return None
+        world, disk = self._first_files(world, place, world.machines[place].founders or self._founders)
+        return world.put(Member(place, disk))
 
     def _damage(self, world: World, place: int, damage: Damage) -> World | None:
         disk = world.members[place].disk
         return disk and world.put(Member(place, disk.but(damage=damage)))
 
-    def _order_replacement(self, world: World, place: int) -> World | None:
+    def _order_replacement(self, world: World, place: int, cancel: bool = False) -> World | None:
         disk = world.members[place].disk
-        return disk and world.put(
-            Member(place, disk.but(given_up=True, lost=(LossCause.ORDERED, HighWaterMark())))
-        )
+        if disk is None or (cancel and not disk.given_up):
+            return None
+        lost = self._members.order(disk.lost, cancel)
+        return world.put(Member(place, disk.but(given_up=not cancel, lost=lost)))
 
     def _restore(self, world: World, place: int, places: Iterable[int] = PLACES, token: int = 0) -> World:
         """Replace a directory by one that is restored from the one backup."""
         world, incarnation = world.draw(place)
         member, config = token + place + 1, Config(frozenset(token + each + 1 for each in places))
         log = (Entry(1, 1, 2, config), Entry(2, 1, 2, config))
-        history = History(
-            RESTORED + token + len(config.voters), 0, Origin.RESTORE, world.now, ((member, incarnation),)
-        )
-        disk = Disk(member, history, Wal(1, 0, log, member), log, forced=self._members.restore_disarms_flag)
+        cluster_id = RESTORED + token + len(config.voters)
+        history, forced = self._members.restore(cluster_id, member, incarnation, world.now)
+        forced = forced and self._members.restore_disarms_flag
+        disk = Disk(member, history, Wal(1, 0, log, member), log, forced=forced)
         return world.put(Member(place, disk.but(born=incarnation, settled=None)))
 
-    def _recover(self, world: World, place: int, meant: bool = True, moves: bool = False) -> World | None:
+    def _recover(
+        self, world: World, place: int, meant: bool = True, moves: bool = False, mishap: str = ""
+    ) -> World | None:
         """Run `oarlock member recover --force`: see `force_new_cluster.begin_new_cluster`."""
         disk = world.members[place].disk
         if disk is None or not disk.log or not (_others(disk) or self._members.recovers_sole_member):
             return None
         world = world.but(drawn=world.drawn + 1, ended=world.ended | ({disk.lineage} if meant else set()))
-        new, old, member = world.drawn, disk.history, disk.member
-        history = History(new, new, Origin.RECOVERY, world.now, old.incarnations, (old.cluster_id, old.id))
-        removed = (disk.config.voters | disk.config.learners | disk.config.removed) - {member}
-        config = Config(frozenset({member}), frozenset(), removed, new, disk.config.moved)
-        config = config.with_address(member, place) if moves else config
+        new, member, urls = world.drawn, disk.member, urls_at(place) if moves else ()
+        old = self._members.history(disk.history, disk.applied)
+        old = replace(old, landmarks=old.landmarks[:1])  # it only matters whether there are any
+        history, alone = self._members.recover(old, member, disk.config, urls, new, world.now, mishap)
+        config = _config_of(alone)
         log = (*disk.log, Entry(len(disk.log) + 1, disk.wal.term + 1, 1000 * new, config))
         wal = Wal(disk.wal.term + 1, member, log, member)
         disk = disk.but(history=history, wal=wal, lost=None, settled=None, lineage=new)
@@ -800,7 +891,11 @@ class LifeCycle:
     def _force_by_flag(self, world: World, place: int, running: list[int]) -> World:
         disk = world.members[place].disk
         answer = disk is not None and any(each in running for each in _others(disk))
-        if not self._members.obeys_force_flag(disk, answer) or not _others(disk):
+        if disk is None or not disk.log:
+            return world
+        if not self._members.obeys_force_flag(
+            disk.member, disk.config, disk.forced, disk.lost, frozenset(running)
+        ):
             return world
         return self._recover(world, place, world.machines[place].flag is Flag.MEANT and not answer) or world
 
@@ -886,6 +981,22 @@ def _claimed(world: World, member: Member) -> int:
     if disk and disk.is_copy and disk.log and not world.machines[member.place].given:
         return disk.config.address(disk.member)
     return member.place
+
+
+def _config_of(configuration: Configuration) -> Config:
+    ids = (configuration.voters, configuration.learners, configuration.removed)
+    places = {each.id: place_at(*each.peer_urls) for each in configuration.members}
+    moved = frozenset((member, place) for member, place in places.items() if place != place_of(member))
+    return Config(*map(frozenset, ids), configuration.history, moved)
+
+
+def _log_of(disk: Disk) -> Wal | None:
+    """Return the volume `wal/` of a directory, as it is elsewhere."""
+    return disk.wal and disk.wal.but(history=disk.wal.history or disk.history.id)
+
+
+def _with_log(disk: Disk, wal: Wal) -> Disk:
+    return disk.but(wal=wal.but(history=0) if wal.history == disk.history.id else wal)
 
 
 def _for_good(world: World | None, place: int) -> World | None:

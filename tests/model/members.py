@@ -1,14 +1,14 @@
 """What one member does, or two with each other. Every decision is made by a function of the product.
 
-Handshakes run the product's classes: see `handshake.py`. The other methods name the code whose calls they
-mirror. They are pure, so each `Members` object remembers their results.
+See `handshake.py` and `directory.py` for how the product's classes run. The other methods name the code whose
+calls they mirror. They are pure, so each `Members` object remembers their results.
 """
 
 from __future__ import annotations
 
-from functools import cache
+from functools import cache, partial
 from itertools import pairwise
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 
 from msgspec.structs import replace
 
@@ -20,13 +20,14 @@ from oarlock.node.admission import GRACE_SECONDS
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.history import HistoryTracker, landmark_at
+from oarlock.node.quarantine import QuarantineRecord
 from oarlock.node.rules import (
-    LogExtent,
     LogPosition,
     LossCause,
     RecoveryAction,
     State,
 )
+from oarlock.node.suspect_data import SuspectDataError
 from oarlock.raft import Role
 from oarlock.raft.log import RaftLog
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
@@ -35,6 +36,7 @@ from oarlock.runtime import addresses
 from oarlock.runtime.replacement import complete_replacement
 from oarlock.runtime.status import ConfigurationStatus, MemberStatus, Status, status_without_core
 from oarlock.wire.handshake import HelloAccepted, History, Landmark
+from tests.model import directory
 from tests.model.handshake import (
     Context,
     Process,
@@ -53,6 +55,7 @@ from tests.model.world import (
     Disk,
     Entry,
     Log,
+    Lost,
     Member,
     Wal,
 )
@@ -60,6 +63,11 @@ from tests.model.world import (
 Settled = tuple[str, ...]
 _NO_MARK = HighWaterMark()
 _REOPENINGS_MAX = 3
+_ON_FILES = (
+    *("identify", "initial_configuration", "set_aside", "order"),
+    *("restore", "remember_flag", "obeys_force_flag", "recover"),
+)
+"""The functions of `directory` that `Members` offers as they are."""
 
 
 def _real(log: Log) -> list[raft.Entry]:
@@ -90,6 +98,14 @@ def is_alone(disk: Disk) -> bool:
 def is_readable(disk: Disk) -> bool:
     """Return whether the log has what the state machine and the landmarks have."""
     return disk.wal is not None and disk.log[: len(disk.applied)] == disk.applied
+
+
+def is_mixed(disk: Disk | None) -> bool:
+    """Return whether the log belongs to another history or fork than the other files."""
+    if disk is None or disk.wal is None:
+        return False
+    differ = any(one != other for one, other in zip(disk.applied, disk.log, strict=False))
+    return differ or 0 != disk.wal.history != disk.history.id != 0
 
 
 def write(member: Member, **changes: object) -> Member:
@@ -138,6 +154,7 @@ class Members:
         compacts: whether members remove each entry from memory as soon as they have applied it, and
             know no checksums.
         replicas: whether a member that has applied an entry has to exit, instead of being reopened.
+        killed: whether a serving member is killed as soon as its data becomes suspect.
     """
 
     names_histories = True
@@ -146,8 +163,16 @@ class Members:
     rejection_cuts_member = False
     lasting: tuple[LossCause, ...] = ()
     """The suspicions that only a restart examines again."""
+    directory_rules: directory.Rules = MappingProxyType({})
+    """The functions of `rules` that differ from today's, outside handshakes."""
 
-    def __init__(self, compacts: bool, replicas: bool) -> None:
+    def __init__(self, compacts: bool, replicas: bool, killed: bool) -> None:
+        self._killed = killed
+        self._examine = cache(partial(directory.examine, self.directory_rules))
+        self._fail = cache(partial(directory.fail, self.directory_rules))
+        self.ask_in_vain = cache(partial(directory.ask_in_vain, self.directory_rules))
+        for name in _ON_FILES:
+            setattr(self, name, cache(getattr(directory, name)))
         self.compacts = compacts
         self._replicas = replicas
         self.answer_join = cache(answer_join)
@@ -157,6 +182,7 @@ class Members:
             "move",
             "has_moved",
             "history",
+            "examine",
             "open",
             "dial",
             "outwait",
@@ -165,7 +191,8 @@ class Members:
             "vote",
             "follow",
             "commit",
-            "redundant",
+            "sweeps",
+            "_record",
             "settle",
             "seat",
             "is_held",
@@ -176,18 +203,24 @@ class Members:
 
     # ── starting: `Node._examine` and `Node._open` ─────────────────────────────────────────────────
 
+    def examine(self, disk: Disk) -> tuple[Disk, LossCause | None]:
+        """Return a directory as a start leaves it before it opens it, and any reason not to open it."""
+        is_stale = disk.lost and disk.lost.cause is LossCause.STALE
+        position = _position(disk.wal) if is_stale and disk.wal else None
+        found = self._examine(bool(disk.member), disk.lost, disk.moving, position)
+        if disk.member and not found.has_identity:
+            disk = self.emptied(Member(0, disk, cause=disk.lost.cause))
+        return disk.but(lost=found.lost, moving=False), found.cause
+
     def open(self, place: int, disk: Disk, buggy: bool) -> Member | None:
         """Return a member that has opened its directory, but asked no peer yet; None if that never ends."""
-        if disk.lost is not None:
-            cause, mark = disk.lost
-            if self.still_applies(cause, mark, disk.wal and _position(disk.wal)):
-                return Member(place, disk, State.SUSPECT, cause)
-            disk = disk.but(lost=None)
-        if disk.wal is None or disk.damage is Damage.FILE or not self._accepts_log(disk):
+        if disk.wal is None or disk.damage is Damage.FILE:
             return self.suspect(Member(place, disk), LossCause.UNREADABLE)
+        if cause := self._objection_to_log(disk):
+            return self.suspect(Member(place, disk), cause)
         entry = len(disk.applied) if buggy else 0
         for attempt in range(_REOPENINGS_MAX):
-            if disk.damage is Damage.NONE and not entry:
+            if disk.damage in (Damage.NONE, Damage.HIDDEN) and not entry:
                 return Member(place, disk, State.BOOTSTRAPPING if disk.unconfirmed else State.SERVING)
             remedy = self.remedy(attempt > 0, disk.damage is not Damage.NONE, entry)
             if remedy is RecoveryAction.HALT:
@@ -198,39 +231,36 @@ class Members:
                 disk = disk.but(damage=Damage.NONE)
         return None
 
-    def _accepts_log(self, disk: Disk) -> bool:
+    def _objection_to_log(self, disk: Disk) -> LossCause | None:
         core = SimpleNamespace(
             id=disk.member, log=self._log(disk.log, 0), committed_configuration=configuration_of(disk.config)
         )
         try:
+            if disk.wal.history:
+                directory.check_volumes(disk.history.id, disk.wal.history)
             HistoryTracker(disk.member, self.history(disk.history, disk.applied)).attach(core)
-        except DataLost:
-            return False
-        return True
+        except DataLost as error:
+            return error.suspicion.cause if isinstance(error, SuspectDataError) else LossCause.UNREADABLE
+        return None
 
     def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> RecoveryAction:
         return rules.remedy(rebuilt=rebuilt, damaged=damaged, entry=entry, failed_before=entry * rebuilt)
 
     def suspect(self, member: Member, cause: LossCause, mark: HighWaterMark = _NO_MARK) -> Member:
         """Return a member after `Node._handle`: it asks for a new ID, or has exited."""
-        exits = self._replicas and member.listens and len(member.disk.applied) > BOOTSTRAP_INDEX
-        disk = member.disk.but(lost=(cause, mark)) if self.is_stored(cause, not exits) else member.disk
+        applied = member.listens and len(member.disk.applied) > BOOTSTRAP_INDEX
+        lost = Lost(cause, mark, int(applied and cause is LossCause.UNREADABLE))  # only then does it matter
+        killed = self._killed and member.state is State.SERVING
+        stored, exits = self._fail(lost, not (self._replicas and applied), killed)
+        disk = member.disk.but(lost=stored) if stored else member.disk
         return Member(member.place, disk, State.STARTING if exits else State.SUSPECT, cause)
 
     def give_up_round(self, member: Member) -> Disk | None:
         """Return the directory of a suspect member that has asked for a new ID in vain."""
         disk = member.disk
-        return disk if disk is None or self.is_stored(member.cause, True) else disk.but(lost=None)
-
-    def is_stored(self, cause: LossCause, can_reopen: bool) -> bool:
-        return rules.is_stored(cause, can_reopen=can_reopen)
-
-    def still_applies(self, cause: LossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
-        return rules.still_applies(cause, mark, own, was_open=False)
-
-    def obeys_force_flag(self, disk: Disk | None, others_answer: bool) -> bool:
-        disarmed = disk is not None and disk.forced
-        return bool(disk) and rules.obeys_force_flag(disarmed=disarmed, others_answer=others_answer)
+        if disk is None or self.ask_in_vain(member.cause, True, False).keeps_record:
+            return disk
+        return disk.but(lost=None)
 
     # ── histories: `HistoryTracker` ─────────────────────────────────────────────────────────────────
 
@@ -315,7 +345,7 @@ class Members:
         urls = urls_at(caller.place if calling.moved else caller.disk.config.address(own))
         with running(self.earlier_rules(caller.disk, listener.disk, calling, listening)):
             dialer, dialed = self._process(caller, calling), self._process(listener, listening)
-            answer = dialer.admission.review(to, dialed.handshaker.answer(dialer.handshaker.hello(to, urls)))
+            answer = dialer.dial(dialed, to, urls)
         caller, listener = self._after(dialer, listener, to), self._after(dialed, caller, own)
         return caller, listener, isinstance(answer, HelloAccepted) and caller.listens and listener.listens
 
@@ -324,9 +354,7 @@ class Members:
         calling = Context(reached=reached)
         with running(self.earlier_rules(member.disk, peer.disk, calling, Context())):
             own, theirs = self._process(member, calling), self._process(peer, Context())
-            own.admission.review(
-                to, theirs.handshaker.answer(own.handshaker.hello(to, urls_at(member.place)))
-            )
+            own.dial(theirs, to, urls_at(member.place))
             return own.admission._is_held()
 
     def miss(self, member: Member, peer: int) -> Member:
@@ -438,9 +466,6 @@ class Members:
 
     # ── replacement: `Node`, `ChangeRequests` and `quarantine` ─────────────────────────────────────
 
-    def history_to_rejoin(self, member: Member) -> History | None:
-        return rules.history_to_rejoin(member.cause, member.disk and member.disk.history)
-
     def seat(self, config: Config, member: int, place: int) -> Config | None:
         """Return the configuration in which a member that has caught up is the voter at its place."""
         change = complete_replacement(roster_of(config), member, urls_at(place))
@@ -453,18 +478,29 @@ class Members:
         disk = member.disk
         if disk is None:
             return ()
-        if disk.wal and max(len(disk.log), len(disk.applied)) <= BOOTSTRAP_INDEX:
+        if not disk.member or self._record(disk) is None:
             return disk.quarantines
-        wal = disk.wal and Wal(log=disk.log)
+        wal = disk.wal and Wal(log=disk.log, history=disk.wal.history)
         kept = Disk(disk.member, disk.history, wal, disk.applied, damage=disk.damage, given_up=disk.given_up)
         return (*disk.quarantines, (member.cause, kept))
 
-    def redundant(self, cause: LossCause, old: Disk, history: History, applied: Log) -> bool:
-        extent = None
-        if old.log:
-            last = Landmark(old.log[-1].index, old.log[-1].term)
-            # The file LANDMARKS is only written for the first entry of a term, and for a configuration.
-            pairs = pairwise(old.applied)
-            stored = max((b.index for a, b in pairs if (a.term, a.config) != (b.term, b.config)), default=0)
-            extent = LogExtent(self.history(old.history, old.applied[:stored]), last, len(old.applied))
-        return rules.is_redundant(cause, extent, self.history(history, applied))
+    def _record(self, disk: Disk) -> QuarantineRecord | None:
+        # The file LANDMARKS is only written for the first entry of a term, and for a configuration.
+        pairs = pairwise(disk.applied)
+        stored = max((b.index for a, b in pairs if (a.term, a.config) != (b.term, b.config)), default=0)
+        history = self.history(History(1, disk.history.id), disk.applied[:stored])
+        last = CompactedPrefix(disk.log[-1].index, disk.log[-1].term) if disk.log else None
+        if disk.wal and not disk.log:
+            last = CompactedPrefix(0, 0)
+        return self.set_aside(history, (disk.wal and disk.wal.history) or history.id, last, len(disk.applied))
+
+    def emptied(self, member: Member) -> Disk:
+        """Return a directory whose data is in quarantine, and that has no new ID yet."""
+        quarantines = self.move_to_quarantine(member)
+        return Disk(0, History(0), None, quarantines=quarantines, lineage=member.disk.lineage)
+
+    def sweeps(
+        self, cause: LossCause, old: Disk, history: History, applied: Log, leader: int, backlog: int
+    ) -> bool:
+        extent = self._record(old).extent
+        return directory.sweeps(cause, extent, self.history(history, applied), leader, backlog)

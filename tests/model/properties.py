@@ -26,6 +26,8 @@ UNDISTURBED = "(3) an intact member that follows a leader with a quorum stays in
 TRUSTED = "intact data is never found stale or damaged"
 NOT_LOST = "before the first commit, a machine's first directory is never taken for a lost one"
 HEALS = "a cluster that serves gets each member back, unless that has data of another history or a fork"
+WAITS = "no member is replaced without room, or without an order if that is off or its volumes are mixed"
+CAUGHT_UP = "only a member that has caught up with a leader deletes a quarantine"
 ADDRESSED = "a member records a move only to an address at which it runs"
 SETTLES = "without accidents, the members come to rest"
 KEEPS_SERVING = (
@@ -39,7 +41,8 @@ YIELDS = "(6) a member that bootstrapped alone stops once an older, working clus
 EVENTUAL = (KEEPS_SERVING, PASSES, YIELDS, ONE_CLUSTER, SERVES, HEALS, SETTLES)
 ALL = (
     *(SEPARATE, ONE_LOG, ONE_DIRECTORY, NO_SPLICE, STAYS_OUT, KEPT, KEPT_IF_KNOWN, STATE_KEPT),
-    *(CONFINED, CONNECTED, KEEPS_ID, STAYS, UNDISTURBED, TRUSTED, NOT_LOST, ADDRESSED, *EVENTUAL),
+    *(CONFINED, CONNECTED, KEEPS_ID, STAYS, UNDISTURBED, TRUSTED, NOT_LOST, ADDRESSED, WAITS, CAUGHT_UP),
+    *EVENTUAL,
 )
 
 
@@ -141,7 +144,7 @@ def is_lone_bootstrap(disk: Disk) -> bool:
 
 
 def _has_yielded(disk: Disk) -> bool:
-    return is_lone_bootstrap(disk) and disk.lost is not None and disk.lost[0] is LossCause.SPLIT
+    return is_lone_bootstrap(disk) and disk.lost is not None and disk.lost.cause is LossCause.SPLIT
 
 
 def _is_claimed(world: World, member: Member, places: Iterable[int]) -> bool:

@@ -6,6 +6,8 @@ docstring names the original.
 
 from __future__ import annotations
 
+from types import MappingProxyType
+
 from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.rules import (
     HandshakeParty,
@@ -26,6 +28,16 @@ class OldMembers(PreviousMembers):
 
     names_histories = False
     restore_disarms_flag = False
+    directory_rules = MappingProxyType(
+        {
+            # `lost_data.give_up` writes LOST for every cause.
+            "is_stored": lambda cause, can_reopen=True: True,
+            # `server.identity.identify` never opens a directory that has LOST.
+            "still_applies": lambda cause, mark, own, was_open: True,
+            # `Successions.answer` only looks at the address.
+            "history_to_rejoin": lambda cause, own: None,
+        }
+    )
 
     def meet(self, member: Member, peer: Member) -> Member:
         """A `Hello` has no history."""
@@ -59,21 +71,9 @@ class OldMembers(PreviousMembers):
             | {"merged": lambda own, peer: own.history}
         )
 
-    def is_stored(self, cause: LossCause, can_reopen: bool) -> bool:
-        """`lost_data.give_up` writes LOST for every cause."""
-        return True
-
-    def still_applies(self, cause: LossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
-        """`server.identity.identify` never opens a directory that has LOST."""
-        return True
-
     def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> RecoveryAction:
         """`Healing` gives the data up after any second failure."""
         return RecoveryAction.REPLACE if rebuilt else RecoveryAction.REBUILD
-
-    def history_to_rejoin(self, member: Member) -> History | None:
-        """`Successions.answer` only looks at the address."""
-        return None
 
     def move_to_quarantine(self, member: Member) -> tuple[tuple[LossCause, Disk], ...]:
         """`lost_data.remove_lost_data` deletes the data."""

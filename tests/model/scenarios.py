@@ -50,6 +50,12 @@ _C_MISSES_A = ("restore: abc", "b starts", "c starts", "a starts without reachin
 _SECOND_WITHOUT_ID = ("unmount: abc", *_WITHOUT_ID)
 _C_JOINS = (SETTLE, "add: b", SETTLE, "add: c", REPLICATE, "c starts", "a admits c", REPLICATE)
 """Needs `keeps_ids`. c is a learner that has caught up."""
+_SPLIT_WITHOUT_ID = (
+    *("a starts", "a elects itself", "add: b", "b starts", "a replaces b", "a dials b"),
+    *("a gives b its seat, with b", "add: c", "c starts", "a replaces c, with b", "a dials c"),
+    *("a gives c its seat, with b", "wipe: a", "a starts without reaching b or c", "a elects itself"),
+)
+"""Needs `partitions`. a serves alone, beside the cluster that grew from it and has no history ID yet."""
 _FORKED = (
     *(SETTLE, "copy: b", "a appends a write", "a replicates to b", "crash: a", "roll back: b", "b starts"),
     *("c elects b in term 3", "a starts", "b replicates to a"),
@@ -151,19 +157,7 @@ SCENARIOS = {
     "sole founder, no ID": Scenario(
         {"election": 1},
         {"election": "b"},
-        prelude=(
-            *(
-                "a starts",
-                "a elects itself",
-                "add: b",
-                "b starts",
-                "a replaces b",
-                "a dials b",
-                "a gives b its seat, with b",
-            ),
-            *("add: c", "c starts", "a replaces c, with b", "a dials c", "a gives c its seat, with b"),
-            *("wipe: a", "a starts without reaching b or c", "a elects itself"),
-        ),
+        prelude=_SPLIT_WITHOUT_ID,
         founders="a",
         partitions=True,
         compacts=True,
@@ -203,6 +197,16 @@ SCENARIOS = {
         keeps_ids=True,
         lagging=True,
         reaches=("a admits c", "replaces c"),
+    ),
+    "wiped learner, restarted leader": Scenario(
+        {"election": 1, "wipe": 1, "crash": 1},
+        {"election": "a", "wipe": "c", "crash": "a"},
+        prelude=_C_JOINS,
+        founders="a",
+        keeps_ids=True,
+        lagging=True,
+        waived=(ONE_DIRECTORY,),
+        reaches=("a admits c", "gives c its seat"),
     ),
     "wiped after its promotion": Scenario(
         {"election": 1},
@@ -281,11 +285,11 @@ SCENARIOS = {
         reaches=("b is suspect (stale)", "mount log: b"),
     ),
     "stale log of the same length": Scenario(
-        {"election": 1},
-        {"election": "a b"},
+        {"election": 1, "order replacement": 1},
+        {"election": "a b", "order replacement": "a"},
         prelude=(*_TAIL, "copy: a", REPLICATE, "roll back log: a", "crash: bc"),
         lagging=True,
-        reaches=("a is suspect (unreadable)", "replaces a"),
+        reaches=("a is suspect (mixed)", "replaces a"),
     ),
     # ── stale copies that participate ──────────────────────────────────────────────────────────────
     "copy of a sole founder": Scenario(
@@ -533,6 +537,22 @@ SCENARIOS = {
         replicas=True,
         reaches=("b waits to be added", "b is suspect (superseded)", "gives b its seat"),
     ),
+    "recover, replicas, and the recovered one dies": Scenario(
+        {"election": 1},
+        {"election": "b"},
+        prelude=(
+            SETTLE,
+            "crash: c",
+            "recover: a",
+            "a starts",
+            "a elects itself",
+            "add: b",
+            "b dials a",
+            "destroy: a",
+        ),
+        replicas=True,
+        reaches=("b starts; b is suspect (superseded)", "elects b"),
+    ),
     "recover twice": Scenario(
         {"election": 1, "recover": 1, "add": 1},
         {"recover": "a", "add": "b", "election": "a"},
@@ -549,6 +569,24 @@ SCENARIOS = {
         {"election": 1, "give force flag": 1, "add": 1, "crash": 1},
         {"give force flag": "a abc", "crash": "abc", "add": "b"},
         reaches=("a elects itself", "gives b its seat"),
+    ),
+    "force flag after a restore": Scenario(
+        {"election": 1},
+        {"election": "a"},
+        prelude=("restore: abc", "give force flag: abc", "a starts"),
+        reaches=("elects a in term 2",),
+    ),
+    "force flag on a suspect sole member": Scenario(
+        {"election": 1},
+        prelude=(SETTLE, "order replacement: a", "give force flag: a"),
+        founders="a",
+        reaches=("a elects itself",),
+    ),
+    "skipped bootstrap check": Scenario(
+        {"election": 1},
+        {"election": "a"},
+        prelude=("destroy: c", "skip check: ab"),
+        reaches=("b elects a",),
     ),
     # ── flags and addresses that change ────────────────────────────────────────────────────────────
     "founder at a new address": Scenario(
@@ -712,6 +750,149 @@ SCENARIOS = {
         prelude=(SETTLE, "forget settings: ab", "clone: ab", "give two new addresses: de", "destroy: ab"),
         spares=2,
         reaches=("elects d",),
+    ),
+    # ── interruptions ──────────────────────────────────────────────────────────────────────────────
+    "interrupted first start": Scenario(
+        {"election": 1},
+        {"election": "c"},
+        prelude=("interrupt first start: c",),
+        reaches=("elects c",),
+    ),
+    "interrupted first start, new address": Scenario(
+        {"election": 1},
+        prelude=("interrupt first start: a", "move: a", "list itself: d", "destroy: bc"),
+        founders="a",
+        spares=1,
+        reaches=("d elects itself",),
+    ),
+    "interrupted replacement": Scenario(
+        {"interrupted replacement": 1, "crash": 1},
+        {"crash": "a"},
+        prelude=(*_ADD_OTHERS, "damage file: a", "c elects b in term 3", "a starts"),
+        founders="a",
+        partitions=True,
+        reaches=("killed during", "killed after", "a starts; a is suspect (empty)", "gives a its seat"),
+    ),
+    "restarted replacement of a sole founder": Scenario(
+        {"election": 1, "crash": 1},
+        {"election": "a", "crash": "a"},
+        prelude=(
+            *_SPLIT_WITHOUT_ID,
+            "b dials c",
+            "c elects b in term 3",
+            "b dials a",
+            "b replaces a, with c",
+        ),
+        founders="a",
+        partitions=True,
+        reaches=("a starts", "gives a its seat"),
+    ),
+    "interrupted move": Scenario(
+        {},
+        prelude=(SETTLE, "damage file: b", "b starts", "a replaces b, with c, killed during its move"),
+        reaches=("b starts; b is suspect (empty)", "gives b its seat"),
+    ),
+    "interrupted recovery": Scenario(
+        {"election": 1, "interrupt recovery": 1, "add": 1},
+        {"interrupt recovery": "a", "add": "b", "election": "a"},
+        prelude=(SETTLE, "destroy: c", "crash: b"),
+        reaches=("a elects itself", "gives b its seat"),
+    ),
+    "repeated recovery": Scenario(
+        {"election": 1, "add": 1},
+        {"add": "b", "election": "a"},
+        prelude=(SETTLE, "destroy: c", "crash: b", "repeat recovery: a"),
+        reaches=("gives b its seat",),
+    ),
+    "killed when it is found replaced": Scenario(
+        {},
+        prelude=(SETTLE, "unmount: b", SETTLE, "mount: b"),
+        partitions=True,
+        killed=True,
+        reaches=("b is suspect (replaced)",),
+    ),
+    "damage while a replica runs": Scenario(
+        {"hide damage": 1},
+        {"hide damage": "b"},
+        replicas=True,
+        reaches=("b finds damage", "b starts; b is suspect (unreadable)", "gives b its seat"),
+    ),
+    # ── replacements that wait ─────────────────────────────────────────────────────────────────────
+    "log of another history": Scenario(
+        {"mount copy of log": 1, "order replacement": 1},
+        {"mount copy of log": "b", "order replacement": "b"},
+        prelude=(SETTLE, "copy: b", "wipe: abc", SETTLE),
+        compacts=True,
+        reaches=("b is suspect (mixed)", "mount log: b", "gives b its seat"),
+    ),
+    "no automatic replacement": Scenario(
+        {"damage file": 1, "order replacement": 1},
+        {"damage file": "b", "order replacement": "b"},
+        auto_replace=False,
+        reaches=("b is suspect (unreadable)", "gives b its seat"),
+    ),
+    "no automatic replacement, no data": Scenario(
+        {"unmount": 1},
+        {"unmount": "a"},
+        auto_replace=False,
+        reaches=("a is suspect (empty)",),
+    ),
+    "no automatic replacement, --join": Scenario(
+        {"wipe": 1},
+        {"wipe": "c"},
+        prelude=(
+            SETTLE,
+            "add: b",
+            "b starts",
+            "a admits b",
+            SETTLE,
+            "add: c",
+            "c starts",
+            "a admits c",
+            SETTLE,
+        ),
+        founders="a",
+        keeps_ids=True,
+        auto_replace=False,
+        reaches=("c is suspect (empty)",),
+    ),
+    "cancelled replacement": Scenario(
+        {"election": 1, "order replacement": 1, "cancel replacement": 1},
+        {"order replacement": "b", "cancel replacement": "b", "election": "b"},
+        prelude=(
+            *(SETTLE, "copy: b", "a appends a write", "a replicates to b"),
+            *("roll back: b", "b starts", "crash: a"),
+        ),
+        lagging=True,
+        reaches=("cancel replacement: b",),
+    ),
+    "no room for a quarantine": Scenario(
+        {"damage file": 1},
+        {"damage file": "b"},
+        prelude=(SETTLE, "fill disk: b"),
+        reaches=("enlarge disk: b", "gives b its seat"),
+    ),
+    # ── callers of earlier releases ────────────────────────────────────────────────────────────────
+    "rehearsal with release 0.2": Scenario(
+        {"election": 1, "add to copy": 1},
+        {"election": "d", "add to copy": "e"},
+        prelude=(SETTLE, "clone: a", "run 0.2: de"),
+        founders="a",
+        spares=2,
+        reaches=("d replaces e",),
+    ),
+    "sole founder, peers of release 0.2": Scenario(
+        {"election": 1, "wipe": 1},
+        {"wipe": "a", "election": "b"},
+        prelude=(*_ADD_OTHERS, "run 0.2: bc", SETTLE),
+        founders="a",
+        reaches=("a is suspect (split)", "gives a its seat"),
+    ),
+    "stranger of release 0.1": Scenario(
+        {"election": 1},
+        {"election": "b"},
+        prelude=(SETTLE, "unmount: a", "wipe: bc", SETTLE, "mount: a", "run 0.1: a"),
+        reaches=("a starts", "elects b"),
     ),
     # ── state machines ─────────────────────────────────────────────────────────────────────────────
     "damage": Scenario(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.model.clauses import NEEDED, Clause
+from tests.model.clauses import NEEDED, REACHING, Clause
 from tests.model.explorer import explore
 from tests.model.life_cycle import LifeCycle
 from tests.model.scenarios import SCENARIOS
@@ -18,3 +18,13 @@ def test_there_is_a_counterexample_without_the_clause(clause: Clause) -> None:
         result = explore(LifeCycle(SCENARIOS[scenario], checks=[violated]))
     print(result)
     assert result.violation == violated
+
+
+@pytest.mark.parametrize("clause", REACHING, ids=lambda clause: clause.name)
+def test_a_scenario_misses_a_step_without_the_clause(clause: Clause) -> None:
+    scenario, step = REACHING[clause]
+    assert step in SCENARIOS[scenario].reaches
+    with broken(clause.removal):
+        result = explore(LifeCycle(SCENARIOS[scenario], checks=[]))
+    assert result.complete
+    assert not any(step in each for each in result.taken)

@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable
 from functools import cache
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 import msgspec
 
@@ -24,6 +25,11 @@ The spare machines d, e and f take the copies of a, b and c, or their members af
 
 def place_of(member: int) -> int:
     return member % 10 - 1
+
+
+def cluster_id_of(founders: Iterable[int]) -> int:
+    """Return the cluster ID that follows from the flags."""
+    return 1000 + sum(1 << each for each in founders)
 
 
 class Value(msgspec.Struct, frozen=True, cache_hash=True, gc=False):
@@ -80,6 +86,19 @@ class Wal(Value):
     log: Log = ()
     owner: int = 0
     """Ghost: the member all of whose promises are in it; 0 if it is, or descends from, a stale copy."""
+    history: int = 0
+    """The ID in its copy of the file HISTORY; 0 while it is with the directory that has written it."""
+
+
+class Lost(NamedTuple):
+    """The file LOST."""
+
+    cause: LossCause
+    mark: HighWaterMark = HighWaterMark()
+    applied: int = 0
+    """1 if the member was open, and had applied entries."""
+    earlier: Lost | None = None
+    """The record that an operator's order has replaced."""
 
 
 class Damage(enum.StrEnum):
@@ -90,12 +109,15 @@ class Damage(enum.StrEnum):
     """The state is damaged again after that."""
     FILE = "file"
     """The directory cannot be opened, although its log can be read."""
+    HIDDEN = "hidden"
+    """The directory can be opened. Its member finds the damage while it runs."""
 
 
 class Disk(Value):
     """A data directory."""
 
     member: int
+    """0 if it has no file IDENTITY, but only PEERS and quarantines."""
     history: History
     """Without landmarks, which follow from `applied`."""
     wal: Wal | None
@@ -105,7 +127,9 @@ class Disk(Value):
     """The incarnation of an initial member that has not participated yet."""
     bound: tuple[tuple[int, int | None], ...] = ()
     """The file FOUNDING: the first incarnation that was heard of each other initial member."""
-    lost: tuple[LossCause, HighWaterMark] | None = None
+    lost: Lost | None = None
+    moving: bool = False
+    """Whether its member was killed while it moved the data into quarantine."""
     settled: tuple[str, ...] | None = ()
     """The file PEERS: the addresses in the settings that announce no move."""
     forced: bool = False
@@ -185,6 +209,12 @@ class Machine(Value):
     copy: Disk | None = None
     flag: Flag = Flag.NONE
     off: bool = False
+    full: bool = False
+    """Whether its disk lacks the space for a quarantine."""
+    skips_check: bool = False
+    """Whether its flags have `--unsafe-skip-bootstrap-check`."""
+    release: str = ""
+    """The earlier release whose handshakes its member sends, if any."""
     founders: frozenset[int] | None = None
     """The initial members in its flags, if these have changed."""
     given: tuple[int, ...] = ()
