@@ -15,6 +15,7 @@ from oarlock.node.history import HistoryTracker
 from oarlock.node.instance import MemberInstance
 from oarlock.node.node import Node
 from oarlock.node.replacement import JoinHandler
+from oarlock.node.suspect_data import stored_suspicion
 from oarlock.raft.log import RaftLog
 from oarlock.runtime import addresses
 from oarlock.runtime.replacement import complete_replacement
@@ -528,6 +529,38 @@ NEEDED = {
     Clause(
         "doctor reports a forgotten member", doctor._membership, "elif view.members and", "elif False and"
     ): ("forgotten removal", HEALS),
+    Clause("a start waits for replies", Admission._has_replies, "asked <= self._replies.keys()", "True"): (
+        "stale follower",
+        SERVES,
+    ),
+    Clause("the peers' addresses are stored", MemberInstance._store_peers, "if urls and", "if False and"): (
+        "sole founder, whose flags name no peer",
+        HEALS,
+    ),
+    Clause("stored addresses are asked", Node._others, ", *remembered_peers(path, self._files)", ""): (
+        "sole founder, whose flags name no peer",
+        HEALS,
+    ),
+    Clause("the caller's address is asked", Node._others, "*suspicion.peer_urls, ", ""): (
+        "sole founder, whose flags name no peer",
+        HEALS,
+    ),
+    Clause(
+        "a mount stops the member",
+        MemberInstance._watch_mount,
+        "return self.runtime.leave(unusable(path, error))",
+        "pass",
+    ): ("late volumes, second cluster", SEPARATE),
+    Clause(
+        "a damaged record counts as proof",
+        stored_suspicion,
+        "cause=LossCause.REPLACED)  # it",
+        "cause=LossCause.UNREADABLE)  # it",
+    ): ("forgetful peers, and an unusual record", ONE_LOG),
+    Clause("a record of 0.1 counts as proof", stored_suspicion, "if found and", "if False and"): (
+        "forgetful peers, and an unusual record",
+        ONE_LOG,
+    ),
     Clause(
         "a member adopts the history that it joins",
         MemberInstance._new_history,

@@ -23,11 +23,19 @@ from oarlock.node.history import HISTORY, LANDMARKS, HistoryFile, read_history, 
 from oarlock.node.instance import MemberIds, MemberInstance
 from oarlock.node.ports import Bootstrap, Environment, NodeSettings
 from oarlock.node.rules import LogExtent, LogPosition, LossCause
-from oarlock.node.suspect_data import PEERS, SuspectData, SuspectDataError, store_suspicion, stored_suspicion
+from oarlock.node.suspect_data import (
+    LOST,
+    PEERS,
+    SuspectData,
+    SuspectDataError,
+    store_suspicion,
+    stored_suspicion,
+)
 from oarlock.raft.membership import encode_configuration
 from oarlock.raft.types import CONFIGURATION, CompactedPrefix
 from oarlock.storage import DataDir
 from oarlock.storage.datadir import FORMAT_VERSION, Identity, PeersFileContent, write_file
+from oarlock.storage.files import DirectoryReplaced
 from oarlock.storage.memory_files import MemoryFiles
 from oarlock.storage.recovery import Log
 from oarlock.storage.space import SEGMENT_BYTES_MIN
@@ -79,13 +87,11 @@ def _bootstrap(founders: frozenset[int], place: int) -> Bootstrap | None:
 
 def _suspicion(lost: Lost) -> SuspectData:
     earlier = lost.earlier and _suspicion(lost.earlier)
-    return SuspectData("lost", cause=lost.cause, mark=lost.mark, applied_index=lost.applied, earlier=earlier)
+    return SuspectData("lost", lost.peer_urls, lost.cause, lost.mark, lost.applied, earlier=earlier)
 
 
-def _lost(suspicion: SuspectData | None) -> Lost | None:
-    return suspicion and Lost(
-        suspicion.cause, suspicion.mark, suspicion.applied_index, _lost(suspicion.earlier)
-    )
+def _lost(found: SuspectData | None) -> Lost | None:
+    return found and Lost(found.cause, found.mark, found.applied_index, _lost(found.earlier), found.peer_urls)
 
 
 class _Node(node.Node):
@@ -162,6 +168,8 @@ def examine(
 
         with suppress(StorageError):
             quarantine.move_to_quarantine(files.for_process(kill), _PATH, _suspicion(lost), 0)
+    elif lost and lost.content:
+        files.create(_PATH / LOST).pwrite(lost.content, 0)
     elif lost:
         store_suspicion(files, _PATH, _suspicion(lost))
     member = _Node(files, position)
@@ -199,6 +207,17 @@ def fail(rules: Rules, lost: Lost, can_reopen: bool, killed: bool) -> tuple[Lost
             _run(member._handle(error))
             return member.stored(), False
     return member.stored(), True
+
+
+def addresses_to_ask(
+    founders: frozenset[int], place: int, stored: tuple[str, ...], told: tuple[str, ...]
+) -> tuple[str, ...]:
+    """Return where a suspect member sends its requests, given the addresses in PEERS and in LOST."""
+    files, bootstrap = _files(None), _bootstrap(founders, place)
+    write_file(files, _PATH, PEERS, PeersFileContent(stored))
+    join = () if bootstrap else urls_at(min(founders) - 1)
+    settings = SimpleNamespace(bootstrap=bootstrap, join=join, peer_urls=urls_at(place))
+    return node.Node._others(SimpleNamespace(_settings=settings, _files=files), _PATH, SuspectData("", told))
 
 
 class Round(NamedTuple):
@@ -352,6 +371,41 @@ def new_history(
         _identity=MemberIds(cluster_id, member), _environment=SimpleNamespace(date=lambda: now)
     )
     return MemberInstance._new_history(instance, answer, SimpleNamespace(unconfirmed=incarnation), not answer)
+
+
+def store_peers(config: Config, member: int, stored: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the addresses in the file PEERS of a member that runs with this configuration."""
+    written, configuration = {PEERS: PeersFileContent(stored)}, configuration_of(config)
+    runtime = SimpleNamespace(
+        node_id=member,
+        configuration=configuration,
+        committed_configuration=configuration,
+        configuration_observers=[],
+    )
+    instance = SimpleNamespace(
+        runtime=runtime,
+        _settings=SimpleNamespace(peers=()),
+        _background=SimpleNamespace(write=written.__setitem__),
+    )
+    MemberInstance._store_peers(instance, written[PEERS], ())
+    return written[PEERS].peer_urls
+
+
+def stops_for_mount() -> bool:
+    """Return whether a running member stops when a volume is mounted over its directory."""
+    errors: list[StorageError] = []
+
+    async def in_thread(function: None, path: Path) -> None:
+        raise DirectoryReplaced(path)
+
+    instance = SimpleNamespace(
+        runtime=SimpleNamespace(leave=errors.append),
+        _environment=SimpleNamespace(host=lambda: SimpleNamespace(in_thread=in_thread)),
+    )
+    with running({}) as loop, suppress(TimeoutError):
+        loop.sleeps = 1
+        _run(MemberInstance._watch_mount(instance, SimpleNamespace(check_in_place=None), _PATH))
+    return bool(errors)
 
 
 def check_volumes(history_id: int, log_id: int) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from functools import cache
 from types import SimpleNamespace
@@ -53,6 +53,8 @@ class Context(NamedTuple):
     release: str = ""
     skips_check: bool = False
     """See `Machine`."""
+    silent: int = 0
+    """The ID of a peer that it has dialed, and that has yet to reply."""
 
 
 def urls_at(place: int) -> tuple[str, ...]:
@@ -220,7 +222,10 @@ class _Tracker(HistoryTracker):
 
 
 class _Admission(Admission):
-    async def _wait_until(self, done: object, seconds: float) -> bool:
+    waits = False
+
+    async def _wait_until(self, done: Callable[[], bool], seconds: float) -> bool:
+        self.waits = self.waits or not done()
         return True  # the replies are later steps
 
 
@@ -247,6 +252,8 @@ class Process:
         self._dropped: list[int] = []
         self.handshaker.process_of = lambda peer: context.twin
         dialed = {context.has_dialed: PeerStatus(True, "", "", 0, 0)} if context.has_dialed else {}
+        if context.silent:
+            dialed[context.silent] = PeerStatus(False, *urls_at(place_of(context.silent)), "", 0, 0)
         transport = SimpleNamespace(
             node_id=own,
             handshaker=self.handshaker,

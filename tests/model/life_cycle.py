@@ -79,6 +79,8 @@ class Scenario:
     """Whether a member that has applied an entry exits when it must not use its data, as a `Replica` does."""
     killed: bool = False
     """Whether a serving member is killed as soon as its data becomes suspect."""
+    needs_addresses: bool = False
+    """Whether a suspect member only reaches the addresses in its flags and files. Otherwise, it knows all."""
     auto_replace: bool = True
     compacts: bool = False
     spares: int = 0
@@ -102,7 +104,9 @@ class LifeCycle:
         self, scenario: Scenario, members: type[Members] = Members, checks: Collection[str] | None = None
     ) -> None:
         self._scenario = scenario
-        self._members = members(scenario.compacts, scenario.replicas, scenario.killed)
+        self._members = members(
+            scenario.compacts, scenario.replicas, scenario.killed, scenario.needs_addresses
+        )
         self._checks = set(properties.ALL) - set(scenario.waived) if checks is None else set(checks)
         self._founders = frozenset(NAMES.index(name) + 1 for name in scenario.founders)
         self._rest: dict[tuple[World, tuple[int, ...]], World | None] = {}
@@ -120,6 +124,8 @@ class LifeCycle:
             "damage snapshot": lambda world, place: self._damage(world, place, Damage.SNAPSHOT),
             "damage file": lambda world, place: self._damage(world, place, Damage.FILE),
             "hide damage": lambda world, place: self._damage(world, place, Damage.HIDDEN),
+            "damage LOST": lambda world, place: _rewrite_lost(world, place, b"{"),
+            "LOST of 0.1": lambda world, place: _rewrite_lost(world, place, b'{"reason": "an old copy"}'),
             "fill disk": lambda world, place: world.equip(place, full=True),
             "interrupt first start": self._interrupt_first_start,
             "interrupt recovery": lambda world, place: self._recover(world, place, mishap="killed"),
@@ -405,6 +411,8 @@ class LifeCycle:
         if opened is None:
             return self._violate(world.put(Member(place, disk, State.HALTED)), properties.SETTLES)
         world = self._settle(world.put(opened.but(unused=starting[1] and is_alone(disk))), place)
+        if not self._members.awaits_replies(world.machines[place].skips_check):
+            return world
         for other in others:
             world = self._connect(world, place, other, starting)
         for other in () if self._scenario.partitions else others:
@@ -430,6 +438,9 @@ class LifeCycle:
         """Update the file PEERS of a member that runs: see `MemberInstance._store_peers`."""
         member = world.members[place]
         disk, given = member.disk, world.machines[place].given
+        if self._scenario.needs_addresses and member.listens:
+            disk = disk.but(peer_urls=self._members.store_peers(disk.config, disk.member, disk.peer_urls))
+            world = world.put(member := member.but(disk=disk))
         if (not given and disk.settled == ()) or not member.listens:
             return world
         settled = self._members.settle(given, disk.settled, disk.committed_config)
@@ -700,7 +711,7 @@ class LifeCycle:
         """Send a member the join request of a suspect one, unless that waits: see `answer_join`."""
         disk, full = suspect.disk, world.machines[suspect.place].full
         request = self._members.ask_in_vain(disk and suspect.cause, self._scenario.auto_replace, full)
-        if not request.asks:
+        if not request.asks or (self._scenario.needs_addresses and not self._reaches(world, suspect, member)):
             return None
         history = disk.history if request.names_history else None
         urls = urls_at(_claimed(world, suspect))
@@ -708,6 +719,13 @@ class LifeCycle:
         return self._members.answer_join(
             join, member.disk.history, known, latest, _connected(world, member), not self._scenario.keeps_ids
         )
+
+    def _reaches(self, world: World, suspect: Member, member: Member) -> bool:
+        """Return whether a suspect member knows the address of this member, or of one of its peers."""
+        disk, founders = suspect.disk, world.machines[suspect.place].founders or self._founders
+        stored, told = disk.peer_urls if disk else (), disk.lost.peer_urls if disk and disk.lost else ()
+        places = set(map(place_at, self._members.addresses_to_ask(founders, suspect.place, stored, told)))
+        return any(each.place in places for each in (member, *world.peers(member)))
 
     def _joins(self, world: World) -> Steps:
         """Yield the steps in which any member tells a server the ID under which it was added."""
@@ -756,6 +774,7 @@ class LifeCycle:
             directory.new_history(answer.cluster_id, member, answer),
             Wal(owner=member),
             settled=None,
+            peer_urls=suspect.disk.peer_urls if suspect.disk else (),
             forced=world.machines[place].flag is not Flag.NONE,
             quarantines=self._members.move_to_quarantine(suspect),
             lineage=host.lineage,
@@ -798,7 +817,10 @@ class LifeCycle:
         for place, machine in enumerate(world.machines):
             disk = world.members[place].disk
             if back := machine.unmounted:
-                yield f"mount: {NAMES[place]}", world.put(Member(place, back)).equip(place, unmounted=None)
+                after = world.put(Member(place, back)).equip(place, unmounted=None)
+                if world.members[place].listens and not self._members.stops_for_mount():
+                    after = self._violate(after, properties.SEPARATE)  # it writes to another's directory
+                yield f"mount: {NAMES[place]}", after
             elif disk and machine.unmounted_wal:
                 back = _with_log(disk, _returning(machine.unmounted_wal, disk.wal, machine))
                 after = world.put(Member(place, back)).equip(place, unmounted_wal=None)
@@ -960,6 +982,12 @@ def _stop(world: World, place: int) -> World:
 
 def _give(world: World, place: int, given: tuple[int, ...]) -> World:
     return _stop(world, place).equip(place, given=given, founders=frozenset(each + 1 for each in given))
+
+
+def _rewrite_lost(world: World, place: int, content: bytes) -> World | None:
+    disk = world.members[place].disk
+    lost = disk and disk.lost and disk.lost._replace(content=content)
+    return lost and world.put(Member(place, disk.but(lost=lost)))
 
 
 def _forget_settings(world: World, place: int) -> World:

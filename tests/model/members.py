@@ -65,6 +65,7 @@ _NO_MARK = HighWaterMark()
 _REOPENINGS_MAX = 3
 _ON_FILES = (
     *("identify", "initial_configuration", "set_aside", "order"),
+    *("addresses_to_ask", "store_peers", "stops_for_mount"),
     *("restore", "remember_flag", "obeys_force_flag", "recover"),
 )
 """The functions of `directory` that `Members` offers as they are."""
@@ -155,6 +156,7 @@ class Members:
             know no checksums.
         replicas: whether a member that has applied an entry has to exit, instead of being reopened.
         killed: whether a serving member is killed as soon as its data becomes suspect.
+        needs_addresses: whether the file LOST keeps addresses.
     """
 
     names_histories = True
@@ -166,7 +168,8 @@ class Members:
     directory_rules: directory.Rules = MappingProxyType({})
     """The functions of `rules` that differ from today's, outside handshakes."""
 
-    def __init__(self, compacts: bool, replicas: bool, killed: bool) -> None:
+    def __init__(self, compacts: bool, replicas: bool, killed: bool, needs_addresses: bool) -> None:
+        self._needs_addresses = needs_addresses
         self._killed = killed
         self._examine = cache(partial(directory.examine, self.directory_rules))
         self._fail = cache(partial(directory.fail, self.directory_rules))
@@ -196,6 +199,7 @@ class Members:
             "settle",
             "seat",
             "is_held",
+            "awaits_replies",
             "miss",
         ):
             setattr(self, name, cache(getattr(self, name)))
@@ -246,10 +250,13 @@ class Members:
     def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> RecoveryAction:
         return rules.remedy(rebuilt=rebuilt, damaged=damaged, entry=entry, failed_before=entry * rebuilt)
 
-    def suspect(self, member: Member, cause: LossCause, mark: HighWaterMark = _NO_MARK) -> Member:
+    def suspect(
+        self, member: Member, cause: LossCause, mark: HighWaterMark = _NO_MARK, urls: tuple[str, ...] = ()
+    ) -> Member:
         """Return a member after `Node._handle`: it asks for a new ID, or has exited."""
         applied = member.listens and len(member.disk.applied) > BOOTSTRAP_INDEX
         lost = Lost(cause, mark, int(applied and cause is LossCause.UNREADABLE))  # only then does it matter
+        lost = lost._replace(peer_urls=urls if self._needs_addresses else ())
         killed = self._killed and member.state is State.SERVING
         stored, exits = self._fail(lost, not (self._replicas and applied), killed)
         disk = member.disk.but(lost=stored) if stored else member.disk
@@ -349,6 +356,13 @@ class Members:
         caller, listener = self._after(dialer, listener, to), self._after(dialed, caller, own)
         return caller, listener, isinstance(answer, HelloAccepted) and caller.listens and listener.listens
 
+    def awaits_replies(self, skips_check: bool) -> bool:
+        """Return whether a member with data waits for a peer that it can reach, before it participates."""
+        log = (Entry(1, 1, 1, Config(frozenset({1, 2}))),)
+        member = Member(0, Disk(1, History(1), Wal(2, 0, log), log))
+        with running({}):
+            return self._process(member, Context(skips_check=skips_check, silent=2)).admission.waits
+
     def is_held(self, member: Member, peer: Member, to: int, reached: int) -> bool:
         """Return whether the answer of this peer delays a member's start."""
         calling = Context(reached=reached)
@@ -386,7 +400,7 @@ class Members:
     def _after(self, process: Process, peer: Member, peer_id: int) -> Member:
         member, suspicion = process.member(), process.suspicion
         if suspicion is not None:
-            return self.suspect(member, suspicion.cause, suspicion.mark)
+            return self.suspect(member, suspicion.cause, suspicion.mark, suspicion.peer_urls)
         return self.meet(member, peer) if process.has_met(peer_id) else member
 
     # ── `oarlock doctor` ───────────────────────────────────────────────────────────────────────────
@@ -496,8 +510,10 @@ class Members:
 
     def emptied(self, member: Member) -> Disk:
         """Return a directory whose data is in quarantine, and that has no new ID yet."""
-        quarantines = self.move_to_quarantine(member)
-        return Disk(0, History(0), None, quarantines=quarantines, lineage=member.disk.lineage)
+        disk, quarantines = member.disk, self.move_to_quarantine(member)
+        return Disk(
+            0, History(0), None, peer_urls=disk.peer_urls, quarantines=quarantines, lineage=disk.lineage
+        )
 
     def sweeps(
         self, cause: LossCause, old: Disk, history: History, applied: Log, leader: int, backlog: int

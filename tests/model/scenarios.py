@@ -56,6 +56,16 @@ _SPLIT_WITHOUT_ID = (
     *("a gives c its seat, with b", "wipe: a", "a starts without reaching b or c", "a elects itself"),
 )
 """Needs `partitions`. a serves alone, beside the cluster that grew from it and has no history ID yet."""
+_FOUND_STALE = (
+    SETTLE,
+    "copy: b",
+    "a appends a write",
+    "a replicates to b",
+    "roll back: b",
+    "b starts",
+    "crash: a",
+)
+"""Needs `lagging`. Only the file LOST of b still shows that its data is stale."""
 _FORKED = (
     *(SETTLE, "copy: b", "a appends a write", "a replicates to b", "crash: a", "roll back: b", "b starts"),
     *("c elects b in term 3", "a starts", "b replicates to a"),
@@ -182,6 +192,14 @@ SCENARIOS = {
         partitions=True,
         reaches=("a elects itself", "a is suspect (split)", "gives a its seat"),
     ),
+    "sole founder, whose flags name no peer": Scenario(
+        {"election": 1, "wipe": 1, "damage file": 1},
+        {"election": "b", "wipe": "a", "damage file": "a"},
+        prelude=_ADD_OTHERS,
+        founders="a",
+        needs_addresses=True,
+        reaches=("a is suspect (split)", "a is suspect (unreadable)", "gives a its seat"),
+    ),
     "sole founder, recovered": Scenario(
         {"election": 2, "wipe": 1},
         {"wipe": "a"},
@@ -276,6 +294,13 @@ SCENARIOS = {
         prelude=(SETTLE, "copy: b", "a appends a write", "a replicates to b", "roll back: b", "b starts"),
         lagging=True,
         reaches=("replaces b",),
+    ),
+    "forgetful peers, and an unusual record": Scenario(
+        {"election": 1, "damage LOST": 1, "LOST of 0.1": 1},
+        {"election": "b", "damage LOST": "b", "LOST of 0.1": "b"},
+        prelude=_FOUND_STALE,
+        lagging=True,
+        reaches=("damage LOST", "LOST of 0.1", "b is suspect (replaced)"),
     ),
     "stale log": Scenario(
         {"election": 1, "mount copy of log": 1},
@@ -859,10 +884,7 @@ SCENARIOS = {
     "cancelled replacement": Scenario(
         {"election": 1, "order replacement": 1, "cancel replacement": 1},
         {"order replacement": "b", "cancel replacement": "b", "election": "b"},
-        prelude=(
-            *(SETTLE, "copy: b", "a appends a write", "a replicates to b"),
-            *("roll back: b", "b starts", "crash: a"),
-        ),
+        prelude=_FOUND_STALE,
         lagging=True,
         reaches=("cancel replacement: b",),
     ),

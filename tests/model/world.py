@@ -99,6 +99,9 @@ class Lost(NamedTuple):
     """1 if the member was open, and had applied entries."""
     earlier: Lost | None = None
     """The record that an operator's order has replaced."""
+    peer_urls: tuple[str, ...] = ()
+    content: bytes = b""
+    """The bytes of a file that today's release has not written."""
 
 
 class Damage(enum.StrEnum):
@@ -132,6 +135,8 @@ class Disk(Value):
     """Whether its member was killed while it moved the data into quarantine."""
     settled: tuple[str, ...] | None = ()
     """The file PEERS: the addresses in the settings that announce no move."""
+    peer_urls: tuple[str, ...] = ()
+    """The other addresses in that file, if the scenario has `needs_addresses`."""
     forced: bool = False
     damage: Damage = Damage.NONE
     quarantines: tuple[tuple[LossCause, Disk], ...] = ()
