@@ -353,6 +353,30 @@ async def test_a_clone_as_in_the_guide_never_contacts_production(make: Make, kin
     assert not any("rejected" in each.log_file.read_text() for each in (*cluster.members, *staging.members))
 
 
+@both_kinds
+async def test_a_clone_that_lists_a_wiped_member_of_production_does_not_get_it(make: Make, kind) -> None:
+    cluster, keys = await started(make(kind))
+    backup, staging, wiped = await back_up(cluster, cluster.members[0]), make(kind, 2), cluster.members[2]
+    for member in staging.members:
+        set_flags(member, initial_cluster=listing(*staging.members, wiped))
+    await asyncio.gather(*(staging.restore(member, backup) for member in staging.members))
+    cluster.kill()
+    take_data(wiped, "lost")
+    staging.start()
+    await staging.write(staging.members[0], "staging")
+    known = wiped.log_file.stat().st_size
+    wiped.start()
+
+    async def is_dialed() -> None:
+        assert b"rejected" in wiped.log_file.read_bytes()[known:], wiped.log_tail()
+
+    await comes_true(is_dialed)
+    for member in cluster.members[:2]:
+        member.start()
+    await cluster.serves(keys)
+    assert not any("rejoins" in each.log_file.read_text() for each in staging.members)
+
+
 def urls_in(status: dict) -> set[str]:
     return {url for member in status["configuration"]["members"] for url in member["peer_urls"]}
 

@@ -231,15 +231,17 @@ NEEDED = {
         KEEPS_SERVING,
     ),
     Clause(
-        "an empty member yields to a working caller",
+        "an empty member yields to no caller with another cluster ID",
         _caller,
-        "(caller.has_leader or predecessor)",
-        "predecessor",
-    ): ("flags list no running member", HEALS),
-    Clause("a member with data yields to no caller", _caller, "own.empty and (", "("): (
-        "late volumes",
-        SERVES,
-    ),
+        "own.empty and predecessor",
+        "own.empty and (caller.has_leader or predecessor)",
+    ): ("flags list no running member", PASSES),
+    Clause(
+        "a member with data yields to no caller",
+        _caller,
+        "own.empty and predecessor",
+        "caller.has_leader or predecessor",
+    ): ("late volumes", SERVES),
     Clause("a member with data yields to no peer", _peer, "own.empty and ", ""): ("late volumes", SERVES),
     Clause("an empty member yields only to committed entries", _peer, " and theirs.landmarks:", ":"): (
         "interrupted bootstrap",

@@ -59,6 +59,8 @@ def of_step(before: World, after: World) -> Iterator[str]:
     """Yield the properties that an automatic step has violated."""
     yield from _removals(before, after)
     for old, new in zip(before.members, after.members, strict=True):
+        if new.cause is LossCause.EMPTY and not old.cause and new.disk and _knows_nobody(after, new):
+            yield PASSES
         if old is new or old.disk is None:
             continue
         if len(_doubtful(new.disk)) < len(_doubtful(old.disk)):
@@ -160,6 +162,14 @@ def _is_claimed(world: World, member: Member, places: Iterable[int]) -> bool:
 def _shares_cluster_id(world: World, member: Member) -> bool:
     others = [each.disk for each in world.members if each.disk and each.place != member.place]
     return any(disk.history.cluster_id == member.disk.history.cluster_id for disk in others)
+
+
+def _knows_nobody(world: World, member: Member) -> bool:
+    """Whether neither the cluster ID of a member nor a listed address leads to another member."""
+    if _shares_cluster_id(world, member):
+        return False
+    listed = {*map(member.disk.config.address, member.disk.config.voters)} - {member.place}
+    return bool(listed) and not any(each.disk for each in world.members if each.place in listed)
 
 
 def may_yield(world: World, member: Member) -> bool:
@@ -304,6 +314,8 @@ def _needs_operator(world: World, member: Member, leader: Disk) -> bool:
     disk = member.disk
     if member.paused:
         return not member.unused
+    if member.state is State.BOOTSTRAPPING and _knows_nobody(world, member):
+        return True  # it cannot tell its cluster from a clone that lists its address
     if member.listens and not disk.log:
         return disk.member in leader.config.removed  # it knows no peer that could tell it so
     if member.cause is LossCause.UNREADABLE and not disk.lineage:

@@ -664,7 +664,7 @@ SCENARIOS = {
         {"election": 1},
         prelude=(SETTLE, "destroy: a", SETTLE, "give new addresses: d", "update address: a"),
         spares=3,
-        reaches=("gives d its seat",),
+        reaches=("d starts",),
     ),
     "leftovers beside a sole member": Scenario(
         {"election": 2, "write": 1, "crash": 1},

@@ -86,7 +86,7 @@ async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch
         (77, True, 7, True),
         (77, False, 7, False),
         (77, True, 1, False),
-        (78, True, 7, True),
+        (78, True, 7, False),
     ],
 )
 async def test_a_founder_counts_as_lost_if_a_working_cluster_looks_for_a_later_member_at_its_address(

@@ -292,7 +292,7 @@ def yields_to_caller(own: Standing, caller: Hello, relation: HistoryRelation) ->
     if own.alone and ours.origin == Origin.BOOTSTRAP:
         older = theirs.began <= ours.began and theirs.parent != (ours.cluster_id, ours.id)
         return LossCause.SPLIT if (caller.has_leader and older) or (predecessor and own.young) else None
-    return LossCause.EMPTY if own.empty and (caller.has_leader or predecessor) else None
+    return LossCause.EMPTY if own.empty and predecessor else None  # a clone may list this address by mistake
 
 
 def yields_to_peer(own: Standing, theirs: History, *, added: bool) -> LossCause | None:
