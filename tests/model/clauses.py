@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from oarlock.monitoring import doctor
-from oarlock.node import force_new_cluster, history, quarantine, replace_request, rules
+from oarlock.node import force_new_cluster, history, quarantine, replace_request, restore, rules
 from oarlock.node.admission import Admission
 from oarlock.node.bootstrap import is_confirmed
 from oarlock.node.force_flag import apply_force_flag
@@ -14,8 +14,9 @@ from oarlock.node.high_water_marks import HighWaterMarks
 from oarlock.node.history import HistoryTracker
 from oarlock.node.instance import MemberInstance
 from oarlock.node.node import Node
-from oarlock.node.replacement import JoinHandler
+from oarlock.node.replacement import JoinHandler, retry_join
 from oarlock.node.suspect_data import stored_suspicion
+from oarlock.raft import reconfiguration
 from oarlock.raft.log import RaftLog
 from oarlock.runtime import addresses
 from oarlock.runtime.replacement import complete_replacement
@@ -25,7 +26,12 @@ from tests.model.properties import (
     CAUGHT_UP,
     CONFINED,
     CONNECTED,
+    DOUBTED,
+    EXITS,
+    FILES_KEPT,
+    FORCED,
     HEALS,
+    KEEPS_ID,
     KEEPS_SERVING,
     KEPT,
     NO_SPLICE,
@@ -34,6 +40,7 @@ from tests.model.properties import (
     ONE_DIRECTORY,
     ONE_LOG,
     PASSES,
+    SEATS,
     SEPARATE,
     SERVES,
     SETTLES,
@@ -675,6 +682,81 @@ NEEDED = {
         "sole founder",
         HEALS,
     ),
+    Clause("a learner's removal is conditional", JoinHandler._begin, "if change.remove:", "if False:"): (
+        "damaged after its promotion",
+        SEATS,
+    ),
+    Clause(
+        "a leader checks that condition",
+        reconfiguration.change,
+        "if requested.exp",
+        "if False and requested.exp",
+    ): ("damaged after its promotion", SEATS),
+    Clause(
+        "a member without a log keeps its ID",
+        Node._find_others,
+        "self._join(runtime.node_id)",
+        "self._join()",
+    ): ("new member without a log", KEEPS_ID),
+    Clause("a leader's log ends the lookup", Node._find_others, "FIRST_COMPLETED", "ALL_COMPLETED"): (
+        "new member without a log",
+        HEALS,
+    ),
+    Clause("a recovery needs silence", force_new_cluster.recover, "if not force:", "if False:"): (
+        "recover without force",
+        FORCED,
+    ),
+    Clause(
+        "one running peer is enough", force_new_cluster._check_unreachable, "if found:", "if all(answers):"
+    ): ("recover without force", FORCED),
+    Clause(
+        "a wrong state stays out of service",
+        Node._open_eventually,
+        "None if is_fresh and",
+        "None if False and",
+    ): ("wrong state", DOUBTED),
+    Clause("a member without peers exits", Node._seek_replacement, "if not others:", "if False:"): (
+        "sole member, and nobody to ask",
+        EXITS,
+    ),
+    Clause("a suspect member never gives up", Node._request_join, "forever=lost", "forever=False"): (
+        "peers that are down",
+        EXITS,
+    ),
+    Clause("a new member waits for its replacement", retry_join, " or isinstance(error, RetryLater)", ""): (
+        "new member, added late",
+        EXITS,
+    ),
+    Clause(
+        "a rejected new member exits",
+        retry_join,
+        "refused_since is not None and clock()",
+        "False and clock()",
+    ): ("new member, added late", EXITS),
+    Clause("a new member without an answer exits", retry_join, "elif not refused and", "elif False and"): (
+        "new member, added late",
+        EXITS,
+    ),
+    Clause("a restore needs an empty directory", restore.create_directory, "if found:", "if False:"): (
+        "interrupted restore",
+        FILES_KEPT,
+    ),
+    Clause(
+        "a member's data is no remains of a restore",
+        restore._clear_unfinished,
+        "not DataDir.in_use_before(target)",
+        "True",
+    ): ("interrupted restore", FILES_KEPT),
+    Clause("an operator's file keeps a quarantine", quarantine._has_foreign_files, "return True", "pass"): (
+        "operator's files",
+        FILES_KEPT,
+    ),
+    Clause(
+        "so does one among the data",
+        quarantine._has_foreign_files,
+        "not all(map(_OWN_NAME.fullmatch, names))",
+        "False",
+    ): ("operator's files", FILES_KEPT),
 }
 """With the scenario that has a counterexample without the clause, and the property that it violates."""
 
@@ -730,5 +812,28 @@ REACHING = {
     Clause(
         "the bootstrap check can be skipped", Admission.begin, "own.has_data or self._skip", "own.has_data"
     ): ("skipped bootstrap check", "b elects a"),
+    Clause(
+        "a member without a log dials those in its flags",
+        Node._find_others,
+        "set_members(GROUP, others)",
+        "set_members(GROUP, ())",
+    ): ("replacement without a log", "c is suspect (replaced)"),
+    Clause(
+        "or those in the response", Node._find_others, "set_members(GROUP, members)", "set_members(GROUP, ())"
+    ): ("new member without a log", "a dials b"),
+    Clause("--force overrides a running peer", force_new_cluster.recover, "if not force:", "if True:"): (
+        "recover with force",
+        "recover: a",
+    ),
+    Clause("other suspicions are examined again", Node._open_eventually, "else seconds", "else None"): (
+        "recover, replicas, and the recovered one dies",
+        "elects b",
+    ),
+    Clause(
+        "a restore removes its remains",
+        restore._clear_unfinished,
+        "not DataDir.in_use_before(target)",
+        "False",
+    ): ("repeated restore", "a elects itself"),
 }
 """With a scenario, and the step in its `reaches` that it no longer takes without the clause."""

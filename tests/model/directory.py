@@ -6,22 +6,26 @@ the clock and the network are stand-ins.
 
 from __future__ import annotations
 
+import asyncio
+import enum
 import os
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from oarlock import raft
-from oarlock.errors import DataLost, StorageError
+from oarlock.errors import DataLost, StorageError, UsageError
 from oarlock.node import force_flag, force_new_cluster, node, quarantine, replace_request
 from oarlock.node.force_new_cluster import FORCED, locked
 from oarlock.node.history import HISTORY, LANDMARKS, HistoryFile, read_history, write_history
 from oarlock.node.instance import MemberIds, MemberInstance
 from oarlock.node.ports import Bootstrap, Environment, NodeSettings
+from oarlock.node.restore import UNFINISHED, create_directory
 from oarlock.node.rules import LogExtent, LogPosition, LossCause
 from oarlock.node.suspect_data import (
     LOST,
@@ -47,6 +51,8 @@ from tests.model.world import Config, Lost, cluster_id_of
 Rules = Mapping[str, object]
 _PATH = Path(os.devnull) / "data"
 """The product looks for `kv/` on the real file system, where this path cannot exist."""
+_ATTEMPTS = 3
+_LOOP_ITERATIONS = 10
 
 
 def _run(coroutine: Coroutine[Any, Any, Any]) -> Any:
@@ -78,6 +84,12 @@ def _write_log(files: MemoryFiles, config: Config) -> None:
     writer.close(clean=True)
 
 
+def _leave_file(files: MemoryFiles, directory: Path, name: str) -> None:
+    if name:
+        files.make_dir((directory / name).parent)
+        files.create(directory / name)
+
+
 def _bootstrap(founders: frozenset[int], place: int) -> Bootstrap | None:
     if place + 1 not in founders:
         return None
@@ -97,6 +109,8 @@ def _lost(found: SuspectData | None) -> Lost | None:
 class _Node(node.Node):
     """A node whose threads finish at once, and whose round of requests ends at its first wait."""
 
+    round_seconds: float | None = 0
+
     def __init__(
         self,
         files: MemoryFiles,
@@ -104,6 +118,8 @@ class _Node(node.Node):
         auto_replace: bool = True,
         can_reopen: bool = True,
         bootstrap: Bootstrap | None = None,
+        join: tuple[str, ...] = urls_at(1),
+        place: int = 0,
     ) -> None:
         async def in_thread(function: Callable[..., object], *arguments: object) -> LogPosition | None:
             assert function is force_new_cluster.read_position
@@ -111,10 +127,10 @@ class _Node(node.Node):
 
         settings = NodeSettings(
             name="",
-            peer_urls=urls_at(0),
+            peer_urls=urls_at(place),
             data_dir=_PATH,
             bootstrap=bootstrap,
-            join=urls_at(1),
+            join=join,
             config=None,
             own=None,
             auto_replace=auto_replace,
@@ -130,6 +146,7 @@ class _Node(node.Node):
 
     @asynccontextmanager
     async def _waiting_for(self, seconds: float | None) -> AsyncIterator[None]:
+        self.round_seconds = seconds
         with suppress(TimeoutError):
             yield
 
@@ -253,11 +270,109 @@ def ask_in_vain(rules: Rules, cause: LossCause | None, auto_replace: bool, full:
     return Round(bool(request), *fields, member.stored() is not None)
 
 
+class Wait(enum.Enum):
+    """How a member's requests end if nobody accepts them."""
+
+    EXITS = enum.auto()
+    EXAMINES = enum.auto()
+    """It looks at its data again."""
+    LASTS = enum.auto()
+
+
+def wait(cause: LossCause | None, stored: bool, knows_peers: bool, reply: type[Exception]) -> Wait:
+    """Return what a suspect member does after minutes of failed requests, or a new one if `cause` is None.
+
+    Args:
+        stored: whether the suspicion comes from the file LOST.
+        reply: what each request raises.
+    """
+    member = _Node(_files(History(1)), join=urls_at(1) if knows_peers else ())
+    suspicion = SuspectData("", cause=cause or LossCause.EMPTY)
+    found = [suspicion] if stored else []
+
+    async def examine(path: Path) -> SuspectData:
+        if found:
+            return found.pop()
+        raise InterruptedError
+
+    async def ask_to_join(*arguments: object, **fields: object) -> JoinResponse:
+        loop.now += 60
+        raise reply("")
+
+    member._examine = examine
+    with running({}) as loop, patch.object(node, "ask_to_join", ask_to_join):
+        loop.sleeps = _ATTEMPTS
+        try:
+            with suppress(InterruptedError, TimeoutError):
+                if cause:
+                    _run(member._open_eventually(None if stored else SuspectDataError(suspicion)))
+                else:
+                    _run(member._request_join(urls_at(1), "", lost=False))
+        except (DataLost, UsageError):
+            return Wait.EXITS
+    return Wait.EXAMINES if cause and member.round_seconds is not None else Wait.LASTS
+
+
+class Lookup(NamedTuple):
+    """How a member with an ID but no log finds its peers."""
+
+    proposed: int
+    """The ID in its join request; 0 if it sends none."""
+    dialed: tuple[raft.Member, ...]
+    ends: bool
+    """Whether its start ends."""
+
+
+def find_others(founders: frozenset[int], place: int, own: int, answer: Config | None) -> Lookup:
+    """Return what a member does that starts without a log.
+
+    Args:
+        answer: the members in the response to its request. If it gets none, a leader sends it a log.
+    """
+    member, proposed, dialed = (
+        _Node(_files(None), bootstrap=_bootstrap(founders, place), place=place),
+        [0],
+        [],
+    )
+
+    async def ask_to_join(*arguments: object, successor: int, **fields: object) -> JoinResponse:
+        proposed.append(successor)
+        if answer is None:
+            await asyncio.Event().wait()
+        return JoinResponse(1, successor, configuration_of(answer).members, History(1))
+
+    async def until(condition: Callable[[], bool]) -> None:
+        if answer is not None:
+            await asyncio.Event().wait()
+
+    instance = SimpleNamespace(
+        runtime=SimpleNamespace(
+            node_id=own,
+            configuration=raft.Configuration(),
+            until=until,
+            failed=SimpleNamespace(done=lambda: False),
+        ),
+        transport=SimpleNamespace(set_members=lambda group, members: dialed.extend(members)),
+    )
+
+    async def start() -> bool:
+        task = asyncio.create_task(member._find_others(instance))
+        for _ in range(_LOOP_ITERATIONS):
+            await asyncio.sleep(0)
+        return task.done() and task.result() is None
+
+    runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)  # that leaves the thread's loop alone
+    with patch.object(node, "ask_to_join", ask_to_join), runner:
+        ends = runner.run(start())
+    return Lookup(proposed[-1], tuple(dialed), ends)
+
+
 def set_aside(
-    history: History, log_id: int, last: CompactedPrefix | None, applied: int
+    history: History, log_id: int, last: CompactedPrefix | None, applied: int, foreign: str
 ) -> quarantine.QuarantineRecord | None:
     """Move a directory's data into quarantine, and return the record; None if nothing is kept."""
     files = _files(history)
+    _leave_file(files, _PATH, foreign)
     write_file(files, _PATH / "wal", HISTORY, HistoryFile.of(1, History(1, log_id)))
     with patch.object(quarantine, "find_end", lambda files, path: last and (last, 0)):
         target = quarantine.move_to_quarantine(files, _PATH, SuspectData("", applied_index=applied), 0)
@@ -282,6 +397,33 @@ def restore(cluster_id: int, member: int, incarnation: int, now: int) -> tuple[H
     files, random = _files(None), SimpleNamespace(getrandbits=lambda bits: incarnation)
     force_new_cluster.mark_as_restored(files, _PATH, cluster_id, member, random, now)
     return read_history(files, _PATH, member, cluster_id), FORCED in files.list_dir(_PATH)
+
+
+def restore_into(contents: frozenset[str], staged: bool) -> tuple[bool, bool]:
+    """Return whether a restore succeeds in a directory with these files, and whether it keeps them.
+
+    A restore does not use `Files`, so this needs a real directory.
+
+    Args:
+        staged: whether an earlier restore was killed there.
+    """
+
+    def fill(path: Path, names: Iterable[str], content: str) -> None:
+        for name in names:
+            (path / name).parent.mkdir(parents=True, exist_ok=True)
+            (path / name).write_text(content)
+
+    names = ("wal/new", "snapshots/new", "kv/new", "LAST_USE", HISTORY, FORCED, "IDENTITY")
+    with TemporaryDirectory() as temporary:
+        target, restored = Path(temporary), False
+        fill(target, (*contents, *(f"{UNFINISHED}/IDENTITY",) * staged), "old")
+        with suppress(UsageError, StorageError):
+            create_directory(target, lambda path: fill(path, names, "new"), "")
+            restored = True
+        found = {
+            str(each.relative_to(target)): each.read_text() for each in target.rglob("*") if each.is_file()
+        }
+    return restored, found == dict.fromkeys(contents, "old")
 
 
 def remember_flag(forced: bool, given: bool) -> bool:
@@ -320,6 +462,21 @@ def obeys_force_flag(
     with running({}), patch.multiple(force_flag, _probe=probe, to_completion=lambda work: work):
         _run(force_flag.apply_force_flag(_PATH, environment))
     return force_new_cluster.begin_new_cluster in called
+
+
+def begins_recovery(member: int, config: Config, force: bool, running_at: frozenset[int]) -> bool:
+    """Return whether `oarlock member recover` begins a recovery, while members run at these places."""
+    files, begun = _files(History(1), member), []
+    _write_log(files, config)
+    surroundings = patch.multiple(
+        force_new_cluster,
+        RealFiles=lambda: files,
+        _is_reachable=lambda url: place_at(url) in running_at,
+        begin_new_cluster=lambda *arguments: begun.append(arguments),
+    )
+    with surroundings, suppress(UsageError):
+        force_new_cluster.recover(_PATH, force=force)
+    return bool(begun)
 
 
 def recover(
@@ -416,8 +573,18 @@ def check_volumes(history_id: int, log_id: int) -> None:
     MemberInstance._stored_history(instance, SimpleNamespace(path=_PATH))
 
 
+def deletes(foreign: str) -> bool:
+    """Return whether a redundant quarantine is deleted, given the name of an operator's file in it, or ""."""
+    files = _files(History(1))
+    _leave_file(files, _PATH, foreign)
+    files.create(_PATH / quarantine.RECORD)
+    with suppress(StorageError):
+        quarantine.delete(files, _PATH)
+    return quarantine.RECORD not in files.list_dir(_PATH)
+
+
 def sweeps(cause: LossCause, extent: LogExtent | None, history: History, leader: int, backlog: int) -> bool:
-    """Return whether a member deletes a quarantine.
+    """Return whether a member tries to delete a quarantine.
 
     Args:
         leader: the leader that it knows, or 0.

@@ -12,17 +12,19 @@ from contextlib import closing, contextmanager, suppress
 from functools import cache
 from types import SimpleNamespace
 from typing import NamedTuple
+from unittest.mock import patch
 
 from msgspec.structs import replace
 
 from oarlock import raft
-from oarlock.errors import RequestTimeout, Stopped
+from oarlock.errors import ChangeRefused, RequestTimeout, Stopped
 from oarlock.node import rules
 from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.node.instance import MemberInstance
 from oarlock.node.replacement import JoinHandler
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
+from oarlock.raft import reconfiguration
 from oarlock.raft.log import RaftLog
 from oarlock.raft.types import Change
 from oarlock.runtime.replacement import add_replacement
@@ -147,12 +149,14 @@ def answer_join(
     latest: Config | None,
     connected: Collection[int],
     has_started: bool,
+    index: int = 0,
 ) -> JoinResponse | HelloRejected | Change:
     """Return a member's answer to a repeated request, or the change that it proposes instead.
 
     Args:
         known: the last configuration that it knows to be committed.
         latest: the one that it has after a read barrier; None if it has no working leader.
+        index: the index of `known`, if the leader may have a later one.
     """
     proposed: list[Change] = []
 
@@ -167,7 +171,7 @@ def answer_join(
 
     runtime = SimpleNamespace(
         committed_configuration=roster_of(known),
-        committed_configuration_index=0,
+        committed_configuration_index=index,
         is_connected=connected.__contains__,
         barrier=barrier,
         change_membership=change_membership,
@@ -179,6 +183,23 @@ def answer_join(
         if isinstance(answer, HelloRejected):
             answer = handler.answer(join)
     return proposed[0] if proposed else answer
+
+
+def accepts(change: Change, config: Config, index: int) -> bool:
+    """Return whether a leader accepts a change, if it has committed this configuration at this index."""
+    core = SimpleNamespace(
+        configuration=roster_of(config),
+        configuration_index=index,
+        commit_index=index,
+        config=SimpleNamespace(strict_reconfiguration=False),
+    )
+    leading = SimpleNamespace(transfer=None, first_index=0)
+    with patch.multiple(reconfiguration, leading_of=lambda core: leading, _append=_ignore):
+        try:
+            reconfiguration.change(core, change)
+        except ChangeRefused:
+            return False
+    return True
 
 
 def choose_history_id(history: History, config: Config, own: int, peers: Collection[int], drawn: int) -> int:

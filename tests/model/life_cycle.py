@@ -8,13 +8,16 @@ from itertools import combinations, permutations, product
 
 from msgspec.structs import replace
 
+from oarlock.errors import UsageError
 from oarlock.node.instance import MemberIds
 from oarlock.node.rules import LossCause, State
 from oarlock.raft import Configuration, Role
 from oarlock.raft.messages import AppendEntriesReply
 from oarlock.raft.types import Change
+from oarlock.transport.joining import RetryLater
 from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse
 from tests.model import directory, properties
+from tests.model.directory import Wait
 from tests.model.handshake import Context, place_at, urls_at
 from tests.model.members import Members, changed, has_data, is_alone, is_mixed, write
 from tests.model.world import (
@@ -31,6 +34,7 @@ from tests.model.world import (
     Wal,
     World,
     cluster_id_of,
+    config_index,
     member_at,
     place_of,
 )
@@ -124,6 +128,9 @@ class LifeCycle:
             "damage snapshot": lambda world, place: self._damage(world, place, Damage.SNAPSHOT),
             "damage file": lambda world, place: self._damage(world, place, Damage.FILE),
             "hide damage": lambda world, place: self._damage(world, place, Damage.HIDDEN),
+            "falsify store": lambda world, place: self._damage(world, place, Damage.WRONG),
+            "leave file in wal": _leave_file_in_wal,
+            "leave file in quarantine": _leave_file_in_quarantine,
             "damage LOST": lambda world, place: _rewrite_lost(world, place, b"{"),
             "LOST of 0.1": lambda world, place: _rewrite_lost(world, place, b'{"reason": "an old copy"}'),
             "fill disk": lambda world, place: world.equip(place, full=True),
@@ -137,7 +144,10 @@ class LifeCycle:
             "install bug": lambda world, place: _stop(world, place).but(buggy=True),
             "restore": self._restore,
             "restore alone": lambda world, place: self._restore(world, place, (place,)),
+            "interrupt restore": lambda world, place: world.equip(place, staged=True),
+            "restore in place": self._restore_in_place,
             "recover": self._recover,
+            "recover without force": lambda world, place: self._recover(world, place, force=False),
             "give force flag": lambda world, place: _stop(world, place).equip(place, flag=Flag.MEANT),
             "order replacement": self._order_replacement,
             "add": self._add,
@@ -356,9 +366,15 @@ class LifeCycle:
             elif member.listens and member.disk.damage is Damage.HIDDEN:
                 after = world.put(self._members.suspect(member, LossCause.UNREADABLE))
                 yield f"{NAMES[member.place]} finds damage{_news(world, after)}", after
+            elif member.listens and member.disk.damage is Damage.WRONG and member.place in world.led():
+                after = world.put(self._members.suspect(member, LossCause.DIVERGED))
+                yield f"{NAMES[member.place]} fails a check{_news(world, after)}", after
 
     def _examines_again(self, member: Member) -> bool:
-        return member.state is State.SUSPECT and member.cause not in self._members.lasting
+        if member.state is not State.SUSPECT or member.cause in self._members.lasting:
+            return False
+        stored = bool(member.disk and member.disk.lost)
+        return self._members.wait(member.cause, stored, True, ConnectionError) is not Wait.LASTS
 
     def _starts(self, world: World, place: int) -> Steps:
         running = [each.place for each in world.members if each.listens]
@@ -372,6 +388,42 @@ class LifeCycle:
                 yield step + _news(world, after), after
 
     def _start(self, world: World, place: int, reached: Iterable[int]) -> World:
+        world = self._open(world, place, reached)
+        member = world.members[place]
+        if self._scenario.needs_addresses and member.state is State.SUSPECT:
+            return self._wait_or_exit(world, member)
+        if self._scenario.joiners_dial and member.listens and not member.disk.log:
+            return self._find_others(world, member)
+        return world
+
+    def _wait_or_exit(self, world: World, member: Member) -> World:
+        disk, addresses = member.disk, self._addresses(world, member)
+        asked = [each.disk for each in world.members if each.listens and self._reaches(world, member, each)]
+        reply = UsageError if asked else ConnectionError
+        if any(member_at(each.config, member.place) for each in asked):
+            reply = RetryLater
+        wait = self._members.wait(disk and member.cause, bool(disk and disk.lost), bool(addresses), reply)
+        if (wait is Wait.EXITS) != (not addresses or (disk is None and reply is not RetryLater)):
+            world = self._violate(world, properties.EXITS)
+        return world.put(member.but(state=State.STARTING)) if wait is Wait.EXITS else world
+
+    def _find_others(self, world: World, member: Member) -> World:
+        """Let a member that has an ID but no log look up its peers."""
+        place, own = member.place, member.disk.member
+        founders = world.machines[place].founders or self._founders
+        lookup = self._members.find_others(founders, place, own, None)
+        for leader in world.leaders() if lookup.proposed else ():
+            known, join = leader.disk.committed_config, Join(1, 1, urls_at(place), "", lookup.proposed)
+            answer = self._members.answer_join(join, leader.disk.history, known, known, frozenset(), True)
+            if isinstance(answer, JoinResponse):
+                lookup = self._members.find_others(founders, place, own, known)
+            elif isinstance(answer, Change) and known.has(own):
+                world = self._violate(world, properties.KEEPS_ID)
+        if not lookup.ends:
+            world = self._violate(world, properties.HEALS)
+        return world.put(member.but(invited=Config(frozenset(each.id for each in lookup.dialed))))
+
+    def _open(self, world: World, place: int, reached: Iterable[int]) -> World:
         if world.machines[place].off:
             return world
         others = [each for each in reached if each != place and world.members[each].listens]
@@ -707,6 +759,7 @@ class LifeCycle:
         successor: int,
         known: Config,
         latest: Config | None,
+        index: int = 0,
     ) -> JoinResponse | HelloRejected | Change | None:
         """Send a member the join request of a suspect one, unless that waits: see `answer_join`."""
         disk, full = suspect.disk, world.machines[suspect.place].full
@@ -716,28 +769,41 @@ class LifeCycle:
         history = disk.history if request.names_history else None
         urls = urls_at(_claimed(world, suspect))
         join = Join(1, 1, urls, "", successor * request.proposes_id, request.says_lost, history)
+        connected, has_started = _connected(world, member), not self._scenario.keeps_ids
         return self._members.answer_join(
-            join, member.disk.history, known, latest, _connected(world, member), not self._scenario.keeps_ids
+            join, member.disk.history, known, latest, connected, has_started, index
         )
 
     def _reaches(self, world: World, suspect: Member, member: Member) -> bool:
         """Return whether a suspect member knows the address of this member, or of one of its peers."""
-        disk, founders = suspect.disk, world.machines[suspect.place].founders or self._founders
-        stored, told = disk.peer_urls if disk else (), disk.lost.peer_urls if disk and disk.lost else ()
-        places = set(map(place_at, self._members.addresses_to_ask(founders, suspect.place, stored, told)))
+        places = set(map(place_at, self._addresses(world, suspect)))
         return any(each.place in places for each in (member, *world.peers(member)))
 
+    def _addresses(self, world: World, suspect: Member) -> tuple[str, ...]:
+        disk, founders = suspect.disk, world.machines[suspect.place].founders or self._founders
+        stored, told = disk.peer_urls if disk else (), disk.lost.peer_urls if disk and disk.lost else ()
+        return self._members.addresses_to_ask(founders, suspect.place, stored, told)
+
     def _joins(self, world: World) -> Steps:
-        """Yield the steps in which any member tells a server the ID under which it was added."""
+        """Yield the steps in which any member answers a join request, from what it knows to be committed."""
         for suspect, member in permutations(world.members, 2) if self._scenario.keeps_ids else ():
             if suspect.state is State.SUSPECT and member.state is State.SERVING:
-                leaders = [each.disk for each in world.leaders() if member in (each, *world.peers(each))]
-                latest = next((disk.config for disk in leaders if disk.applied == disk.log), None)
+                leaders = [each for each in world.leaders() if member in (each, *world.peers(each))]
+                leader = next((each for each in leaders if each.disk.applied == each.disk.log), None)
+                known, latest = member.disk.committed_config, leader and leader.disk.config
+                index = config_index(member.disk.applied) if member.disk.applied else 0
                 drawn, number = world.draw(suspect.place)
-                answer = self._ask(world, suspect, member, number, member.disk.committed_config, latest)
+                answer = self._ask(world, suspect, member, number, known, latest, index)
                 if isinstance(answer, JoinResponse):
                     after = self._admit(drawn, suspect, member.disk, answer, born=number)
                     yield f"{NAMES[member.place]} admits {NAMES[suspect.place]}", after
+                elif (
+                    isinstance(answer, Change)
+                    and latest not in (None, known)  # otherwise, the leader would propose the same
+                    and self._members.accepts(answer, latest, config_index(leader.disk.log))
+                ):
+                    for via, after in self._change(drawn, leader.place, changed(latest, answer)):
+                        yield f"{NAMES[member.place]} has {NAMES[suspect.place]} replaced{via}", after
 
     def _replace(self, world: World, leader: Member, suspect: Member) -> Steps:
         config, step = leader.disk.config, f"{NAMES[leader.place]} replaces {NAMES[suspect.place]}"
@@ -891,13 +957,36 @@ class LifeCycle:
         disk = Disk(member, history, Wal(1, 0, log, member), log, forced=forced)
         return world.put(Member(place, disk.but(born=incarnation, settled=None)))
 
+    def _restore_in_place(self, world: World, place: int) -> World:
+        """Restore a sole member, without moving its data away first."""
+        disk, staged = world.members[place].disk, world.machines[place].staged
+        contents = frozenset(("wal/half",) * staged)  # the killed restore may have moved that already
+        if disk:
+            contents = frozenset(("IDENTITY", "kv/old", *("wal/old",) * bool(disk.wal)))
+        restored, kept = self._members.restore_into(contents, staged)
+        world = _stop(world, place).equip(place, staged=False)
+        if disk and not kept:
+            world = self._violate(world, properties.FILES_KEPT)
+        return self._restore(world, place, (place,)) if restored else world
+
     def _recover(
-        self, world: World, place: int, meant: bool = True, moves: bool = False, mishap: str = ""
+        self,
+        world: World,
+        place: int,
+        meant: bool = True,
+        moves: bool = False,
+        mishap: str = "",
+        force: bool = True,
     ) -> World | None:
-        """Run `oarlock member recover --force`: see `force_new_cluster.begin_new_cluster`."""
+        """Run `oarlock member recover`: see `force_new_cluster.begin_new_cluster`."""
         disk = world.members[place].disk
         if disk is None or not disk.log or not (_others(disk) or self._members.recovers_sole_member):
             return None
+        running = frozenset(each for each in _others(disk) if world.members[each].listens)
+        if not self._members.begins_recovery(disk.member, disk.config, force, running):
+            return None
+        if running and not force:
+            world = self._violate(world, properties.FORCED)
         world = world.but(drawn=world.drawn + 1, ended=world.ended | ({disk.lineage} if meant else set()))
         new, member, urls = world.drawn, disk.member, urls_at(place) if moves else ()
         old = self._members.history(disk.history, disk.applied)
@@ -990,6 +1079,19 @@ def _rewrite_lost(world: World, place: int, content: bytes) -> World | None:
     return lost and world.put(Member(place, disk.but(lost=lost)))
 
 
+def _leave_file_in_wal(world: World, place: int) -> World | None:
+    member = world.members[place]
+    return member.disk and world.put(member.but(disk=member.disk.but(foreign="wal/backup.db")))
+
+
+def _leave_file_in_quarantine(world: World, place: int) -> World | None:
+    member = world.members[place]
+    if not (member.disk and member.disk.quarantines):
+        return None
+    quarantines = tuple((cause, old.but(foreign="backup.db")) for cause, old in member.disk.quarantines)
+    return world.put(member.but(disk=member.disk.but(quarantines=quarantines)))
+
+
 def _forget_settings(world: World, place: int) -> World:
     """Make a directory one of release 0.2, which did not store its settings."""
     return world.put(Member(place, world.members[place].disk.but(settled=None)))
@@ -1070,6 +1172,8 @@ def _news(before: World, after: World) -> str:
             news += f"; {NAMES[new.place]} waits to be added"
         elif new.state is not old.state and (new.state is not State.SERVING or old.listens):
             news += f"; {NAMES[new.place]} is {new.state}" + (f" ({new.cause})" if new.cause else "")
+        elif new.state is State.STARTING and new.cause and not old.cause:
+            news += f"; {NAMES[new.place]} exits ({new.cause})"
         elif new.paused and not old.paused:
             news += f"; {NAMES[new.place]} pauses"
         elif new.forked and not old.forked:

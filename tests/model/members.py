@@ -40,6 +40,7 @@ from tests.model import directory
 from tests.model.handshake import (
     Context,
     Process,
+    accepts,
     answer_join,
     choose_history_id,
     configuration_of,
@@ -58,6 +59,7 @@ from tests.model.world import (
     Lost,
     Member,
     Wal,
+    config_index,
 )
 
 Settled = tuple[str, ...]
@@ -67,6 +69,7 @@ _ON_FILES = (
     *("identify", "initial_configuration", "set_aside", "order"),
     *("addresses_to_ask", "store_peers", "stops_for_mount"),
     *("restore", "remember_flag", "obeys_force_flag", "recover"),
+    *("wait", "find_others", "restore_into", "begins_recovery", "deletes"),
 )
 """The functions of `directory` that `Members` offers as they are."""
 
@@ -140,9 +143,8 @@ def _have_rival_leaders(one: Log, other: Log) -> bool:
 def _status(disk: Disk) -> Status:
     voters = tuple(f"{each:x}" for each in disk.config.voters)
     members = tuple(MemberStatus(id=f"{each.id:x}") for each in configuration_of(disk.config).members)
-    index = next(each.index for each in disk.log if each.config == disk.config)
     configuration = ConfigurationStatus(
-        index=index, committed=True, joint=False, voters=voters, members=members
+        index=config_index(disk.log), committed=True, joint=False, voters=voters, members=members
     )
     status = status_without_core(disk.member, disk.history.cluster_id, "", 1.0)
     return replace(status, state=State.SERVING.value, configuration=configuration)
@@ -179,6 +181,7 @@ class Members:
         self.compacts = compacts
         self._replicas = replicas
         self.answer_join = cache(answer_join)
+        self.accepts = cache(accepts)
         self.choose_history_id = cache(choose_history_id)
         for name in (
             "routes",
@@ -224,7 +227,7 @@ class Members:
             return self.suspect(Member(place, disk), cause)
         entry = len(disk.applied) if buggy else 0
         for attempt in range(_REOPENINGS_MAX):
-            if disk.damage in (Damage.NONE, Damage.HIDDEN) and not entry:
+            if disk.damage in (Damage.NONE, Damage.HIDDEN, Damage.WRONG) and not entry:
                 return Member(place, disk, State.BOOTSTRAPPING if disk.unconfirmed else State.SERVING)
             remedy = self.remedy(attempt > 0, disk.damage is not Damage.NONE, entry)
             if remedy is RecoveryAction.HALT:
@@ -496,7 +499,7 @@ class Members:
             return disk.quarantines
         wal = disk.wal and Wal(log=disk.log, history=disk.wal.history)
         kept = Disk(disk.member, disk.history, wal, disk.applied, damage=disk.damage, given_up=disk.given_up)
-        return (*disk.quarantines, (member.cause, kept))
+        return (*disk.quarantines, (member.cause, kept.but(foreign=disk.foreign)))
 
     def _record(self, disk: Disk) -> QuarantineRecord | None:
         # The file LANDMARKS is only written for the first entry of a term, and for a configuration.
@@ -506,7 +509,8 @@ class Members:
         last = CompactedPrefix(disk.log[-1].index, disk.log[-1].term) if disk.log else None
         if disk.wal and not disk.log:
             last = CompactedPrefix(0, 0)
-        return self.set_aside(history, (disk.wal and disk.wal.history) or history.id, last, len(disk.applied))
+        log_id = (disk.wal and disk.wal.history) or history.id
+        return self.set_aside(history, log_id, last, len(disk.applied), disk.foreign)
 
     def emptied(self, member: Member) -> Disk:
         """Return a directory whose data is in quarantine, and that has no new ID yet."""
@@ -519,4 +523,5 @@ class Members:
         self, cause: LossCause, old: Disk, history: History, applied: Log, leader: int, backlog: int
     ) -> bool:
         extent = self._record(old).extent
-        return directory.sweeps(cause, extent, self.history(history, applied), leader, backlog)
+        tries = directory.sweeps(cause, extent, self.history(history, applied), leader, backlog)
+        return tries and self.deletes(old.foreign)

@@ -7,6 +7,7 @@ from functools import cache
 from itertools import combinations, permutations
 
 from oarlock.node.rules import LossCause, State
+from oarlock.raft import Role
 from oarlock.wire.handshake import Origin
 from tests.model.members import has_data, is_alone, is_readable
 from tests.model.world import Config, Damage, Disk, Entry, Flag, Log, Member, World, member_at
@@ -20,9 +21,13 @@ STAYS_OUT = "(1) a directory whose ID or accidental cluster was replaced never p
 KEPT = "(2) no automatic step removes the last copy of a committed entry"
 KEPT_IF_KNOWN = "(2) no automatic step removes the last copy of an entry that its holder has applied"
 STATE_KEPT = "(2) no automatic step deletes a state that may differ from the majority's"
+FILES_KEPT = "(2) no automatic step deletes an operator's file, and no restore changes a member's data"
 SERVES = "(3) a cluster serves again once a majority's data is intact and reachable"
 STAYS = "(3) a member with data leaves its history only for an operator, or if it was always alone in it"
 UNDISTURBED = "(3) an intact member that follows a leader with a quorum stays in service"
+SEATS = "(3) no replacement reduces the number of voters"
+DOUBTED = "a process never serves a state again that it has found wrong"
+EXITS = "a waiting member exits if, and only if, it knows no peer, or is new and no cluster expects it"
 TRUSTED = "intact data is never found stale or damaged"
 NOT_LOST = "before the first commit, a machine's first directory is never taken for a lost one"
 HEALS = "a cluster that serves gets each member back, unless that has data of another history or a fork"
@@ -36,12 +41,14 @@ KEEPS_SERVING = (
 CONNECTED = "(4) no stranger cuts the connection of a member"
 KEEPS_ID = "(4) no stranger makes a new member give up its ID"
 CONFINED = "(4) a clone dials only the addresses that it was given"
+FORCED = "(4) only `--force` recovers a member beside a peer that runs"
 PASSES = "(5) a majority serves without a hand once all strangers are gone"
 YIELDS = "(6) a member that bootstrapped alone stops once an older, working cluster claims its address"
 EVENTUAL = (KEEPS_SERVING, PASSES, YIELDS, ONE_CLUSTER, SERVES, HEALS, SETTLES)
 ALL = (
     *(SEPARATE, ONE_LOG, ONE_DIRECTORY, NO_SPLICE, STAYS_OUT, KEPT, KEPT_IF_KNOWN, STATE_KEPT),
     *(CONFINED, CONNECTED, KEEPS_ID, STAYS, UNDISTURBED, TRUSTED, NOT_LOST, ADDRESSED, WAITS, CAUGHT_UP),
+    *(FILES_KEPT, SEATS, DOUBTED, EXITS, FORCED),
     *EVENTUAL,
 )
 
@@ -65,6 +72,12 @@ def of_step(before: World, after: World) -> Iterator[str]:
             continue
         if len(_doubtful(new.disk)) < len(_doubtful(old.disk)):
             yield STATE_KEPT
+        if _foreign_files(new.disk) < _foreign_files(old.disk):
+            yield FILES_KEPT
+        if old.state is State.SUSPECT and new.listens and new.disk.damage is Damage.WRONG:
+            yield DOUBTED
+        if new.role is Role.LEADER and len(new.disk.config.voters) < len(old.disk.config.voters):
+            yield SEATS
         if (
             old.cause in (LossCause.REPLACED, LossCause.SPLIT)
             and new.listens
@@ -95,7 +108,12 @@ def of_step(before: World, after: World) -> Iterator[str]:
 def _doubtful(disk: Disk) -> list[Disk]:
     """Return the directory and those of its quarantines whose state is damaged or distrusted."""
     disks = (disk, *(old for _, old in disk.quarantines))
-    return [each for each in disks if each.applied and (each.given_up or each.damage is Damage.SNAPSHOT)]
+    wrong = Damage.SNAPSHOT, Damage.WRONG
+    return [each for each in disks if each.applied and (each.given_up or each.damage in wrong)]
+
+
+def _foreign_files(disk: Disk) -> int:
+    return bool(disk.foreign) + sum(bool(old.foreign) for _, old in disk.quarantines)
 
 
 def _removals(before: World, after: World) -> Iterator[str]:
@@ -317,7 +335,7 @@ def _needs_operator(world: World, member: Member, leader: Disk) -> bool:
     if member.state is State.BOOTSTRAPPING and _knows_nobody(world, member):
         return True  # it cannot tell its cluster from a clone that lists its address
     if member.listens and not disk.log:
-        return disk.member in leader.config.removed  # it knows no peer that could tell it so
+        return disk.member in leader.config.removed and not member.invited.voters  # no peer can tell it so
     if member.cause is LossCause.UNREADABLE and not disk.lineage:
         return True  # it cannot tell that its directory is empty
     if disk is None or not has_data(disk) or disk.given_up or member.cause is LossCause.SUPERSEDED:

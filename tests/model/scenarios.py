@@ -235,6 +235,38 @@ SCENARIOS = {
         lagging=True,
         reaches=("a replaces c", "gives c its seat"),
     ),
+    "damaged after its promotion": Scenario(
+        {},
+        prelude=(*_C_JOINS, "a gives c its seat, with b", "damage file: c"),
+        founders="a",
+        keeps_ids=True,
+        lagging=True,
+        reaches=("a replaces c", "gives c its seat"),
+    ),
+    "sole member, and nobody to ask": Scenario(
+        {"election": 1, "damage file": 1, "order replacement": 1, "cancel replacement": 1},
+        {"damage file": "a", "order replacement": "a", "cancel replacement": "a"},
+        prelude=("destroy: bc", SETTLE),
+        founders="a",
+        needs_addresses=True,
+        reaches=("a exits (unreadable)", "a exits (ordered)", "cancel replacement: a"),
+    ),
+    "new member, added late": Scenario(
+        {"election": 1, "add": 1},
+        {"add": "b"},
+        prelude=("destroy: c",),
+        founders="a",
+        needs_addresses=True,
+        reaches=("b exits (empty)", "gives b its seat"),
+    ),
+    "peers that are down": Scenario(
+        {"election": 1},
+        {"election": "a"},
+        prelude=(SETTLE, "add: b", SETTLE, "damage file: b", "crash: a"),
+        founders="a",
+        needs_addresses=True,
+        reaches=("b is suspect (unreadable)",),
+    ),
     # ── stale copies that a peer notices ───────────────────────────────────────────────────────────
     "restarts": Scenario(
         {"election": 1, "crash": 1},
@@ -590,6 +622,12 @@ SCENARIOS = {
         prelude=(*_UPGRADED, "restore: bc", SETTLE),
         reaches=("a elects itself",),
     ),
+    "recover without force": Scenario(
+        {"election": 1, "recover without force": 1, "crash": 1},
+        {"recover without force": "a", "crash": "b bc", "election": "a"},
+        reaches=("recover without force: a", "a elects itself"),
+    ),
+    "recover with force": Scenario({"recover": 1}, {"recover": "a"}, reaches=("recover: a",)),
     "force flag": Scenario(
         {"election": 1, "give force flag": 1, "add": 1, "crash": 1},
         {"give force flag": "a abc", "crash": "abc", "add": "b"},
@@ -812,6 +850,36 @@ SCENARIOS = {
         partitions=True,
         reaches=("a starts", "gives a its seat"),
     ),
+    "interrupted restore": Scenario(
+        {"election": 2, "restore in place": 1, "wipe log": 1},
+        {"restore in place": "a", "wipe log": "a"},
+        prelude=("destroy: bc", "interrupt restore: a"),
+        founders="a",
+        reaches=("restore in place: a",),
+    ),
+    "repeated restore": Scenario(
+        {"election": 1},
+        prelude=("destroy: bc", "interrupt restore: a", "restore in place: a"),
+        founders="b",
+        reaches=("a elects itself",),
+    ),
+    "replacement without a log": Scenario(
+        {"election": 1},
+        {"election": "b"},
+        prelude=(SETTLE, "wipe: c", "c starts", "a replaces c, with b", "unmount: c", SETTLE, "mount: c"),
+        lagging=True,
+        joiners_dial=True,
+        reaches=("c is suspect (replaced)", "gives c its seat"),
+    ),
+    "new member without a log": Scenario(
+        {},
+        prelude=(SETTLE, "add: a", "a starts", "b replaces a", "crash: a"),
+        founders="b",
+        lagging=True,
+        partitions=True,
+        joiners_dial=True,
+        reaches=("a dials b", "gives a its seat"),
+    ),
     "interrupted move": Scenario(
         {},
         prelude=(SETTLE, "damage file: b", "b starts", "a replaces b, with c, killed during its move"),
@@ -894,6 +962,12 @@ SCENARIOS = {
         prelude=(SETTLE, "fill disk: b"),
         reaches=("enlarge disk: b", "gives b its seat"),
     ),
+    "operator's files": Scenario(
+        {"leave file in wal": 1, "leave file in quarantine": 1},
+        {"leave file in wal": "b", "leave file in quarantine": "b"},
+        prelude=(SETTLE, "damage file: b"),
+        reaches=("leave file in quarantine", "deletes a quarantine"),
+    ),
     # ── callers of earlier releases ────────────────────────────────────────────────────────────────
     "rehearsal with release 0.2": Scenario(
         {"election": 1, "add to copy": 1},
@@ -921,5 +995,11 @@ SCENARIOS = {
         {"election": 1, "damage store": 1, "damage snapshot": 1, "install bug": 1},
         {"damage store": "abc", "install bug": "abc", "damage snapshot": "b", "election": "a"},
         reaches=("a is halted", "replaces b"),
+    ),
+    "wrong state": Scenario(
+        {"election": 1, "crash": 1},
+        {"election": "a", "crash": "a b"},
+        prelude=(SETTLE, "falsify store: b"),
+        reaches=("b fails a check", "gives b its seat"),
     ),
 }

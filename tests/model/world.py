@@ -59,6 +59,11 @@ class Config(Value):
         return 2 * len(self.voters & members) > len(self.voters)
 
 
+def config_index(log: Log) -> int:
+    """Return the index of the last configuration in a log."""
+    return next(each.index for each in log if each.config == log[-1].config)
+
+
 @cache
 def member_at(config: Config, place: int) -> int:
     """Return the member that has this address; 0 if none has."""
@@ -114,6 +119,8 @@ class Damage(enum.StrEnum):
     """The directory cannot be opened, although its log can be read."""
     HIDDEN = "hidden"
     """The directory can be opened. Its member finds the damage while it runs."""
+    WRONG = "wrong"
+    """The state differs from the majority's, even after a rebuild. Only a check with a leader shows that."""
 
 
 class Disk(Value):
@@ -140,6 +147,8 @@ class Disk(Value):
     forced: bool = False
     damage: Damage = Damage.NONE
     quarantines: tuple[tuple[LossCause, Disk], ...] = ()
+    foreign: str = ""
+    """The name of a file that an operator has put into it."""
     lineage: int = 0
     """Ghost: the true history. It begins with a forced recovery, or with an election among members that have
     none, and passes to a member that has none with the first vote or entry."""
@@ -190,7 +199,7 @@ class Member(Value):
     paused: bool = False
     """Whether it refuses requests. That ends unless a handshake renews it."""
     invited: Config = _NO_CONFIG
-    """The members in its join response, which it dials until it has a log."""
+    """The members in its join response or its flags, which it dials until it has a log."""
 
     @property
     def listens(self) -> bool:
@@ -216,6 +225,8 @@ class Machine(Value):
     off: bool = False
     full: bool = False
     """Whether its disk lacks the space for a quarantine."""
+    staged: bool = False
+    """Whether a restore was killed, and has left its staging directory."""
     skips_check: bool = False
     """Whether its flags have `--unsafe-skip-bootstrap-check`."""
     release: str = ""
