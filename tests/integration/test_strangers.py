@@ -16,6 +16,7 @@ from oarlock.client import Client
 from oarlock.errors import OarlockError
 from oarlock.raft.membership import REMOVED_MAX
 from oarlock.server.processes import OARLOCK, MemberProcess, http_get
+from oarlock.transport.outbound import BACKOFF_SECONDS_MAX
 from tests.integration import poisoned_member
 from tests.integration.accidents import (
     Cluster,
@@ -159,6 +160,16 @@ async def test_a_wiped_member_returns_if_its_flags_list_the_grown_cluster(make: 
     wipe(last)
     set_flags(last, join=None, initial_cluster=listing(*cluster.members))
     last.start()
+    await cluster.serves(keys)
+
+    wipe(last)
+    set_flags(last, initial_cluster=f"{listing(last)},gone={unused_url()}")  # these flags match nothing
+    last.start()
+    await shows(
+        last, lambda status: "`oarlock member replace`, and start it with `--join" in status["waiting"]
+    )
+    set_flags(last, initial_cluster=None, join=cluster.members[0].peer_url)
+    await replace(last)
     await cluster.serves(keys)
 
 
@@ -364,13 +375,21 @@ async def test_a_clone_that_lists_a_wiped_member_of_production_does_not_get_it(m
     take_data(wiped, "lost")
     staging.start()
     await staging.write(staging.members[0], "staging")
-    known = wiped.log_file.stat().st_size
     wiped.start()
+    await shows(wiped, lambda status: status["state"] != "starting")
 
-    async def is_dialed() -> None:
-        assert b"rejected" in wiped.log_file.read_bytes()[known:], wiped.log_tail()
+    async def silence() -> float:
+        peers = [peer for each in staging.members for peer in (await status_of(each))["peers"]]
+        return max((peer["progress"]["heard_age"] for peer in peers if peer["progress"]), default=0)
 
-    await comes_true(is_dialed)
+    redialed = await silence() + 1.5 * BACKOFF_SECONDS_MAX  # only the first rejection is logged
+
+    async def is_redialed() -> None:
+        assert "needs a new ID from its cluster" in wiped.log_file.read_text() or await silence() > redialed
+
+    await comes_true(is_redialed)
+    await logs(staging.members[0], f"{wiped.peer_url} rejected the connection")
+    assert "needs a new ID from its cluster" not in wiped.log_file.read_text()
     for member in cluster.members[:2]:
         member.start()
     await cluster.serves(keys)

@@ -497,9 +497,10 @@ class Admission(HandshakePolicy):
             return ""
         return (
             "this member has no data yet, and participates once the other initial members confirm that it "
-            f"never had any. It waits for {', '.join(missing)}. If they cannot be started, start it with "
-            "`--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` (a Replica): if "
-            "it ever had data, that can lose acknowledged writes"
+            f"never had any. It waits for {', '.join(missing)}. If its cluster runs elsewhere, stop it, run "
+            "`oarlock member replace`, and start it with `--join URL` or `join=`. If those members cannot be "
+            "started, use `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` (a "
+            "Replica): if it ever had data, that can lose acknowledged writes"
         )
 
     def _bind(self, hello: Hello, accepted: HelloAccepted) -> HelloAccepted | HelloRejected:

@@ -452,8 +452,7 @@ class Node:
         if runtime.failed.done():
             raise runtime.failed.result()
         (configured if configured in done else asking).result()
-        if self.state is State.JOINING:
-            self._enter(State.STARTING)
+        self._enter(State.STARTING)  # a join request may have been cancelled
 
     async def _join(self, own: NodeId = 0) -> JoinResponse:
         self._enter(State.JOINING, f"this member asks {', '.join(self._settings.join)} to join their cluster")
