@@ -168,6 +168,27 @@ def restore(names: str, options: str = "") -> None:
     wait_for_voters(names)
 
 
+def recover_without_a_backup() -> None:
+    """Lose b and d for good, continue with a, and add b again."""
+    wipe("d")  # so that a has each acknowledged item
+    assert produce("recovered").wait(PATIENCE) == 0
+    wipe("b")
+    assert stop([members["a"]]) == [0]
+    (identity,) = Path("a").glob("*/IDENTITY")
+    run(f"oarlock member recover --data-dir {identity.parent.name}", "a")
+    start("a")
+    add = step("oarlock replica add").replace(f"d={HOSTS['d']}", f"b={HOSTS['b']}")
+    assert "b.toml is the file of an earlier member: delete it" in run(add, ok=False)
+    for name in "bcd":
+        Path(f"cluster/{name}.toml").unlink()
+    run(add)
+    start("b")
+    wait_for_voters("ab")
+    workers = start_workers()
+    wait_until(lambda: set(logged("queued")) <= set(logged("sent")))
+    stop(workers)
+
+
 def main() -> None:
     os.environ["PYTHONUNBUFFERED"] = "1"
     for kind, code in BLOCKS:
@@ -239,7 +260,9 @@ def main() -> None:
     start("a")
     wait_for_voters("abd")
     stop(workers)
-    assert stop([members[name] for name in "abd"]) == [0, 0, 0]
+    recover_without_a_backup()
+    assert len(logged("queued")) == 620
+    assert stop([members[name] for name in "ab"]) == [0, 0]
     assert not unused, unused
 
 
