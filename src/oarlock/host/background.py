@@ -40,8 +40,7 @@ class _Loop(asyncio.SelectorEventLoop):
     threads may still have to connect.
     """
 
-    def time(self) -> float:
-        return monotonic()
+    time = staticmethod(monotonic)
 
     def run_in_executor(
         self, executor: Executor | None, func: Callable[[*Ts], R], *args: *Ts

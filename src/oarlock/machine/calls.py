@@ -41,7 +41,7 @@ _decode_detailed = msgpack_decoder(tuple[msgspec.Raw, Details]).decode
 _SPECS = "__oarlock_specs__"
 _ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
-_EXACT = frozenset({type(None), bool, int, str, bytes})
+_EXACT = frozenset({type(None), bool, int, float, str, bytes})
 """Types that need no round-trip check: MessagePack either rejects a value or preserves it exactly."""
 
 

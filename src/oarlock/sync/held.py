@@ -15,7 +15,7 @@ import threading
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from types import MethodType
 from typing import TYPE_CHECKING, Any, ClassVar, Self
@@ -70,7 +70,10 @@ class Held(ABC):
         self._timeout = timeout
         self._on_lost = on_lost
         self._process = 0
+        self._failure: Exception | None = None
+        """Why the resource could not be acquired."""
         self._lost: Exception | None = None
+        self._poll: asyncio.TimerHandle | None = None
         self._raised: BaseException | None = BaseException()
         """The exception that ended the block; a plain `BaseException` if `__exit__` never runs."""
         self._exits: dict[int, weakref.ref[MethodType]] = {}
@@ -133,48 +136,55 @@ class Held(ABC):
             )
         self._process, self._notify = os.getpid(), notify
         self._left = left
-        if method is not None:
-            _poll_exit(method, left)
-        entered = asyncio.get_running_loop().create_future()
-        self._task = hold(self._hold(entered))
+        self._entered, self._released = asyncio.Event(), asyncio.Event()
+        self._task = hold(self._hold(method))
         try:
-            await asyncio.wait([entered], timeout=self._timeout)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._timeout):
+                    await self._entered.wait()
         finally:
-            if not entered.done():
+            if not self._entered.is_set():
                 self._task.cancel()
                 await asyncio.wait([self._task], timeout=GRACE_SECONDS)  # the server may not respond
-        if not entered.done():
+        if not self._entered.is_set():
             raise RequestTimeout(self._timeout or 0, outcome_unknown=False)
-        entered.result()
+        if self._failure is not None:
+            raise self._failure
 
     async def _end(self) -> None:
         self._left.set()
-        await asyncio.wait([self._task])
+        await self._released.wait()  # waiting for the task would take another iteration of the loop
 
-    async def _hold(self, entered: asyncio.Future[None]) -> None:
+    async def _hold(self, method: weakref.ref[MethodType] | None) -> None:
         """Hold the resource in a separate task, which is cancelled when the resource is lost."""
         try:
+            if method is not None:
+                self._poll_exit(method)
             async with self._holding():
-                entered.set_result(None)
+                self._entered.set()
                 await self._left.wait()
         except Exception as error:
-            if not entered.done():
-                entered.set_exception(error)
-                return
-            self._lose(error)
+            if self._entered.is_set():
+                self._lose(error)
+            else:
+                self._failure = error
+                self._entered.set()
+        finally:
+            if self._poll is not None:
+                self._poll.cancel()  # it would wake the thread
+            self._released.set()
+
+    def _poll_exit(self, method: weakref.ref[MethodType]) -> None:
+        if method() is None:
+            self._left.set()
+        else:
+            self._poll = asyncio.get_running_loop().call_later(_POLL_SECONDS, self._poll_exit, method)
 
     def _lose(self, error: Exception) -> None:
         """Record the loss of the resource, and call `on_lost` the first time."""
         first, self._lost = self._lost is None, error
         if first and self._on_lost is not None:
             self._notify(partial(_report, self._on_lost))
-
-
-def _poll_exit(method: weakref.ref[MethodType], left: asyncio.Event) -> None:
-    if method() is None:
-        left.set()
-    elif not left.is_set():
-        asyncio.get_running_loop().call_later(_POLL_SECONDS, _poll_exit, method, left)
 
 
 def _report(on_lost: OnLost) -> None:
