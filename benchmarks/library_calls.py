@@ -14,7 +14,6 @@ import argparse
 import asyncio
 import importlib.util
 import math
-import statistics
 import sys
 import tempfile
 from asyncio.subprocess import PIPE, Process
@@ -22,11 +21,12 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
+from statistics import median
 from typing import NamedTuple
 
 from harness import peers
 from harness.meters import cpu_seconds
-from harness.report import machine, print_table, ratio, rounded, warn_if_unoptimized
+from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
 from harness.systems import checkout, executable, in_checkout, in_turn
 
 from oarlock.errors import OarlockError
@@ -41,6 +41,10 @@ class Result(NamedTuple):
     rate: float
     cpu: float
     """CPU time of all three processes per call, in microseconds."""
+
+
+Rounds = dict[tuple[str, int], list[Result]]
+"""The result of each round, by program and number of callers."""
 
 
 async def measure(program: Sequence[str], loads: Sequence[int], seconds: float) -> dict[int, Result]:
@@ -99,8 +103,8 @@ async def _kill(members: Sequence[Process]) -> None:
 
 async def compare(
     programs: dict[str, tuple[str, ...]], loads: Sequence[int], seconds: float, rounds: int
-) -> dict[tuple[str, int], Result]:
-    """Measure the programs in turn, and return the medians by program and number of callers."""
+) -> Rounds:
+    """Measure the programs in turn."""
     results = defaultdict(list)
     for number in range(rounds):
         print(f"round {number + 1} of {rounds}", file=sys.stderr)
@@ -108,10 +112,10 @@ async def compare(
             for callers, result in (await measure(programs[name], loads, seconds)).items():
                 print(f"  {name}, {callers:,}: {result.rate:,.0f} /s, {result.cpu:,.1f} µs", file=sys.stderr)
                 results[name, callers].append(result)
-    return {key: Result(*map(statistics.median, zip(*each, strict=True))) for key, each in results.items()}
+    return results
 
 
-def show(medians: dict[tuple[str, int], Result], names: list[str], ours: list[str], loads: list[int]) -> None:
+def show(results: Rounds, names: list[str], ours: list[str], loads: list[int]) -> None:
     """Print the tables, with the ratios of `ours` to the faster configuration of hashicorp/raft."""
     compared = ours if HASHICORP in names else []
     for heading, field, unit in (
@@ -120,11 +124,14 @@ def show(medians: dict[tuple[str, int], Result], names: list[str], ours: list[st
     ):
         rows = []
         for callers in loads:
-            values = {name: getattr(medians[name, callers], field) for name in names}
-            row = [f"{callers:,}", *(rounded(value, unit) for value in values.values())]
+            values = {name: [getattr(each, field) for each in results[name, callers]] for name in names}
+            row = [f"{callers:,}", *(rounded(median(value), unit) for value in values.values())]
             if compared:
-                _, faster = max((medians[name, callers].rate, name) for name in (HASHICORP, BATCHING))
-                row += [ratio(values[name], values[faster]) for name in compared]
+                _, faster = max(
+                    (median(each.rate for each in results[name, callers]), name)
+                    for name in (HASHICORP, BATCHING)
+                )
+                row += [ratio_of_rounds(values[name], values[faster]) for name in compared]
             rows.append(row)
         print_table([heading, *names, *(f"{name} / faster hashicorp/raft" for name in compared)], rows)
 
@@ -161,9 +168,9 @@ def main() -> None:
         programs |= {HASHICORP: (member, "default"), BATCHING: (member, "batching")}
     if options.pysyncobj:
         programs["PySyncObj"] = (*MEMBER, "pysyncobj")
-    medians = asyncio.run(compare(programs, options.callers, options.seconds, options.rounds))
+    results = asyncio.run(compare(programs, options.callers, options.seconds, options.rounds))
     print(f"\n{machine()}; rounds: {options.rounds}")
-    show(medians, list(programs), ours, options.callers)
+    show(results, list(programs), ours, options.callers)
 
 
 if __name__ == "__main__":
