@@ -145,6 +145,26 @@ async def test_a_client_follows_a_forced_recovery_of_a_member_that_was_behind(me
     assert min(await tokens(client, await members.start())) > old.token
 
 
+async def test_a_client_follows_a_recovered_member_only_once_its_own_cluster_is_gone(members):
+    await start(members, "abc")
+    client = members.connect("abc")
+    await client.wait_for_leader()
+    await members.stop("c")
+    await asyncio.to_thread(oarlock.recover, members.directory / "c", force=True)
+    await members.start("c")
+    await members.stop("a")
+
+    async def has_decided():
+        return client.epoch or "former cluster" in client._access.link.obstacle()
+
+    await eventually(has_decided)
+    with pytest.raises(oarlock.RequestTimeout, match=f"still responds at {members.urls['b']}"):
+        await client.within(0.1).query(Office.total)
+    await members.stop("b")
+    await client.wait_for_leader()
+    assert client.epoch
+
+
 async def test_waiters_report_the_restore_of_an_unrelated_backup_although_one_url_is_dead(members):
     await (await start(members)).backup(members.directory / "backup")
     await members.stop("a")

@@ -56,6 +56,10 @@ class _Unavailable(ConnectionError):
     """A member responds, but cannot serve this client yet."""
 
 
+class _OwnClusterUnavailable(_Unavailable):
+    """Such a member belongs to the cluster that this client has used."""
+
+
 class Endpoints:
     """A client's endpoints and credentials. Unlike a connection, a forked child inherits them.
 
@@ -137,6 +141,8 @@ class FailoverLink(Link):
         self._urls: tuple[str, ...] | None = None
         self._problems: dict[Address, str] = {}
         self._rejections: set[Address] = set()
+        self._remaining: set[Address] = set()
+        """Where this client's cluster has responded since the last connection, without serving."""
         self._unreachable: set[Address] = set()
         self._unreachable_since = self._lost_at = self.loop.time()
         self._leader: Address | None = None
@@ -240,6 +246,7 @@ class FailoverLink(Link):
             self._rejections.discard(address)
         responds = isinstance(error, _Unavailable | RequestError)
         (self._unreachable.discard if responds else self._unreachable.add)(address)
+        (self._remaining.add if type(error) is _OwnClusterUnavailable else self._remaining.discard)(address)
         if in_use:
             _log.info("failing over from the member at %s: %s", address, self._problems[address])
 
@@ -273,17 +280,24 @@ class FailoverLink(Link):
                     self._standby[1].abort(_Unavailable("another member responded first"))
                 self.address, self.in_outage, self._standby = address, False, None
                 self._problems.pop(address, None)
+                self._remaining.clear()
                 self._accept(channel)
 
     def _objection(self, channel: Channel, heartbeat: Heartbeat) -> Exception | None:
         """Return why this client must not use the member that has sent a heartbeat, or None."""
         known, epoch = self._endpoints, self.seen.epoch
         if heartbeat.problem:  # until a member has caught up, its IDs and its epoch may be outdated
-            return _Unavailable(heartbeat.problem)
+            is_own = (heartbeat.cluster_id, heartbeat.history_id) == (known.cluster_id, known.history_id)
+            return (_OwnClusterUnavailable if is_own else _Unavailable)(heartbeat.problem)
         if epoch is None:
             return None
         if heartbeat.epoch > epoch and heartbeat.origin == known.origin != 0:
-            # The member may have been recovered by mistake, beside a majority that still serves.
+            # The member may be a copy, or recovered by mistake, beside a majority that will serve again.
+            if former := [each for each in known.all if each in self._remaining]:
+                return _Unavailable(
+                    f"it was restored or recovered, but the former cluster still responds at {former[0]}: "
+                    "stop the side that is not to be used"
+                )
             return None if self.in_outage else _Unavailable("it was restored, so the others are tried first")
         if (heartbeat.cluster_id, heartbeat.epoch) == (known.cluster_id, epoch):
             if known.history_id in (0, heartbeat.history_id):
