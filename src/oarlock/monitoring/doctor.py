@@ -209,8 +209,10 @@ def _stopped(view: _ClusterView) -> Iterator[Finding]:
 
 
 _WAITING = {
-    "suspect": "if a volume is missing, mount it. A replacement needs a majority of the other members; "
-    "without one, see `oarlock member recover --help`, which loses the writes that only the others have",
+    "suspect": "if a volume is missing, mount it. A replacement needs a majority of the other members. "
+    "Without one, stop any member whose replacement was requested, and run `oarlock member replace "
+    "--cancel`, which loses nothing. Otherwise, see `oarlock member recover --help`, which loses the writes "
+    "that only the others have",
     "halted": "start the member with a release that can apply the entry: its data is intact",
     "serving": HISTORY_CONFLICT_ADVICE,
 }
@@ -259,6 +261,11 @@ def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
     if view.progressing() or view.strangers:  # with two histories, the advice is to choose one
         return
     working = {status.id for status in view.participating}
+    undo = ""
+    if any(status.state == "suspect" for status in view.by_id.values()):
+        undo = (
+            "stop members whose replacement was requested, and run `oarlock member replace --cancel`. Then "
+        )
     for half in view.halves:
         absent = [voter for voter in half if voter not in working and voter not in view.not_queried]
         here, needed = sum(voter in working for voter in half), len(half) // 2 + 1
@@ -267,9 +274,9 @@ def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
             yield critical(
                 f"quorum lost: {here} of {len(half)} voters{which} answer, and {needed} are needed; "
                 f"missing: {view.names(absent)}",
-                "start the missing members with their data directories. If these are lost for good, continue "
-                "with a member that is left: see `oarlock member recover --help`. That loses the writes that "
-                "only the missing members have",
+                f"{undo}start the missing members with their data directories. If these are lost for good, "
+                "continue with a member that is left: see `oarlock member recover --help`. That loses the "
+                "writes that only the missing members have",
             )
 
 
