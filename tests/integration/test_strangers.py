@@ -234,6 +234,29 @@ async def test_a_majority_serves_beside_a_mistaken_recovery_and_takes_its_member
     assert await ids_of(*majority) == ids
 
 
+async def test_an_idle_majority_keeps_a_member_that_restarts_while_its_leader_is_frozen(make: Make) -> None:
+    cluster, keys = await started(make())
+    leader, added, mistaken = cluster.members
+    await cluster.lead(leader)
+    await cluster.serves(keys)
+    ids = await ids_of(leader, added)
+    await recover(mistaken)
+    mistaken.start()
+    await persist(partial(cluster.add, mistaken, added))
+    await shows(leader, lambda status: status["conflicts"])
+    await cluster.serves(keys, [leader, added])
+    last = (await status_of(leader))["last_index"]
+    await shows(added, lambda status: status["commit_index"] >= last)
+    added.kill()
+    leader.freeze()
+    added.start()
+    await shows(added, lambda status: status["state"] == "serving")
+    assert await ids_of(added) == ids[1:]
+    leader.thaw()
+    mistaken.kill()
+    await cluster.serves(keys, [leader, added])
+
+
 async def test_a_returned_majority_is_given_up_only_by_an_order(make: Make) -> None:
     cluster, keys = await started(make())
     *returned, survivor = cluster.members
@@ -609,6 +632,25 @@ async def test_a_sole_member_that_is_to_be_replaced_starts_as_it_advises(make: M
         cluster.members[-1] = sole
         set_flags(sole, name=new.name, initial_cluster=None, join=cluster.members[0].peer_url)
     sole.start()
+    await cluster.serves(keys)
+
+
+async def test_a_majority_that_is_to_be_replaced_returns_as_doctor_advises(make: Make) -> None:
+    cluster, keys = await started(make())
+    *ordered, other = cluster.members
+    cluster.kill()
+    await asyncio.gather(*map(replace, ordered))
+    other.start()
+    await shows(other, lambda status: status["state"] == "serving")
+    await shows(ordered[0], lambda status: status["state"] == "suspect")
+    diagnosis = " ".join((await doctor(other, ordered[0])).split())
+    before_recoveries = diagnosis.split("member recover")[:-1]
+    assert before_recoveries
+    assert all("member replace --cancel" in advice for advice in before_recoveries), diagnosis
+    for member in ordered:
+        member.kill()
+        await oarlock("member", "replace", "--cancel", "--data-dir", data_of(member))
+        member.start()
     await cluster.serves(keys)
 
 

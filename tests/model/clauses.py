@@ -259,12 +259,16 @@ NEEDED = {
         HEALS,
     ),
     Clause("a superseded member waits to be added", _peer, " and added", ""): (
-        "recover beside a majority",
+        "recover beside an unaware majority",
         KEEPS_SERVING,
     ),
     Clause("a majority does not yield", _peer, " and isolated", ""): (
-        "recover beside a majority",
+        "recover beside an unaware majority",
         UNDISTURBED,
+    ),
+    Clause("a leader outgrows a recovered member", Admission.review, "self._raft.extend_log()", "pass"): (
+        "recover beside a majority",
+        KEEPS_SERVING,
     ),
     Clause("a member with more entries does not yield", _peer, " and loses_nothing", ""): (
         "recover beside a majority",
@@ -744,7 +748,7 @@ NEEDED = {
     Clause(
         "a member's data is no remains of a restore",
         restore._clear_unfinished,
-        "not DataDir.in_use_before(target)",
+        'target / "IDENTITY" not in target.iterdir()',
         "True",
     ): ("interrupted restore", FILES_KEPT),
     Clause("an operator's file keeps a quarantine", quarantine._has_foreign_files, "return True", "pass"): (
@@ -832,7 +836,7 @@ REACHING = {
     Clause(
         "a restore removes its remains",
         restore._clear_unfinished,
-        "not DataDir.in_use_before(target)",
+        'target / "IDENTITY" not in target.iterdir()',
         "False",
     ): ("repeated restore", "a elects itself"),
 }

@@ -259,6 +259,7 @@ class Process:
 
     def __init__(self, member: Member, history: History, log: RaftLog, context: Context) -> None:
         self._member = member
+        self.extends_log = False
         disk = member.disk
         own, configuration = disk.member, configuration_of(disk.config)
         committed = disk.committed_config
@@ -289,6 +290,7 @@ class Process:
             leader_id=own if member.role is raft.Role.LEADER else raft.NOBODY,
             configuration=configuration,
             defer_election=_ignore,
+            extend_log=lambda: setattr(self, "extends_log", True),
             committed_configuration=configuration_of(committed),
             removed=own in committed.removed,
             log=log,

@@ -575,12 +575,18 @@ class LifeCycle:
             calling = calling._replace(led=one in led, reached=None if starting else world.reached(one))
             listening = listening._replace(led=other in led, young=starting == (other, True))
         twin = any(each.disk.member == ours.member and each.place != one for each in world.peers(listener))
-        caller, listener, welcome = self._members.dial(
+        caller, listener, welcome, extends_log = self._members.dial(
             caller, listener, to, calling, listening._replace(twin=twin)
         )
         if twin and (welcome or self._members.rejection_cuts_member):
             world = self._violate(world, properties.CONNECTED)
-        return world.put(caller, listener), welcome
+        world = world.put(caller, listener)
+        if theirs.history.parent[0] == ours.history.cluster_id and caller in world.leaders():
+            told = () if self._scenario.lagging else (caller, *_followers(world, caller))
+            world = world.but(aware=world.aware | {(theirs.lineage, each.place) for each in told})
+        if extends_log and caller in world.leaders():
+            world = self._append(world, one)
+        return world, welcome
 
     def _exchange(self, world: World, one: Member, other: Member) -> World:
         """Return the world after a message between two members, which are given as they are after it."""

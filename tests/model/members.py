@@ -345,8 +345,9 @@ class Members:
 
     def dial(
         self, caller: Member, listener: Member, to: int, calling: Context, listening: Context
-    ) -> tuple[Member, Member, bool]:
-        """Return both members after one has dialled the other, and whether it was welcome.
+    ) -> tuple[Member, Member, bool, bool]:
+        """Return both members after one has dialled the other, whether it was welcome, and whether it
+        appends a no-op if it leads.
 
         Args:
             to: the ID that the caller expects at the listener's address.
@@ -357,7 +358,8 @@ class Members:
             dialer, dialed = self._process(caller, calling), self._process(listener, listening)
             answer = dialer.dial(dialed, to, urls)
         caller, listener = self._after(dialer, listener, to), self._after(dialed, caller, own)
-        return caller, listener, isinstance(answer, HelloAccepted) and caller.listens and listener.listens
+        welcome = isinstance(answer, HelloAccepted) and caller.listens and listener.listens
+        return caller, listener, welcome, dialer.extends_log
 
     def awaits_replies(self, skips_check: bool) -> bool:
         """Return whether a member with data waits for a peer that it can reach, before it participates."""

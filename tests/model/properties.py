@@ -214,7 +214,8 @@ def ignores_predecessor(world: World, place: int) -> bool:
 def is_given_up(world: World, places: tuple[int, ...]) -> bool:
     """Return whether an operator has taken a member of this majority for a recovered cluster.
 
-    That is the member to recover, or one that was added while the majority was apart, and loses no entry.
+    That is the member to recover, or one that was added while the majority was apart, loses no entry, and
+    has followed no leader that has met the recovered member.
     """
     if any(world.machines[place].flag is Flag.MEANT for place in places):
         return True
@@ -223,6 +224,7 @@ def is_given_up(world: World, places: tuple[int, ...]) -> bool:
         disk.history.parent[0] == old.disk.history.cluster_id
         and member_at(disk.config, old.place)
         and _includes(disk, old.disk)
+        and (disk.lineage, old.place) not in world.aware
         for disk in disks
         for old in (world.members[place] for place in places)
     )

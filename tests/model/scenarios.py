@@ -750,6 +750,13 @@ SCENARIOS = {
         prelude=(SETTLE, "recover: c", "c starts", "c elects itself"),
         reaches=("b elects a in term 3", "add: b"),
     ),
+    "recover beside an unaware majority": Scenario(
+        {"election": 1, "crash": 1, "add": 1},
+        {"crash": "ab", "add": "b", "election": "a"},
+        prelude=(SETTLE, "recover: c", "c starts without reaching a or b", "c elects itself"),
+        partitions=True,
+        reaches=("a dials c", "b is suspect (superseded)"),
+    ),
     "new member beside a recovery": Scenario(
         {"election": 1},
         {"election": "b"},

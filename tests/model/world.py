@@ -258,6 +258,8 @@ class World(Value):
     """Ghost: the lineages in which a stale copy has exchanged a vote or an entry."""
     ended: frozenset[int] = frozenset()
     """Ghost: the lineages that an operator has ended on purpose, by a forced recovery."""
+    aware: frozenset[tuple[int, int]] = frozenset()
+    """Ghost: each recovered lineage, with the places that were connected to a leader that has dialled it."""
     now: int = 0
     """The time, if the scenario has one. Each accident advances it."""
     violated: str = ""

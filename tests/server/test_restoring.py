@@ -110,6 +110,14 @@ def half_restored(path: Path) -> Path:
     return path / "data"
 
 
+def test_a_restore_keeps_data_whose_identity_cannot_be_read(tmp_path: Path) -> None:
+    file, target = saved(tmp_path, digest=True), half_restored(tmp_path)
+    (target / "IDENTITY").symlink_to("IDENTITY")  # unreadable even for root
+    with pytest.raises(UsageError, match="is not empty"):
+        restore(file, load_settings([f"--data-dir={target}"], {}))
+    assert (target / "wal" / "file").exists()
+
+
 @pytest.mark.parametrize("place", [empty, volume, link, half_restored])
 def test_a_snapshot_can_be_restored_into_any_empty_directory(
     tmp_path: Path, place: Callable[[Path], Path]

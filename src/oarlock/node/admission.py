@@ -44,7 +44,7 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History,
 _log = logging.getLogger("oarlock.node")
 
 WARN_SECONDS = 2.0
-"""Delay before the first warning about missing members. The delay doubles up to `WARN_SECONDS_MAX`."""
+"""Delay before logging what a member is waiting for. For confirmations, doubles up to `WARN_SECONDS_MAX`."""
 WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
 """How long an empty initial member waits for its confirmations once it has heard from a leader."""
@@ -325,8 +325,10 @@ class Admission(HandshakePolicy):
             self._early[peer] = max(self._early.get(peer, answer), answer, key=_evidence)
         elif rejection is None:
             self._on_reply(peer, answer, *self._position())
-        elif cause := rules.yields_to_peer(self._standing(), answer.history, added=rejection.replaced):
+        elif cause := rules.yields_to_peer(own := self._standing(), answer.history, added=rejection.replaced):
             self._suspect(cause)
+        elif self._raft and rules.yields_to_peer(own._replace(reached=0), answer.history, added=True):
+            self._raft.extend_log()  # with an entry that the peer lacks, no follower yields after a restart
         return rejection or answer
 
     def _review_again(self, replies: Iterable[tuple[NodeId, HelloAccepted | HelloRejected | None]]) -> None:

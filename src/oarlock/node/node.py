@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, UsageError, invariant
 from oarlock.node import force_new_cluster, quarantine, rules
-from oarlock.node.admission import TOO_OLD
+from oarlock.node.admission import TOO_OLD, WARN_SECONDS
 from oarlock.node.background_files import to_completion
 from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.force_new_cluster import locked
@@ -52,8 +52,6 @@ ROUND_SECONDS = 3.0
 """How long a member keeps requesting a new ID before it checks again whether its data is usable. Doubles with
 each round."""
 ROUND_SECONDS_MAX = 30.0
-WARN_SECONDS = 2.0
-"""Delay before logging what a member is waiting for."""
 _OBSTACLE_SECONDS = 1.0
 _LOGGED_MAX = 16
 _NO_PEERS = (

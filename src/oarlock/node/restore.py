@@ -85,7 +85,7 @@ def _clear_unfinished(target: Path) -> None:
     unfinished = target / UNFINISHED
     if not unfinished.exists():
         return
-    if not DataDir.in_use_before(target):
+    if target / "IDENTITY" not in target.iterdir():  # an unreadable one still marks a member's data
         for name in _PARTS:
             shutil.rmtree(target / name, ignore_errors=True)
             with suppress(FileNotFoundError, IsADirectoryError):

@@ -255,6 +255,11 @@ def append_noop(raft: Raft) -> None:
     update_commit(raft)
 
 
+def extend_log(raft: Raft) -> None:
+    """Append a no-op in the middle of a term."""
+    log_changes.append(raft, (Entry(raft.log.last_index + 1, raft.term, EntryKind.NOOP, b"", stamp(raft)),))
+
+
 def _tick_clock(raft: Raft) -> None:
     """Log the cluster time if there has been no entry for too long."""
     leading = leading_of(raft)

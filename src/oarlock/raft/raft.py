@@ -321,6 +321,11 @@ class Raft:
         """Before a shutdown, log the cluster time if this is an idle leader. Return whether it was logged."""
         return self.leads(now) and leader.log_time(self, self.config.election_timeout)
 
+    def extend_log(self) -> None:
+        """Append a no-op if this is a leader with a quorum. The entry goes out with the next Ready."""
+        if self.leads(self.now) and not self.durable.disk_full:
+            leader.extend_log(self)
+
     def gives_up(self, now: float) -> bool:
         """Whether `timeout` would now campaign, step down, or transfer leadership because of a stalled disk.
 
