@@ -269,8 +269,8 @@ def _restore(
         initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
         if not initial_cluster:
             raise UsageError(
-                f"{name} was not an initial member: restore those and run `oarlock replica add` again, or "
-                f"give every member the same --initial-cluster {name}={own.peer_url},…"
+                f"{name} was added later, or its cluster has grown from one host: give every member the same "
+                f"--initial-cluster {name}={own.peer_url},…"
             )
     if data_dir is None or name is None or initial_cluster is None:
         raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
