@@ -3,6 +3,9 @@
 Oarlock runs ready members, and redis-py waits for one replica's fsync with WAITAOF. The systems take turns.
 It needs `redis-server` 7.2 or later, which conda-forge has.
 
+A ready member runs on uvloop and tunes its process. To compare like with like, `--checkout` measures both
+versions with a class in an ordinary `oarlock.sync.Replica`, and without TLS.
+
     .venv/bin/python benchmarks/against_redis.py write-12 --rounds 1
     .venv/bin/python benchmarks/against_redis.py --checkout ../before     # another version of Oarlock, too
 """
@@ -30,6 +33,7 @@ from harness.systems import checkout, in_checkout, in_turn
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.tls.authority import Authority
 
+READY = "Oarlock"
 CLIENTS = (sys.executable, str(Path(__file__).parent / "harness/remote_loads.py"))
 LOADS = {
     "write-1": ("writes, one blocking client", "write", 1, 0),
@@ -62,19 +66,19 @@ class Servers:
         self.stack.callback(process.kill)
         self.pids.append(process.pid)
 
-    def oarlock(self, source: Path) -> Servers:
+    def oarlock(self, source: Path, ready: bool = True) -> Servers:
         scheme, token, pem = "https" if self.tls else "http", "t" * 32, {}
         urls = {name: f"{scheme}://{HOST}:{self.ports.take()}" for name in "abc"}
         cluster = ",".join(f"{name}={scheme}://{HOST}:{self.ports.take()}" for name in urls)
         self.clients, self.target = in_checkout(source, CLIENTS), ",".join(urls.values())
-        if is_ready(source):
+        if ready:
             files = (self.tls or Authority(self.directory / "unused").issue("server")).files
             texts = [Path(each).read_text() for each in files]
             pem = {"tls": "".join(texts), "client_tokens": [token], "admin_tokens": ["a" * 32]}
             self.target = self.toml("client", endpoints=list(urls.values()), token=token, tls=texts[-1])
         for name, url in urls.items():
             data = str(self.directory / name)
-            if is_ready(source):
+            if ready:
                 file = self.toml(name, name=name, data_dir=data, initial_cluster=cluster, serve=url, **pem)
                 self.spawn(
                     *in_checkout(source, (sys.executable, "-m", "oarlock")),
@@ -135,10 +139,6 @@ class Servers:
         )
 
 
-def is_ready(source: Path) -> bool:
-    return (source / "src/oarlock/library/named").is_dir()
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -156,19 +156,22 @@ def main() -> None:
     if not options.redis:
         print("warning: there is no redis-server, so only Oarlock is measured", file=sys.stderr)
     warn_if_unoptimized()
-    sources = {"Oarlock": Path(__file__).resolve().parents[1]} | {
-        each.name: each for each in options.checkout
-    }
+    sources = {READY: Path(__file__).resolve().parents[1]}
+    if options.checkout:
+        sources |= {"with a class": sources[READY]} | {each.name: each for each in options.checkout}
     names, loads = [*sources, *["Redis"] * bool(options.redis)], options.loads or list(LOADS)
     results: dict[tuple[str, str], list[list[float]]] = defaultdict(list)
     for number in range(options.rounds):
         for tls in sorted({each.endswith("tls") for each in loads}):
             for name in in_turn(names, number):
-                if tls and name in sources and not is_ready(sources[name]):
+                if tls and name in sources and name != READY:
                     continue
                 with ExitStack() as stack:
                     servers = Servers(stack, tls)
-                    servers.oarlock(sources[name]) if name in sources else servers.redis(options.redis)
+                    if name in sources:
+                        servers.oarlock(sources[name], ready=name == READY)
+                    else:
+                        servers.redis(options.redis)
                     for load in [each for each in loads if each.endswith("tls") == tls]:
                         results[load, name].append(figures := servers.measure(load, options.seconds))
                         print(f"  {load:12}{name:9}", *map(rounded, figures), file=sys.stderr)

@@ -1,6 +1,6 @@
 """The clients of `against_redis.py`, as a program that also runs with another checkout of Oarlock.
 
-A checkout without named structures gets members with a class, and the equivalent calls.
+A target that is not a client's file has members with a class, and gets the equivalent calls.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ import oarlock
 import oarlock.sync
 from oarlock.batteries import Counter, Dict, Parts, Queue
 
-NAMED = hasattr(oarlock, "Cluster")
 WARM_UP_SECONDS = 0.5
 
 
@@ -29,7 +28,7 @@ class Plain(Parts):
 
 
 def ours(module: Any, target: str, number: int) -> dict[str, Callable[[], Any]]:
-    if NAMED:
+    if target.endswith(".toml"):
         client = module.connect(target)
         hits, flags, jobs = client.counter("hits"), client.dict("flags", bool), client.queue("jobs", str)
         add, get, flag, put, set_ = hits.add, hits.get, flags.stale(1.0).get, jobs.put, flags.set
