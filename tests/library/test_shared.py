@@ -143,6 +143,7 @@ async def test_workers_share_a_member_and_get_its_answers_with_their_types(machi
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(one.removed, 0.01)
         await one.part(one.machine.stock).submit(Dict.set, "oar", 5)
+        assert await one.part(one.machine.stock).stale(PATIENCE).query(Dict.get, "oar") == 5
         assert await other.submit(Shop.take, "oar", 2) == ("oar", 3)
         assert await one.part(one.machine.stock).stale(PATIENCE).query(Dict.get, "oar") == 3
         price = await one.within(PATIENCE).query(Shop.price, "oar")

@@ -85,8 +85,9 @@ def test_the_fixture_advances_the_clock_and_revokes_locks(oarlock_member):
     hits, mail = cluster.counter("hits"), cluster.queue("mail", Mail)
     assert hits.add("a", ttl=HOUR) == hits.add("b", ttl=3 * HOUR) == 1
     mail.put(Mail("ann"), delay=HOUR)
-    assert mail.waiting() == 0
+    assert (mail.waiting(), hits.stale(60).get("a")) == (0, 1)
     oarlock_member.advance(2 * HOUR)
+    assert hits.stale(60).get("a") == 0
     assert (hits.copy(), mail.waiting()) == ({"b": 1}, 1)
     assert 3600 <= cluster.structures()[1].oldest < 7200
     with pytest.raises(oarlock.LockLost, match="revoked"), cluster.lock("door", ttl=HOUR):

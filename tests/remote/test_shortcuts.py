@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
+import msgspec
 import pytest
 
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Counter
+from oarlock.library.member import reads
 from oarlock.library.remote import access, failover, read_cache
 from oarlock.library.remote.messages import Result
 from tests.polling import PATIENCE, eventually
@@ -56,6 +58,48 @@ async def test_a_cached_read_includes_own_writes_and_ends_at_its_bound(members, 
     with pytest.raises(oarlock.RequestTimeout):
         await call(hits.stale(LONG).within(0.01).query, Counter.copy)
     await call(client.close)
+
+
+async def test_a_forked_child_asks_the_member_instead_of_the_cache_that_nothing_updates(members):
+    await members.start()
+    client = members.connect()
+    assert await client.stale(LONG).query(Office.total) == 0
+    await members.stop("a")
+    link = client._access.link
+    link.process = 0  # as a child sees it
+    with pytest.raises(oarlock.RequestTimeout):
+        await client.stale(LONG).within(0.01).query(Office.total)
+    await client._access._on_link(lambda _: link.close())
+
+
+async def test_a_cached_read_includes_an_own_write_whose_result_was_unreadable(members, monkeypatch):
+    def swapping(*fields):
+        pair = msgspec.defstruct("Pair", [(each, int) for each in fields], array_like=True)
+
+        def add(self):
+            return pair(self.hits.add("a"), 0)
+
+        add.__annotations__ = {"return": pair}
+        return type("Office", (Office,), {"add": oarlock.command(add)})
+
+    await members.start(kind=swapping("a", "b"))
+    client = await members.connect(kind=(older := swapping("b", "a")))
+    monkeypatch.setattr("oarlock.library.member.service.Connection.notify", lambda *_: None)
+    await client.submit(client.machine.settings.set, "a", 0)  # opens the session
+    assert await client.stale(LONG).query(older.total) == 0
+    with pytest.raises(oarlock.UsageError, match="add ran"):
+        await client.submit(older.add)
+    assert await client.stale(LONG).query(older.total) == 1
+
+
+async def test_a_member_confirms_its_state_again_after_a_suspend(members, monkeypatch):
+    replica = await members.start("ab")
+    await members.stop("a")
+    assert await replica.stale(LONG).query(Office.total) == 0
+    monkeypatch.setattr(reads, "suspended", lambda: 2 * LONG)
+    for _ in range(2):
+        with pytest.raises(oarlock.RequestTimeout):
+            await replica.stale(LONG).within(0.01).query(Office.total)
 
 
 def test_the_age_on_the_member_counts_and_the_size_is_bounded():

@@ -89,11 +89,17 @@ async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitabl
 
 def run_inline(call: Awaitable[R], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:
     """Run a coroutine that only awaits `relay` in a thread without a loop. `wait` does the relaying."""
-    steps, value, before = call.__await__(), None, _route.blocks
+    steps, before = call.__await__(), _route.blocks
     try:
         _route.blocks = True
+        function = next(steps)
         while True:
-            value = wait(steps.send(value))
+            try:
+                value = wait(function)
+            except Exception as error:
+                function = steps.throw(error)
+            else:
+                function = steps.send(value)
     except StopIteration as done:
         result: R = done.value
         return result

@@ -89,9 +89,10 @@ class Requests(Generic[M]):
         """Allow reads with bounded staleness: ``await replica.stale(0.5).query(Counter.read)``.
 
         The result includes every command that was acknowledged more than `max_staleness` seconds ago, and
-        every command that this member has acknowledged. If a read index was confirmed within the last
-        `max_staleness` seconds, the query needs no network round trip. Without such a recent read index, the
-        query costs as much as a linearizable query, and later queries reuse its read index.
+        every command that this replica's member, or this remote client, has had acknowledged. If a read index
+        was confirmed within the last `max_staleness` seconds, the query needs no network round trip. Without
+        such a recent read index, the query costs as much as a linearizable query, and later queries reuse its
+        read index.
         """
         if not (max_staleness := in_seconds(max_staleness)) > 0:
             raise UsageError(f"max_staleness must be a positive number of seconds, not {max_staleness}")

@@ -57,6 +57,7 @@ class InMemoryMember:
 
     async def _start(self) -> None:
         await self._replica.start()
+        cast(LocalAccess, self._replica._access).frontend.reads.cacheable = False
         await self._replica.wait_for_leader(_TIMEOUT)
         lease.observers.append(self._leases.append)
         for access in list(from_environment):

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from oarlock.errors import Busy, IncompatibleCode, RequestTimeout
+from oarlock.host.clock import suspended
 from oarlock.library.changes import StateChange, change_since
 from oarlock.library.methods import Methods
 from oarlock.machine import MachineAdapter, encode_close
@@ -41,6 +42,10 @@ class Reads:
         self._trusted = trusted
         self._loop = asyncio.get_running_loop()
         self._valid_until = math.inf
+        self._suspended = suspended()
+        """The length of all suspends before the latest read index, which the runtime's clock omits."""
+        self.cacheable = True
+        """Whether clients may cache results. False if the cluster's clock can be moved."""
         self.watchers = 0
         """How many callers wait in `next_change`."""
         self.holding = False
@@ -53,9 +58,9 @@ class Reads:
         return self.runtime.cluster_time / 1000
 
     @property
-    def age(self) -> float:
+    def age(self) -> float | None:
         """For how many seconds the latest result of `read_current` may have missed commands or expiries."""
-        return max(self.runtime.staleness, self.time - self._valid_until)
+        return max(self.runtime.staleness, self.time - self._valid_until) if self.cacheable else None
 
     async def tick(self, timeout: float | None = None) -> None:
         """Advance the cluster time, which queries read. Concurrent callers share one log entry."""
@@ -72,12 +77,14 @@ class Reads:
 
     async def barrier(self, timeout: float, max_staleness: float = 0.0) -> None:
         """Wait until the state is recent enough to read, and no consistency check is blocking reads."""
+        seconds = suspended()
         try:
-            await self.runtime.barrier(timeout, max_staleness)
+            await self.runtime.barrier(timeout, max_staleness if seconds == self._suspended else 0.0)
         except Busy:
             if not self.holding:
                 raise
             await self._retry_barrier(timeout)
+        self._suspended = seconds
         if not self._trusted.is_set():
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._trusted.wait(), timeout)

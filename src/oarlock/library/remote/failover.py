@@ -132,6 +132,7 @@ class FailoverLink(Link):
     """
 
     request_bytes_max = REQUEST_BYTES_MAX
+    caches_reads = True
 
     def __init__(self, endpoints: Endpoints, find_class: FindClass, seen: Seen) -> None:
         super().__init__(find_class, seen)
@@ -262,7 +263,7 @@ class FailoverLink(Link):
             channel.abort(objection)
         elif self.is_connected and self._ready.result() is not channel:
             if address == self._moving_to and not notice.leader:
-                self._standby, self._moving_to = (address, channel, notice), None
+                self._standby = address, channel, notice
             else:
                 channel.abort(_Unavailable("another member responded first"))
         else:
@@ -278,7 +279,7 @@ class FailoverLink(Link):
             if not self.is_connected:
                 if self._standby is not None and self._standby[1] is not channel:
                     self._standby[1].abort(_Unavailable("another member responded first"))
-                self.address, self.in_outage, self._standby = address, False, None
+                self.address, self.in_outage, self._standby, self._moving_to = address, False, None, None
                 self._problems.pop(address, None)
                 self._remaining.clear()
                 self._accept(channel)

@@ -224,6 +224,8 @@ class Link(ABC):
     """
 
     request_bytes_max = FRAME_BYTES_MAX
+    caches_reads = False
+    """False for a shared member, whose stale reads include the writes of all its processes."""
 
     def __init__(self, find_class: FindClass, seen: Seen) -> None:
         self.process = os.getpid()
@@ -330,7 +332,9 @@ class Link(ABC):
             if isinstance(response, (Result, Failure)) and reads is self.seen.reads:  # in the same epoch
                 self.seen.index = max(self.seen.index, response.index)
             if isinstance(response, Result):
-                if type(message) is Query and message.max_staleness:
+                if channel.schema is not None and isinstance(message, Submit | Query | Wait):
+                    self.seen.guard.check_result(message.call, response.value, channel.schema)
+                if type(message) is Query and message.max_staleness and self.caches_reads:
                     reads.add(message.call, response, sent_at)
                 elif isinstance(message, (Submit, Query)):
                     self._after_call(channel)
@@ -356,17 +360,14 @@ class Link(ABC):
     async def _exchange_guarded(
         self, channel: Channel, request: Submit | Query | Wait, seconds: float
     ) -> object:
-        """Exchange a call with a member that has another class. Raises what `SchemaGuard` raises."""
+        """Exchange a call with a member that has another class. Raises what `check_call` raises."""
         if channel.schema is None:
             response = await channel.exchange(GetSchema(seconds), seconds, self.request_bytes_max)
             if not isinstance(response, Result):
                 return response
             channel.schema = decode_schema(response.value)
         self.seen.guard.check_call(request.call, channel.schema, writes=isinstance(request, Submit))
-        response = await channel.exchange(request, seconds, self.request_bytes_max)
-        if isinstance(response, Result):
-            self.seen.guard.check_result(request.call, response.value, channel.schema)
-        return response
+        return await channel.exchange(request, seconds, self.request_bytes_max)
 
     # ---- Commands
 
