@@ -105,9 +105,10 @@ class Operations:
             with suppress(TimeoutError):
                 async with asyncio.timeout(ttl):
                     self._returned(operation, await anext(watch))
+                epoch = self._handle.epoch
                 async with asyncio.timeout(self._hold * 5):
                     if (value := await anext(watch)) <= operation.result:
-                        raise AssertionError(f"a watch went back from {operation.result} to {value}")
+                        self._fail(f"a watch went back from {operation.result} to {value}", epoch)
         elif operation.kind in ("put", "put_later"):
             await target.put(operation.id, self._hold * (operation.kind == "put_later"))
             self._returned(operation, 0)
@@ -130,9 +131,15 @@ class Operations:
         """Set a key with a TTL, and check that it does not expire early."""
         earliest = self._clock() + ttl - _ROUNDING_SECONDS
         await self._target.remember(key, ttl)
+        epoch = self._handle.epoch
         await asyncio.sleep(self._random.uniform(0.0, ttl))
         if await self._target.recall(key) is None and self._clock() < earliest:
-            raise AssertionError(f"the key {key} has expired early")
+            self._fail(f"the key {key} has expired early", epoch)
+
+    def _fail(self, problem: str, epoch: int) -> None:
+        """Report a lost write, unless the client has since learned of a restore, which undoes writes."""
+        if self._handle.epoch == epoch:
+            raise AssertionError(problem)
 
     def _returned(self, operation: Operation, result: int) -> None:
         operation.returned, operation.result = self._clock(), result
