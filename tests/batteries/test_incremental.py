@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import random
 from collections.abc import Callable
 from copy import deepcopy
@@ -13,11 +12,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from oarlock.batteries import Counter, Dict, List, Parts, Queue, Set, dictionary
+from oarlock.batteries import Counter, Dict, List, Parts, Queue, Set
 from oarlock.batteries.battery import unshared
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, at
-from oarlock.machine.incremental import freeze
 
 
 class Depot(Parts):
@@ -140,13 +138,3 @@ def test_an_item_that_a_snapshot_reads_is_copied_as_deepcopy_would(item: Any) ->
     assert copy == deepcopy(item)
     assert copy is not item
     assert (copy.content is item.content) == (item == Box(1))
-
-
-def test_a_view_of_a_large_dict_leaves_the_collector_at_most_one_slice_to_visit() -> None:
-    numbers, size = Dict[int, int](), 3 * dictionary._SLICE_KEYS + 1
-    numbers.update(before := {key: -key for key in reversed(range(size))})
-    state, _ = freeze(numbers)
-    assert sum(map(gc.is_tracked, state.items._keys)) <= 1
-    numbers.pop(0)
-    numbers.update({5000: 1, size: 1})
-    assert list(state.items) == list(state.items) == list(before.items())

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Iterator
-from itertools import chain, islice
 from typing import Any, Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored, lend, unshared
@@ -17,7 +15,6 @@ from oarlock.machine.topics import topic
 
 K = TypeVar("K")
 V = TypeVar("V")
-_SLICE_KEYS = 4096
 
 
 class _FrozenItems(Generic[K, V]):
@@ -28,22 +25,12 @@ class _FrozenItems(Generic[K, V]):
     """
 
     def __init__(self, items: dict[K, V], replaced: dict[K, V]) -> None:
-        self._items, self._replaced = items, replaced
-        self._keys: list[tuple[K, ...]] = []
-        left = iter(items)
-        while keys := tuple(islice(left, _SLICE_KEYS)):
-            self._keys.append(keys)
-            if len(keys) == _SLICE_KEYS and gc.isenabled():
-                # The collector visits each new tuple. Once the keys have left the processor's cache, that
-                # visit would be a longer pause than the copy.
-                gc.collect(0)
+        self._keys, self._items, self._replaced = tuple(items), items, replaced
 
     def __iter__(self) -> Iterator[tuple[K, V | None]]:
-        return chain.from_iterable(map(self._pairs, self._keys))
-
-    def _pairs(self, keys: tuple[K, ...]) -> Iterator[tuple[K, V | None]]:
         # A command saves a value before it replaces it, so the current one has to be read first.
-        return zip(keys, map(self._replaced.get, keys, map(self._items.get, keys)), strict=True)
+        current = map(self._items.get, self._keys)
+        return zip(self._keys, map(self._replaced.get, self._keys, current), strict=True)
 
 
 class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
