@@ -44,7 +44,7 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History,
 _log = logging.getLogger("oarlock.node")
 
 WARN_SECONDS = 2.0
-"""Delay before logging what a member is waiting for. For confirmations, doubles up to `WARN_SECONDS_MAX`."""
+"""Delay before logging what a member waits for. Warnings about missing members then back off."""
 WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
 """How long an empty initial member waits for its confirmations once it has heard from a leader."""
