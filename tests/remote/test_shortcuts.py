@@ -35,6 +35,30 @@ async def test_a_busy_client_moves_to_the_leader_and_keeps_its_order_and_its_wat
     assert results == list(range(1, len(results) + 1))
 
 
+async def test_the_connection_to_the_leader_outlasts_heartbeats_until_the_client_moves(members, monkeypatch):
+    monkeypatch.setattr(failover, "SILENCE_SECONDS", PATIENCE)
+    leader = (await members.start("ab", election_timeout=10.0)).leader
+    client = await members.connect("b" if leader == "a" else "a")
+    link = client._access.link
+
+    async def has_standby():
+        if link._standby is None and link._leader is not None and link._leader not in link._attempts:
+            link._forwarded = failover._CALLS_PER_CONNECTION - 1
+            await client.query(Office.total)
+        return link._standby
+
+    await eventually(has_standby)
+    _, standby, first = link._standby
+
+    async def has_had_a_heartbeat():
+        return standby.closed.done() or link._standby[2] is not first
+
+    await eventually(has_had_a_heartbeat)
+    await client.query(Office.total)
+    assert client.endpoint == members.urls[leader]
+    assert await link.connected() is standby
+
+
 @pytest.mark.parametrize("blocking", [False, True])
 async def test_a_cached_read_includes_own_writes_and_ends_at_its_bound(members, monkeypatch, blocking):
     replica = await members.start()
