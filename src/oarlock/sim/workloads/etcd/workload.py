@@ -120,6 +120,11 @@ class EtcdWorkload:
         store.inline_keys_max = 1
         return store
 
+    def member_started(self, member: SimMember) -> None:
+        """Start the member's services, whose background work must not depend on a client's request."""
+        if member.runtime is not None:
+            self._services[name_of(member)] = Service(member, member.runtime, self._evidence)
+
     def serve(
         self,
         member: SimMember,
@@ -127,10 +132,7 @@ class EtcdWorkload:
         request: UserRequest,
         answer: Callable[[MemberResponse], None],
     ) -> None:
-        process = name_of(member)
-        if process not in self._services:
-            self._services[process] = Service(member, runtime, self._evidence)
-        self._services[process].serve(request, answer)
+        self._services[name_of(member)].serve(request, answer)
 
     # ---- Client side
 
@@ -231,9 +233,8 @@ class EtcdWorkload:
                     room, clear = Compact(self._revision), Alarm(kind, number, active=False)
                     works = number in {each.id for each in client.cluster.running()}
                     await self._ask(client, room if kind == "NOSPACE" and works else clear, member.name)
-                # Use only current members: removed ones may still be running, but cannot reach a leader. A
-                # leader's services start with its first request, and may be needed to expire the leases.
-                await self._ask(client, ExpireDueLeases(), self._leader(client) or member.name)
+                # Use only current members: removed ones may still be running, but cannot reach a leader.
+                await self._ask(client, ExpireDueLeases(), member.name)
                 await client.think()
         for member in client.cluster.running():
             for watch in self._evidence.watches:
