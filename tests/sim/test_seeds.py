@@ -50,3 +50,15 @@ def test_a_slow_watcher_does_not_read_the_closed_store_of_a_removed_member() -> 
     with quiet():
         outcome = run_plan(draw(26_411_261))
     assert outcome.passed, outcome.failure
+
+
+def test_an_initial_member_may_be_removed_before_it_has_reached_a_peer() -> None:
+    with quiet():
+        outcome = run_plan(draw(50_001_900))
+    assert outcome.passed, outcome.failure
+
+
+def test_a_restarted_member_clears_its_alarm_although_no_client_calls_it() -> None:
+    with quiet():
+        outcome = run_plan(draw(50_002_072))
+    assert outcome.passed, outcome.failure

@@ -6,7 +6,7 @@ its data rejoins from the same machine with a new ID: `n3` has ID 3, and later 1
 
 from __future__ import annotations
 
-from oarlock.raft import Configuration, Member, Role
+from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.sim.engine.context import SimContext
 from oarlock.sim.engine.disk import Disk
 from oarlock.sim.engine.member import SimMember
@@ -42,11 +42,17 @@ class Cluster:
     def _add(self, number: int, initial: Configuration | None) -> None:
         name = f"n{number}"
         disk = Disk(self.parameters.disk, self.world.stream(f"{name}/disk"), lambda: self.world.now)
-        self.members[name] = SimMember(self._context, disk, number, initial, self._addresses)
+        self.members[name] = SimMember(
+            self._context, disk, number, initial, self._addresses, self._was_removed
+        )
 
     def _addresses(self) -> list[str]:
         """Return the addresses of all machines, as an operator would list them in the settings."""
         return [url_of(name) for name in self.members]
+
+    def _was_removed(self, member_id: NodeId) -> bool:
+        configuration = self.configuration()
+        return configuration is not None and member_id in configuration.removed
 
     @property
     def bootstrapped(self) -> bool:

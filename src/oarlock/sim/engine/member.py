@@ -21,7 +21,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, cast
 
-from oarlock.errors import DataDirError, DiskFailure, Stopped, StorageError, UsageError
+from oarlock.errors import DataDirError, DataLost, DiskFailure, Stopped, StorageError, UsageError
 from oarlock.machine import Machine
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Bootstrap, Environment, NodeSettings, OnRoundTrip
@@ -55,6 +55,7 @@ class SimMember(Application):
         number: the number of the machine, which is the member's first ID.
         founding: the cluster's initial configuration, or None if the member joins an existing cluster.
         addresses: returns the peer URLs of all machines.
+        was_removed: returns whether the cluster has committed a member's removal.
 
     Attributes:
         name: the name of the machine, and of the member.
@@ -73,6 +74,7 @@ class SimMember(Application):
         number: int,
         founding: Configuration | None,
         addresses: Callable[[], list[str]],
+        was_removed: Callable[[NodeId], bool],
     ) -> None:
         self.world = setting.world
         self.network = setting.network
@@ -101,6 +103,7 @@ class SimMember(Application):
         self.directory = setting.directory / self.name
         self.founding = founding
         self._addresses = addresses
+        self._was_removed = was_removed
         self._next_id = number + _NEXT_ID
         self._stored_id: NodeId = number
         self.node: Node | None = None
@@ -393,6 +396,8 @@ class SimMember(Application):
             pass  # its peers rejected the join, or it was stopped while waiting for them
         elif isinstance(error, self.expected):
             pass
+        elif isinstance(error, DataLost) and not self.participated and self._was_removed(self.id):
+            pass  # without data, it cannot tell its removal from a replacement
         elif not isinstance(error, StorageError):
             self._on_bug(f"{self.name}: {reason}")
         elif self.disk.errors > self._errors_before and isinstance(error, DiskFailure | DataDirError):
