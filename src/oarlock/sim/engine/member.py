@@ -21,11 +21,12 @@ from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, cast
 
-from oarlock.errors import DataDirError, DataLost, DiskFailure, Stopped, StorageError, UsageError
+from oarlock.errors import DataDirError, DiskFailure, Stopped, StorageError, UsageError
 from oarlock.machine import Machine
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Bootstrap, Environment, NodeSettings, OnRoundTrip
-from oarlock.node.rules import State
+from oarlock.node.rules import LossCause, State
+from oarlock.node.suspect_data import SuspectDataError
 from oarlock.raft import Configuration, Member, NodeId
 from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits
 from oarlock.runtime.status import Status
@@ -392,12 +393,13 @@ class SimMember(Application):
     def _explained(self, error: BaseException) -> str:
         """Describe an error, and report it as a bug if no fault explains it."""
         reason = _described(error)
+        is_empty = isinstance(error, SuspectDataError) and error.suspicion.cause is LossCause.EMPTY
         if isinstance(error, UsageError | Stopped) and self.runtime is None:
             pass  # its peers rejected the join, or it was stopped while waiting for them
         elif isinstance(error, self.expected):
             pass
-        elif isinstance(error, DataLost) and not self.participated and self._was_removed(self.id):
-            pass  # without data, it cannot tell its removal from a replacement
+        elif is_empty and not self.participated and self._was_removed(self.id):
+            pass  # an empty initial member treats its removal as data loss, and waits to be added
         elif not isinstance(error, StorageError):
             self._on_bug(f"{self.name}: {reason}")
         elif self.disk.errors > self._errors_before and isinstance(error, DiskFailure | DataDirError):
