@@ -72,9 +72,13 @@ async def client(name: str, options: dict[str, Any]) -> None:
             await operations.finish()
         else:
             answering = asyncio.create_task(answer(lambda: handle.endpoint))
-            while not answering.done():
-                await operations.perform()
-                await asyncio.sleep(random.expovariate(1 / options["think"]))
+
+            async def repeat(kind: str | None) -> None:
+                while not answering.done():
+                    await operations.perform(kind)
+                    await asyncio.sleep(random.expovariate(1 / options["think"]))
+
+            await asyncio.gather(repeat(None), repeat("stale"))  # stale reads go on while other calls hang
     await handle.close()
 
 
