@@ -37,9 +37,17 @@ def _serve(pipe: Connection, make: Callable[[], Any], options: dict[str, Any], s
     while True:
         method, arguments = pipe.recv()
         try:
-            pipe.send(getattr(replica, method)(*arguments))
+            pipe.send(method(replica) if callable(method) else getattr(replica, method)(*arguments))
         except OarlockError as error:
             pipe.send(Refusal(f"{type(error).__name__}: {error}"))
+
+
+def _schemas(replica: Replica) -> dict[int, int]:
+    """Return the schema's checksum for each member that this one considers running, including itself."""
+    peers = replica._replica._access._safeguards.peers
+    runtime, reports = peers._runtime, dict(peers._reports)
+    own = {runtime.node_id: peers._machine.schema_checksum} if runtime.halted is None else {}
+    return own | {member: each.checksum for member, each in reports.items() if peers._is_running(member)}
 
 
 class Deployment:
@@ -94,8 +102,8 @@ class Deployment:
             self.start(name, make)
             self.call(name, "wait_for_leader")
 
-    def call(self, name: str, method: str, *arguments: Any) -> Any:
-        """Call a method of a member's `Replica`. Raises `Refusal`."""
+    def call(self, name: str, method: str | Callable[[Replica], Any], *arguments: Any) -> Any:
+        """Call a method of a member's `Replica`, or a function with it. Raises `Refusal`."""
         _, pipe = self._running[name]
         pipe.send((method, arguments))
         assert pipe.poll(2 * PATIENCE), f"{name} does not answer {method}"
@@ -116,6 +124,15 @@ class Deployment:
         while not condition(status := self.call(name, "status")):
             assert time.monotonic() < deadline, status
             time.sleep(0.02)
+
+    def until_announced(self) -> None:
+        """Wait until all members run, and know that about each other and each other's classes."""
+
+        def agree(_: object) -> bool:
+            views = [self.call(name, _schemas) for name in NAMES]
+            return len(views[0]) == len(NAMES) and all(view == views[0] for view in views)
+
+        self.until(NAMES[0], agree)
 
     def log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text()
