@@ -394,7 +394,8 @@ async def test_a_stale_grant_does_not_use_up_an_attempt(members: Members, error:
     entering = asyncio.create_task(stale.__aenter__())
     with pytest.raises(error):
         await entering
-    async with jobs.take(attempts=1, timeout=0) as job:
+    # A worker waits at most one TTL for its refund, which may thus be uncommitted here.
+    async with jobs.take(attempts=1, timeout=PATIENCE) as job:
         assert job.attempt == 1
 
 
