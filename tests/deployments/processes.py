@@ -10,6 +10,7 @@ import logging
 import multiprocessing
 import time
 from collections.abc import Callable
+from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
@@ -37,7 +38,8 @@ def _serve(pipe: Connection, make: Callable[[], Any], options: dict[str, Any], s
     while True:
         method, arguments = pipe.recv()
         try:
-            pipe.send(method(replica) if callable(method) else getattr(replica, method)(*arguments))
+            function = partial(method, replica) if callable(method) else getattr(replica, method)
+            pipe.send(function(*arguments))
         except OarlockError as error:
             pipe.send(Refusal(f"{type(error).__name__}: {error}"))
 
@@ -102,7 +104,7 @@ class Deployment:
             self.start(name, make)
             self.call(name, "wait_for_leader")
 
-    def call(self, name: str, method: str | Callable[[Replica], Any], *arguments: Any) -> Any:
+    def call(self, name: str, method: str | Callable[..., Any], *arguments: Any) -> Any:
         """Call a method of a member's `Replica`, or a function with it. Raises `Refusal`."""
         _, pipe = self._running[name]
         pipe.send((method, arguments))
