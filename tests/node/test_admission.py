@@ -13,12 +13,20 @@ from oarlock.errors import DataLost, LogForked
 from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.raft import Config, Raft, bootstrap
-from oarlock.raft.messages import AppendEntries, AppendEntriesReply, PreVote
+from oarlock.raft.messages import AppendEntries, AppendEntriesReply, PreVote, RequestVoteReply
 from oarlock.raft.types import Configuration, Entry, EntryKind, HardState, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
 from oarlock.transport import Founding, TcpTransport
-from oarlock.wire.handshake import Hello, HelloAccepted, History, Landmark, Origin
+from oarlock.wire.handshake import (
+    Hello,
+    HelloAccepted,
+    HelloRejected,
+    History,
+    Landmark,
+    Origin,
+    RejectionCode,
+)
 from tests.transport.test_tcp import closing, member_of, until
 
 
@@ -235,6 +243,31 @@ async def test_a_member_lets_each_peer_with_more_committed_entries_campaign_firs
             False,
             True,
         ]
+
+
+@pytest.mark.parametrize(
+    ("parent", "landmarks", "no_ops"),
+    [
+        (5, (Landmark(3, 3), Landmark(4, 4)), 1),
+        (5, (), 1),
+        (5, (Landmark(2, 2), Landmark(3, 4)), 0),
+        (6, (), 0),
+    ],
+    ids=["has all entries", "still loads its log", "lacks an entry", "recovered from another history"],
+)
+async def test_a_leader_appends_a_no_op_unless_a_recovered_peer_lacks_an_entry(parent, landmarks, no_ops):
+    one, _ = await member(1)
+    history = HistoryTracker(1, History(77, 5, Origin.BOOTSTRAP))
+    admission = Admission(Incarnations(None, ()), one, history, patience=60)
+    async with closing(one):
+        raft = await begin_with_core(admission, (2,), 2)
+        raft.become_candidate()
+        raft.stored(raft.ready().number)
+        raft.step(RequestVoteReply(3, 2, 1, True), 0.0)
+        assert (raft.log.last_index, raft.log.last_term) == (3, 3)
+        recovered = History(88, 88, Origin.RECOVERY, parent=(77, parent), landmarks=landmarks)
+        admission.review(3, HelloRejected("", RejectionCode.SUPERSEDED, history=recovered))
+        assert raft.log.last_index == 3 + no_ops
 
 
 @pytest.mark.parametrize("landmarks", [(), (Landmark(60, 6),)], ids=["empty learner", "voter"])

@@ -327,8 +327,8 @@ class Admission(HandshakePolicy):
             self._on_reply(peer, answer, *self._position())
         elif cause := rules.yields_to_peer(own := self._standing(), answer.history, added=rejection.replaced):
             self._suspect(cause)
-        elif self._raft and rules.yields_to_peer(own._replace(reached=0), answer.history, added=True):
-            self._raft.extend_log()  # with an entry that the peer lacks, no follower yields after a restart
+        elif self._raft and rules.needs_no_op(own, answer.history):
+            self._raft.extend_log()
         return rejection or answer
 
     def _review_again(self, replies: Iterable[tuple[NodeId, HelloAccepted | HelloRejected | None]]) -> None:

@@ -311,6 +311,13 @@ def yields_to_peer(own: Standing, theirs: History, *, added: bool) -> LossCause 
     return None
 
 
+def needs_no_op(leader: Standing, theirs: History) -> bool:
+    """Return whether a leader needs a new entry, so that no follower yields to a recovered peer."""
+    if not theirs.landmarks:  # the peer is still loading its log, which may have every entry
+        return supersedes(theirs, leader.history)
+    return yields_to_peer(leader._replace(reached=0), theirs, added=True) is not None
+
+
 def is_stored(cause: LossCause, *, can_reopen: bool = True) -> bool:
     """Return whether this kind of data loss must be recorded on disk, because the data does not reveal it.
 
