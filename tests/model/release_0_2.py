@@ -51,6 +51,7 @@ class PreviousMembers(Members):
 
         return {
             "admits": lambda hello, known: True,
+            "needs_no_op": lambda leader, theirs: False,
             "yields_to_caller": yields_to_caller,
             "yields_to_peer": yields_to_peer,
         }

@@ -313,7 +313,7 @@ def yields_to_peer(own: Standing, theirs: History, *, added: bool) -> LossCause 
 
 def needs_no_op(leader: Standing, theirs: History) -> bool:
     """Return whether a leader needs a new entry, so that no follower yields to a recovered peer."""
-    if not theirs.landmarks:  # the peer is still loading its log, which may have every entry
+    if not theirs.landmarks:  # the peer may still be loading a log that has every entry
         return supersedes(theirs, leader.history)
     return yields_to_peer(leader._replace(reached=0), theirs, added=True) is not None
 
