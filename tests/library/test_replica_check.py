@@ -7,6 +7,7 @@ import importlib
 import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -75,13 +76,20 @@ async def holds(condition: Callable[[], bool]) -> None:
     await eventually(check)
 
 
-async def test_the_first_command_with_different_results_is_named(caplog: pytest.LogCaptureFixture) -> None:
+async def test_the_first_command_with_different_results_is_named(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replica_check, "_DISPUTE_INTERVALS", 10_000)  # a busy machine delays checksums
     async with raffles("a", "a", "c") as replicas:
         for number in range(50):
             await replicas[0].submit(Raffle.draw, f"{number}")
-        await replicas[1].submit(Raffle.place_of, "7")
-        index = replicas[1].status().applied_index
-        await replicas[2].submit(Raffle.place_of, "8")
+        with monkeypatch.context() as patch:  # or the first difference could be settled before the second
+            patch.setattr(replica_check.ReplicaCheck, "_send_results", lambda self: None)
+            await replicas[1].submit(Raffle.place_of, "7")
+            index = replicas[1].status().applied_index
+            await replicas[2].submit(Raffle.place_of, "8")
+            last = replicas[2].status().applied_index
+            await holds(lambda: all(replica.status().applied_index >= last for replica in replicas))
         await holds(lambda: all(replica.status().difference for replica in replicas))
         for replica in replicas:
             found = replica.status().difference
@@ -93,6 +101,19 @@ async def test_the_first_command_with_different_results_is_named(caplog: pytest.
         # The state is the same, so all members can serve.
         await holds(lambda: all(replica.health() for replica in replicas))
         assert replicas[2].status().snapshot.index == 0
+
+
+async def test_a_settled_difference_gives_way_to_the_next() -> None:
+    async with raffles("a", "a", "c") as replicas:
+
+        def settled_after(index: int) -> bool:
+            found = replicas[0].status().difference
+            return found is not None and found.settled and found.index > index
+
+        for ticket in "78":
+            before = replicas[0].status().applied_index
+            await replicas[0].submit(Raffle.place_of, ticket)
+            await holds(partial(settled_after, before))
 
 
 def test_another_release_of_a_program_has_another_checksum(

@@ -342,7 +342,10 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     alarms: tuple[AlarmStatus, ...] = ()
     """The active alarms, if the state machine is the key-value store."""
     difference: Difference | None = None
-    """The first difference between the replicas of a user-defined state machine, if one was found."""
+    """The first difference between the replicas of a user-defined state machine, if one was found.
+
+    Once it is settled, the next difference replaces it.
+    """
     machine: MachineStatus | None = None
     """The status of a user-defined state machine; None for the key-value store."""
     measured: Measurements = msgspec.field(default_factory=Measurements)
