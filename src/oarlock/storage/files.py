@@ -116,6 +116,17 @@ def write_zeros(file: File, offset: int, size: int) -> None:
         offset += piece
 
 
+def drop_cache(file: File, end: int) -> None:
+    """Advise the kernel to drop a file's clean pages before offset `end` from the page cache.
+
+    Otherwise a large file displaces other pages, including program code, and the event loop blocks on the
+    page faults. This is not a method of `File`, because users implement that protocol.
+    """
+    if end and isinstance(file, RealFile) and hasattr(os, "posix_fadvise"):  # macOS lacks it
+        with suppress(OSError):
+            os.posix_fadvise(file._fd, 0, end, os.POSIX_FADV_DONTNEED)
+
+
 def _open(path: Path, flags: int) -> int:
     return with_descriptor(lambda: os.open(path, flags | getattr(os, "O_BINARY", 0), 0o600))
 

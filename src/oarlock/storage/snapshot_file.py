@@ -30,7 +30,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, CorruptSnapshot, DataDirError, DiskFailure, DiskFull, invariant
 from oarlock.raft.types import Snapshot, StoredSnapshot
-from oarlock.storage.files import FULL, File
+from oarlock.storage.files import FULL, File, drop_cache
 
 FORMAT_VERSION = 1
 BLOCK_BYTES = 64 << 10
@@ -130,12 +130,21 @@ class BlockWriter:
         blocks: number of blocks that the file already has, from an interrupted transfer.
         checksum: the checksum of the data in these blocks.
         sparse: whether to save space by leaving holes for zero pages. Sparse writing requires a new file.
+        keep_cached: whether to leave the data in the page cache, because it is about to be read.
     """
 
     def __init__(
-        self, file: File, block_bytes: int, *, blocks: int = 0, checksum: int = 0, sparse: bool = False
+        self,
+        file: File,
+        block_bytes: int,
+        *,
+        blocks: int = 0,
+        checksum: int = 0,
+        sparse: bool = False,
+        keep_cached: bool = False,
     ) -> None:
         self._sparse = sparse
+        self._keep_cached = keep_cached
         self._file = file
         self._block_bytes = block_bytes
         self._blocks = blocks
@@ -185,12 +194,21 @@ class BlockWriter:
         if self._unsynced >= SYNC_BYTES:
             self._file.fdatasync()
             self._unsynced = 0
+            if not self._keep_cached:
+                drop_cache(self._file, self._blocks * (self._block_bytes + _CRC_BYTES))
 
 
 class BlockReader:
-    """Reads and checks data of a snapshot file (implements `oarlock.runtime.ports.SnapshotReader`)."""
+    """Reads and checks data of a snapshot file (implements `oarlock.runtime.ports.SnapshotReader`).
 
-    def __init__(self, file: File, path: Path, size: int, block_bytes: int) -> None:
+    Args:
+        keep_cached: whether to leave the data in the page cache, because it is about to be read again.
+    """
+
+    def __init__(
+        self, file: File, path: Path, size: int, block_bytes: int, *, keep_cached: bool = False
+    ) -> None:
+        self._keep_cached = keep_cached
         self._file = file
         self._path = path
         self._block_bytes = block_bytes
@@ -219,6 +237,8 @@ class BlockReader:
                 raw = self._file.read(first * step, wanted)
             except OSError as error:
                 raise snapshot_failure(error, self._path) from error
+            if not self._keep_cached and offset // SYNC_BYTES < end // SYNC_BYTES:
+                drop_cache(self._file, first * step)
         blocks = check_blocks(raw, first, step)
         data = b"".join(blocks)
         if len(data) != wanted - len(blocks) * _CRC_BYTES:

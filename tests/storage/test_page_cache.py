@@ -1,0 +1,102 @@
+"""Large snapshots and backups stay out of the page cache, where they would displace the program's code."""
+
+import ctypes
+import errno
+import mmap
+import os
+from contextlib import closing
+
+import pytest
+
+from oarlock.library.backups import read_backup, write_backup
+from oarlock.storage import DiskSnapshots
+from oarlock.storage.snapshot_file import PIECE_BYTES, SYNC_BYTES, checksum_of
+from oarlock.testing.snapshot_suite import make_snapshot
+
+pytestmark = pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="the system takes no advice")
+
+PIECES = [bytes([number + 1]) * PIECE_BYTES for number in range(6 * SYNC_BYTES // PIECE_BYTES)]
+SIZE = len(PIECES) * PIECE_BYTES
+
+
+def cached_bytes(path, end):
+    """Return how much of a file before offset `end` is in the page cache."""
+    if not end:
+        return 0
+    with path.open("rb") as file, mmap.mmap(file.fileno(), end, access=mmap.ACCESS_COPY) as mapped:
+        pages = ctypes.create_string_buffer(-(-end // mmap.PAGESIZE))
+        start = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(mapped)))
+        assert ctypes.CDLL(None).mincore(start, ctypes.c_size_t(end), pages) == 0
+    return sum(page & 1 for page in pages.raw) * mmap.PAGESIZE
+
+
+def watched(pieces, directory):
+    """Yield the pieces, and check that few of the earlier ones are cached in the directory's only file."""
+    for number, piece in enumerate(pieces):
+        (path,) = directory.iterdir()
+        assert cached_bytes(path, number * PIECE_BYTES) <= 2 * SYNC_BYTES
+        yield piece
+
+
+@pytest.fixture
+def directory(disk_path):
+    probe = disk_path / "probe"
+    with probe.open("wb", buffering=0) as file:
+        file.write(PIECES[0])
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    if cached_bytes(probe, PIECE_BYTES) == PIECE_BYTES:
+        pytest.skip("the temporary directory is in memory")
+    probe.unlink()
+    return disk_path
+
+
+def loaded(directory):
+    snapshots = DiskSnapshots(directory)
+    snapshots.load()
+    return snapshots
+
+
+def test_a_snapshot_leaves_the_cache_while_it_is_written(directory):
+    loaded(directory).write(make_snapshot(10), watched(PIECES, directory))
+    assert list(loaded(directory).chunks(10)) == PIECES
+
+
+def test_a_snapshot_leaves_the_cache_while_it_is_installed(directory):
+    loaded(directory).write(make_snapshot(10), PIECES)
+    assert list(watched(loaded(directory).chunks(10), directory)) == PIECES
+
+
+def test_a_snapshot_leaves_the_cache_while_it_is_served_in_unaligned_chunks(directory):
+    loaded(directory).write(make_snapshot(10), PIECES)
+    with closing(loaded(directory).open(10)) as reader:
+        chunks = (reader.read(offset, PIECE_BYTES + 7) for offset in range(0, SIZE, PIECE_BYTES + 7))
+        assert checksum_of(watched(chunks, directory)) == checksum_of(PIECES)
+
+
+def test_a_backup_leaves_the_cache_while_it_is_written_and_read(directory):
+    write_backup(directory / "backup", make_snapshot(10), watched(PIECES, directory))
+    assert list(watched(read_backup(directory / "backup")[1], directory)) == PIECES
+
+
+def test_a_snapshot_stays_cached_until_it_is_installed(tmp_path, monkeypatch):
+    """The kernel may evict pages at any time, so this test looks at the advice."""
+    advice = []
+    monkeypatch.setattr(os, "posix_fadvise", lambda *arguments: advice.append(arguments))
+    receiver = loaded(tmp_path).receive(make_snapshot(10), SIZE, checksum_of(PIECES))
+    for piece in PIECES:
+        receiver.add(piece)
+    receiver.finish()
+    restarted = loaded(tmp_path)
+    assert not advice
+    assert list(restarted.chunks(10)) == PIECES
+    assert advice
+
+
+def test_refused_advice_fails_no_snapshot(tmp_path, monkeypatch):
+    def refuse(*arguments):
+        raise OSError(errno.ENOSYS, "not implemented")
+
+    monkeypatch.setattr(os, "posix_fadvise", refuse)
+    loaded(tmp_path).write(make_snapshot(10), PIECES)
+    assert list(loaded(tmp_path).chunks(10)) == PIECES
