@@ -15,8 +15,11 @@ from oarlock.testing.snapshot_suite import make_snapshot
 
 pytestmark = pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="the system takes no advice")
 
-PIECES = [bytes([number + 1]) * PIECE_BYTES for number in range(6 * SYNC_BYTES // PIECE_BYTES)]
-SIZE = len(PIECES) * PIECE_BYTES
+SIZE = 6 * SYNC_BYTES
+
+
+def pieces():
+    return (bytes([number + 1]) * PIECE_BYTES for number in range(SIZE // PIECE_BYTES))
 
 
 def cached_bytes(path, end):
@@ -30,23 +33,24 @@ def cached_bytes(path, end):
     return sum(page & 1 for page in pages.raw) * mmap.PAGESIZE
 
 
-def watched(pieces, directory):
-    """Yield the pieces, and check that few of the earlier ones are cached in the directory's only file."""
-    for number, piece in enumerate(pieces):
+def watched(chunks, directory):
+    """Yield the chunks, and check that few of the earlier ones are cached in the directory's only file."""
+    for number, chunk in enumerate(chunks):
         (path,) = directory.iterdir()
         assert cached_bytes(path, number * PIECE_BYTES) <= 2 * SYNC_BYTES
-        yield piece
+        yield chunk
 
 
 @pytest.fixture
 def directory(disk_path):
     probe = disk_path / "probe"
     with probe.open("wb", buffering=0) as file:
-        file.write(PIECES[0])
+        file.write(next(pieces()))
+        before = cached_bytes(probe, PIECE_BYTES)
         os.fsync(file.fileno())
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-    if cached_bytes(probe, PIECE_BYTES) == PIECE_BYTES:
-        pytest.skip("the temporary directory is in memory")
+    if cached_bytes(probe, PIECE_BYTES) == before:
+        pytest.skip("the temporary directory is in memory, or bypasses the page cache")
     probe.unlink()
     return disk_path
 
@@ -57,46 +61,45 @@ def loaded(directory):
     return snapshots
 
 
-def test_a_snapshot_leaves_the_cache_while_it_is_written(directory):
-    loaded(directory).write(make_snapshot(10), watched(PIECES, directory))
-    assert list(loaded(directory).chunks(10)) == PIECES
+def test_a_snapshot_leaves_the_cache_while_it_is_written_and_installed(directory):
+    loaded(directory).write(make_snapshot(10), watched(pieces(), directory))
+    assert checksum_of(watched(loaded(directory).chunks(10), directory)) == checksum_of(pieces())
 
 
-def test_a_snapshot_leaves_the_cache_while_it_is_installed(directory):
-    loaded(directory).write(make_snapshot(10), PIECES)
-    assert list(watched(loaded(directory).chunks(10), directory)) == PIECES
+def test_a_snapshot_leaves_the_cache_while_it_is_received(directory):
+    receiver = loaded(directory).receive(make_snapshot(10), SIZE, checksum_of(pieces()))
+    for piece in watched(pieces(), directory):
+        receiver.add(piece)
+    assert receiver.finish().size == SIZE
+
+
+def test_a_snapshot_leaves_the_cache_while_it_is_checked_at_startup(directory):
+    loaded(directory).write(make_snapshot(10), pieces())
+    loaded(directory)
+    (path,) = directory.iterdir()
+    assert cached_bytes(path, SIZE) <= 2 * SYNC_BYTES
 
 
 def test_a_snapshot_leaves_the_cache_while_it_is_served_in_unaligned_chunks(directory):
-    loaded(directory).write(make_snapshot(10), PIECES)
+    loaded(directory).write(make_snapshot(10), pieces())
     with closing(loaded(directory).open(10)) as reader:
         chunks = (reader.read(offset, PIECE_BYTES + 7) for offset in range(0, SIZE, PIECE_BYTES + 7))
-        assert checksum_of(watched(chunks, directory)) == checksum_of(PIECES)
+        assert checksum_of(watched(chunks, directory)) == checksum_of(pieces())
 
 
 def test_a_backup_leaves_the_cache_while_it_is_written_and_read(directory):
-    write_backup(directory / "backup", make_snapshot(10), watched(PIECES, directory))
-    assert list(watched(read_backup(directory / "backup")[1], directory)) == PIECES
-
-
-def test_a_snapshot_stays_cached_until_it_is_installed(tmp_path, monkeypatch):
-    """The kernel may evict pages at any time, so this test looks at the advice."""
-    advice = []
-    monkeypatch.setattr(os, "posix_fadvise", lambda *arguments: advice.append(arguments))
-    receiver = loaded(tmp_path).receive(make_snapshot(10), SIZE, checksum_of(PIECES))
-    for piece in PIECES:
-        receiver.add(piece)
-    receiver.finish()
-    restarted = loaded(tmp_path)
-    assert not advice
-    assert list(restarted.chunks(10)) == PIECES
-    assert advice
+    write_backup(directory / "backup", make_snapshot(10), watched(pieces(), directory))
+    assert checksum_of(watched(read_backup(directory / "backup")[1], directory)) == checksum_of(pieces())
 
 
 def test_refused_advice_fails_no_snapshot(tmp_path, monkeypatch):
+    refused = []
+
     def refuse(*arguments):
+        refused.append(arguments)
         raise OSError(errno.ENOSYS, "not implemented")
 
     monkeypatch.setattr(os, "posix_fadvise", refuse)
-    loaded(tmp_path).write(make_snapshot(10), PIECES)
-    assert list(loaded(tmp_path).chunks(10)) == PIECES
+    loaded(tmp_path).write(make_snapshot(10), pieces())
+    assert checksum_of(loaded(tmp_path).chunks(10)) == checksum_of(pieces())
+    assert refused

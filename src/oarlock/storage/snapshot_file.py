@@ -35,7 +35,10 @@ from oarlock.storage.files import FULL, File, drop_cache
 FORMAT_VERSION = 1
 BLOCK_BYTES = 64 << 10
 SYNC_BYTES = 8 << 20
-"""Bytes between syncs while writing. A single large sync at the end would stall the log's syncs."""
+"""Bytes between syncs while writing. A single large sync at the end would stall the log's syncs.
+
+Data that was written or read is dropped from the page cache in steps of the same size.
+"""
 PIECE_BYTES = 1 << 20
 """Approximate size of one read or write."""
 _PAGE_BYTES = 4096
@@ -130,21 +133,12 @@ class BlockWriter:
         blocks: number of blocks that the file already has, from an interrupted transfer.
         checksum: the checksum of the data in these blocks.
         sparse: whether to save space by leaving holes for zero pages. Sparse writing requires a new file.
-        keep_cached: whether to leave the data in the page cache, because it is about to be read.
     """
 
     def __init__(
-        self,
-        file: File,
-        block_bytes: int,
-        *,
-        blocks: int = 0,
-        checksum: int = 0,
-        sparse: bool = False,
-        keep_cached: bool = False,
+        self, file: File, block_bytes: int, *, blocks: int = 0, checksum: int = 0, sparse: bool = False
     ) -> None:
         self._sparse = sparse
-        self._keep_cached = keep_cached
         self._file = file
         self._block_bytes = block_bytes
         self._blocks = blocks
@@ -194,21 +188,13 @@ class BlockWriter:
         if self._unsynced >= SYNC_BYTES:
             self._file.fdatasync()
             self._unsynced = 0
-            if not self._keep_cached:
-                drop_cache(self._file, self._blocks * (self._block_bytes + _CRC_BYTES))
+            drop_cache(self._file, self._blocks * (self._block_bytes + _CRC_BYTES))
 
 
 class BlockReader:
-    """Reads and checks data of a snapshot file (implements `oarlock.runtime.ports.SnapshotReader`).
+    """Reads and checks data of a snapshot file (implements `oarlock.runtime.ports.SnapshotReader`)."""
 
-    Args:
-        keep_cached: whether to leave the data in the page cache, because it is about to be read again.
-    """
-
-    def __init__(
-        self, file: File, path: Path, size: int, block_bytes: int, *, keep_cached: bool = False
-    ) -> None:
-        self._keep_cached = keep_cached
+    def __init__(self, file: File, path: Path, size: int, block_bytes: int) -> None:
         self._file = file
         self._path = path
         self._block_bytes = block_bytes
@@ -237,7 +223,7 @@ class BlockReader:
                 raw = self._file.read(first * step, wanted)
             except OSError as error:
                 raise snapshot_failure(error, self._path) from error
-            if not self._keep_cached and offset // SYNC_BYTES < end // SYNC_BYTES:
+            if offset // SYNC_BYTES < end // SYNC_BYTES:
                 drop_cache(self._file, first * step)
         blocks = check_blocks(raw, first, step)
         data = b"".join(blocks)

@@ -128,7 +128,7 @@ class DiskSnapshots:
                 raise CorruptSnapshot(
                     path, f"this is snapshot {footer.stored.snapshot.index} under the wrong name"
                 )
-            reader = BlockReader(file, path, footer.stored.size, footer.block_bytes, keep_cached=True)
+            reader = BlockReader(file, path, footer.stored.size, footer.block_bytes)
             if checksum_of(reader.pieces()) != footer.stored.checksum:
                 raise CorruptSnapshot(path, "the data has a wrong checksum")
         finally:
@@ -242,7 +242,7 @@ class DiskSnapshots:
                 file.close()
             self._discard(path)
             raise snapshot_failure(error, path) from error
-        writer = BlockWriter(file, self._block_bytes, blocks=blocks, checksum=so_far, keep_cached=True)
+        writer = BlockWriter(file, self._block_bytes, blocks=blocks, checksum=so_far)
         expected = StoredSnapshot(snapshot, size, checksum)
         self._receivers[name] = receiver = DiskReceiver(self, expected, path, file, writer)
         return receiver
