@@ -58,11 +58,14 @@ async def cluster(kind: type[Cluster], tmp_path: Path) -> AsyncIterator[Cluster]
 
 
 async def fill(cluster: Cluster) -> set[str]:
-    """Return keys that all members have, in a cluster that has its history ID."""
+    """Return keys that all members have, once they also have the history ID and all client addresses."""
     keys = await cluster.write(cluster.members[0], "first")
     await cluster.serves(keys)
     for member in cluster.members:
         await shows(member, lambda status: "history" not in status or status["history"]["id"])
+        await shows(
+            member, lambda status: all(each["client_urls"] for each in status["configuration"]["members"])
+        )
     return keys
 
 
@@ -241,7 +244,6 @@ async def test_a_member_whose_volume_came_just_after_it_asked_takes_its_seat_bac
 
     async def logs_are_final() -> None:
         statuses = [await status_of(member) for member in cluster.members]
-        assert all(each["client_urls"] for each in statuses[0]["configuration"]["members"])
         assert len({status[index] for status in statuses for index in ("stored_index", "commit_index")}) == 1
 
     await comes_true(logs_are_final)
@@ -400,9 +402,6 @@ async def test_without_automatic_replacement_a_member_waits_for_an_order(
     async with kind(tmp_path, flags=("--auto-replace=false",)) as cluster:
         first, _, victim = cluster.members
         keys = await fill(cluster)
-        await shows(
-            first, lambda status: all(each["client_urls"] for each in status["configuration"]["members"])
-        )
         members = (await status_of(first))["configuration"]["members"]
         take_data(victim, "lost")
         victim.start()
