@@ -1,4 +1,4 @@
-"""Large snapshots and backups stay out of the page cache, where they would displace the program's code."""
+"""Large snapshots and a `Replica`'s backups stay out of the page cache, where they would evict code."""
 
 import ctypes
 import errno
@@ -13,7 +13,7 @@ from oarlock.storage import DiskSnapshots
 from oarlock.storage.snapshot_file import PIECE_BYTES, SYNC_BYTES, checksum_of
 from oarlock.testing.snapshot_suite import make_snapshot
 
-pytestmark = pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="the system takes no advice")
+pytestmark = pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="the system lacks posix_fadvise")
 
 SIZE = 6 * SYNC_BYTES
 

@@ -119,8 +119,8 @@ def write_zeros(file: File, offset: int, size: int) -> None:
 def drop_cache(file: File, end: int) -> None:
     """Advise the kernel to drop a file's clean pages before offset `end` from the page cache.
 
-    Otherwise a large file displaces other pages, including program code, and the event loop blocks on the
-    page faults. This is not a method of `File`, because users implement that protocol.
+    A large cached file can evict program code, whose page faults then block the event loop. This is not a
+    method of `File`, because users implement that protocol.
     """
     if end and isinstance(file, RealFile) and hasattr(os, "posix_fadvise"):  # macOS lacks it
         with suppress(OSError):
