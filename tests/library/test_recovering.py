@@ -30,8 +30,11 @@ async def test_a_replica_continues_alone_and_gets_new_members(
     monkeypatch.chdir(tmp_path)
     with contextlib.closing(PortReservation()) as ports:
         peers = {name: f"http://127.0.0.1:{ports.take()}" for name in "abc"}
-        async with replica("a"), replica("b"), replica("c") as last:
-            await last.within(PATIENCE).submit(Dict.set, "oar", 5)
+        async with replica("a"), replica("c") as last:
+            async with replica("b") as first:
+                await first.within(PATIENCE).submit(Dict.set, "oar", 5)
+            # b yields only if c has all its entries, including those of an election during the shutdown.
+            await last.within(PATIENCE).submit(Dict.set, "rope", 1)
         shutil.rmtree("a")
         [program] = blocks(ROOT / "docs/guide/recover.md", "python")
         exec(program, {})
