@@ -8,9 +8,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from oarlock.cli import run
-from oarlock.client import Client
 from oarlock.server.processes import ProcessCluster
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE
 
 Oarlock = Callable[..., tuple[int, str, str]]
 
@@ -25,23 +24,13 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]
 
 
 def running(cluster: ProcessCluster) -> Iterator[ProcessCluster]:
-    """Start the cluster, and wait until every member has announced its client URLs."""
+    """Start the cluster, and wait until every member has finished starting."""
     try:
         cluster.start()
-        asyncio.run(all_announced(cluster))
+        asyncio.run(cluster.wait_ready())
         yield cluster
     finally:
         cluster.close()
-
-
-async def all_announced(cluster: ProcessCluster) -> None:
-    await cluster.wait_ready()
-    async with Client(cluster.endpoints, ssl=cluster.ssl, timeout=PATIENCE) as client:
-
-        async def announced() -> bool:
-            return all(member.client_urls for member in (await client.members()).members)
-
-        await eventually(announced)
 
 
 @pytest.fixture(autouse=True)

@@ -19,7 +19,7 @@ from oarlock.client.login import AUTHENTICATE
 from oarlock.errors import LockHeld, NotLeader, UsageError
 from oarlock.host import clock
 from oarlock.rpc.grpc import Channel
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE, eventually, until
 from tests.server.api.single import SingleMember
 from tests.settings import seed_or
 
@@ -99,10 +99,7 @@ async def test_a_closed_client_refuses_calls_and_can_be_closed_again(member: Sin
 
 
 async def until_connections(member: SingleMember, count: int) -> None:
-    async def holds() -> bool:
-        return member.server.connections == count
-
-    await eventually(holds)
+    await until(lambda: member.server.connections == count)
 
 
 async def test_a_loop_that_ends_closes_its_connection_and_no_other(member: SingleMember) -> None:

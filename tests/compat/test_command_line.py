@@ -21,7 +21,6 @@ import pytest
 from oarlock.cli import run
 from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import ProcessCluster
-from tests.cli.conftest import all_announced
 from tests.compat.conftest import OURS
 from tests.unused import unused_url
 
@@ -309,7 +308,7 @@ def server(tmp_path: Path, etcd_binary: str) -> Iterator[Callable[..., str]]:
         cluster = ProcessCluster(directory, size=1, program=program, flags=("--bcrypt-cost", "4"), tls=tls)
         running.append(cluster)
         cluster.start()
-        asyncio.run(all_announced(cluster))
+        asyncio.run(cluster.wait_ready())
         return cluster.endpoints[0]
 
     yield start

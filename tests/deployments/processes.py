@@ -8,7 +8,6 @@ from __future__ import annotations
 import gc
 import logging
 import multiprocessing
-import time
 from collections.abc import Callable
 from functools import partial
 from multiprocessing.connection import Connection
@@ -19,7 +18,7 @@ from oarlock import OarlockError
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import space
 from oarlock.sync import Replica
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, have_started, insist
 
 NAMES = "abc"
 _context = multiprocessing.get_context("forkserver")
@@ -42,14 +41,6 @@ def _serve(pipe: Connection, make: Callable[[], Any], options: dict[str, Any], s
             pipe.send(function(*arguments))
         except OarlockError as error:
             pipe.send(Refusal(f"{type(error).__name__}: {error}"))
-
-
-def _schemas(replica: Replica) -> dict[int, int]:
-    """Return the schema's checksum for each member that this one considers running, including itself."""
-    peers = replica._replica._access._safeguards.peers
-    runtime, reports = peers._runtime, dict(peers._reports)
-    own = {runtime.node_id: peers._machine.schema_checksum} if runtime.halted is None else {}
-    return own | {member: each.checksum for member, each in reports.items() if peers._is_running(member)}
 
 
 class Deployment:
@@ -77,7 +68,7 @@ class Deployment:
         self._ports.close()
 
     def start(self, names: str, make: Callable[[], Any]) -> None:
-        """Start members. Raises `Refusal` if one refuses to."""
+        """Start members, and wait until all have finished starting. Raises `Refusal` if one refuses to."""
         for name in names:
             ours, theirs = _context.Pipe()
             options = {"name": name, "data_dir": self.directory / name, **self.options}
@@ -87,6 +78,7 @@ class Deployment:
             theirs.close()
             self._running[name] = process, ours
             self.call(name, "start")
+        self.until_started()
 
     def stop(self, names: str, *, kill: bool | None = None) -> None:
         for name in names:
@@ -102,7 +94,6 @@ class Deployment:
         for name in names:
             self.stop(name, kill=kill)
             self.start(name, make)
-            self.call(name, "wait_for_leader")
 
     def call(self, name: str, method: str | Callable[..., Any], *arguments: Any) -> Any:
         """Call a method of a member's `Replica`, or a function with it. Raises `Refusal`."""
@@ -122,19 +113,16 @@ class Deployment:
 
     def until(self, name: str, condition: Callable[[Any], object]) -> None:
         """Wait until the status of a member satisfies a condition."""
-        deadline = time.monotonic() + PATIENCE
-        while not condition(status := self.call(name, "status")):
-            assert time.monotonic() < deadline, status
-            time.sleep(0.02)
 
-    def until_announced(self) -> None:
-        """Wait until all members run, and know that about each other and each other's classes."""
+        def claims() -> None:
+            status = self.call(name, "status")
+            assert condition(status), status
 
-        def agree(_: object) -> bool:
-            views = [self.call(name, _schemas) for name in NAMES]
-            return len(views[0]) == len(NAMES) and all(view == views[0] for view in views)
+        insist(claims)
 
-        self.until(NAMES[0], agree)
+    def until_started(self) -> None:
+        """Wait until the running members have finished their startup steps, and none is halted."""
+        insist(lambda: have_started(self.call(name, "status") for name in self._running))
 
     def log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text()

@@ -51,7 +51,6 @@ def has(cluster: Deployment, **balances: int) -> None:
 
 
 def rejects(cluster: Deployment, name: str, reason: str, *call: Any) -> None:
-    cluster.until_announced()  # a member that has just started or resumed counts as down until then
     with pytest.raises(Refusal, match=rf"WrongVersion: .* was not executed, because the code of {reason}"):
         cluster.submit(name, *call)
 

@@ -26,7 +26,7 @@ from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
 from tests.deployments import banks
 from tests.deployments.banks import Accounts, Bank
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE, eventually, until
 from tests.shared_member import has_ended
 
 Make = Callable[..., oarlock.Replica[Any]]
@@ -53,13 +53,6 @@ def member(tmp_path: Path, url: str) -> Make:
         )
 
     return make
-
-
-async def holds(condition: Callable[[], object]) -> None:
-    async def check() -> bool:
-        return bool(condition())
-
-    await eventually(check)
 
 
 async def crash_image(replica: oarlock.Replica[Any], directory: Path) -> None:
@@ -90,7 +83,7 @@ async def test_a_replay_that_only_changes_the_state_is_refused(
     async with member(Quiet()) as replica:
         await replica.submit(Quiet.deposit, "ann", 100)
         index, owner = replica.status().applied_index, int(replica.status().id, 16)
-        await holds(lambda: max(read_checksums(tmp_path / "a/checksums", owner).states, default=0) >= index)
+        await until(lambda: max(read_checksums(tmp_path / "a/checksums", owner).states, default=0) >= index)
         await crash_image(replica, tmp_path)
     with pytest.raises(
         oarlock.IncompatibleCode, match=r"\(deposit\) leave another state.* remove .*checksums"
@@ -166,7 +159,7 @@ async def test_a_snapshot_that_cannot_be_read_does_not_replace_the_log(member: M
         await replica.submit(Halving.halve, "ann")
         for _ in range(5):
             await replica.submit(Bank.deposit, "bob", 1)
-        await holds(lambda: "cannot write a snapshot" in str(diagnose({"a": replica.status()})))
+        await until(lambda: "cannot write a snapshot" in str(diagnose({"a": replica.status()})))
     async with member(machine := Halving()) as replica:
         await replica.wait_for_leader()
         assert machine.money == {"ann": 2.5, "bob": 5}
@@ -296,5 +289,5 @@ def test_a_shared_member_restarts_with_the_code_of_new_workers(
         with start(1) as new:
             assert ask(new) == (places[0] == places[1])
             old.communicate()
-            asyncio.run(holds(lambda: ask(new) == 1))
+            asyncio.run(until(lambda: ask(new) == 1))
     asyncio.run(eventually(lambda: has_ended(tmp_path / "a")))

@@ -13,8 +13,7 @@ import oarlock
 from oarlock.batteries import Counter, Dict, Parts
 from oarlock.library.consistency import replica_check
 from oarlock.server.processes import HOST, PortReservation
-from tests.deployments.test_safeguards import holds
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, until
 
 
 @pytest.fixture
@@ -151,7 +150,7 @@ async def test_members_that_are_all_contradicted_continue(
         for replica in replicas:
             await replica.wait_for_leader()
         await replicas[0].submit(Erratic.count)
-        await holds(lambda: all(each.status().difference for each in replicas))
+        await until(lambda: all(each.status().difference for each in replicas))
         for replica in replicas:
             await replica.submit(Erratic.count)
             assert not replica.status().difference.wrong

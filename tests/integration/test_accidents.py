@@ -58,14 +58,9 @@ async def cluster(kind: type[Cluster], tmp_path: Path) -> AsyncIterator[Cluster]
 
 
 async def fill(cluster: Cluster) -> set[str]:
-    """Return keys that all members have, once they also have the history ID and all client addresses."""
+    """Return keys that all members have."""
     keys = await cluster.write(cluster.members[0], "first")
     await cluster.serves(keys)
-    for member in cluster.members:
-        await shows(member, lambda status: "history" not in status or status["history"]["id"])
-        await shows(
-            member, lambda status: all(each["client_urls"] for each in status["configuration"]["members"])
-        )
     return keys
 
 

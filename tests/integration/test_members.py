@@ -15,7 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.client import Client
 from oarlock.server.processes import MemberProcess, ProcessCluster, http_get
 from tests.integration.conftest import UNSYNCED, run_program
 from tests.polling import PATIENCE, eventually
@@ -29,17 +28,6 @@ GIVEN_UP = "leader transfer took too long"
 """Errors after which nothing was done, because a member was suspended. An operator would try again."""
 
 
-async def urls_published(cluster: ProcessCluster) -> None:
-    """Wait until every running member's client URLs are in the log."""
-    async with Client(cluster.endpoints, timeout=PATIENCE) as client:
-
-        async def all_published() -> bool:
-            members = (await client.members()).members
-            return all(member.client_urls for member in members if member.name)
-
-        await eventually(all_published)
-
-
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[ProcessCluster]:
     """Three members for one test, which changes them."""
@@ -47,7 +35,6 @@ def three(tmp_path: Path) -> Iterator[ProcessCluster]:
     try:
         cluster.start()
         asyncio.run(cluster.wait_ready())
-        asyncio.run(urls_published(cluster))
         yield cluster
     finally:
         cluster.close()
@@ -183,7 +170,6 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     try:
         cluster.start()
         asyncio.run(cluster.wait_ready())
-        asyncio.run(urls_published(cluster))
         yield cluster
     finally:
         cluster.close()

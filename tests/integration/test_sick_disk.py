@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from oarlock.server.processes import MemberProcess, ProcessCluster
-from tests.integration.accidents import shows
 from tests.integration.traffic import Traffic, agreed_hash, leader_of, status_of
 from tests.polling import comes_below, eventually
 
@@ -23,9 +22,6 @@ PROGRAM = (sys.executable, str(Path(__file__).with_name("hanging_member.py")))
 
 async def test_a_leader_with_a_hanging_disk_is_replaced_and_returns_as_a_follower(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path, program=PROGRAM) as cluster:
-        for member in cluster.members:
-            # A member stores its history ID on the event loop, which a hanging disk would block.
-            await shows(member, lambda status: status["history"]["id"])
         traffic = Traffic(cluster.endpoints, pause=0.005)
 
         async def replaced() -> float:

@@ -494,7 +494,7 @@ async def test_doctor_advises_a_member_whose_removal_is_forgotten(make: Make) ->
     async def advises() -> None:
         assert "oarlock member replace" in await doctor(absent)
 
-    await absent.wait_ready(page="/livez")
+    await absent.wait_serving(page="/livez")
     await comes_true(advises)
     await replace(absent)
     await cluster.serves(keys)

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 from tests.library import test_replica
-from tests.library.test_replica import SOON, Counter, Ledger, Team, eventually
-from tests.polling import PATIENCE
+from tests.library.test_replica import SOON, Counter, Ledger, Team
+from tests.polling import PATIENCE, until
 
 import oarlock
 from oarlock.batteries import Dict, Parts
@@ -68,7 +68,7 @@ async def test_a_snapshot_that_replaces_the_state_is_reported(team: Team) -> Non
     changes = replica.changes()
     for _ in range(50):
         await replica.submit(Counter.add, 1)
-    await eventually(lambda: replica.status().snapshot.index > 0)
+    await until(lambda: replica.status().snapshot.index > 0)
     assert not (await anext(changes)).replaced
     await team.stop()
     replica = await team.start("a", **alone)

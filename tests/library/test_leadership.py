@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 from tests.library import test_replica
-from tests.library.test_replica import Counter, Team, eventually
-from tests.polling import PATIENCE, comes_true
+from tests.library.test_replica import Counter, Team
+from tests.polling import PATIENCE, comes_true, until
 
 import oarlock
 
@@ -51,9 +51,9 @@ async def test_one_member_works_at_a_time_and_each_has_a_higher_token(team: Team
     work = Work()
     tasks = [work.offer(replica) for replica in team.members.values()]
     for number in range(1, 4):
-        await eventually(lambda number=number: work.by != "" and len(work.tokens) >= number)
+        await until(lambda number=number: work.by != "" and len(work.tokens) >= number)
         await hand_over(team)
-    await eventually(lambda: len(work.tokens) >= 4)
+    await until(lambda: len(work.tokens) >= 4)
     assert work.tokens == sorted(set(work.tokens))
     for task in tasks:
         task.cancel()
@@ -67,17 +67,17 @@ async def test_the_job_rests_without_a_majority_and_continues_afterwards(team: T
     others = [name for name in team.members if name != survivor.name]
     work = Work()
     task = work.offer(survivor)
-    await eventually(lambda: work.by != "")
+    await until(lambda: work.by != "")
     for name in others:
         await team.members.pop(name).close()
-    await eventually(lambda: work.by == "")
+    await until(lambda: work.by == "")
     latest = work.tokens[-1]
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.1), survivor.leadership():
             pytest.fail("it does not lead")
     await team.start(*others)
     await hand_over(team, survivor.name)
-    await eventually(lambda: work.by != "")
+    await until(lambda: work.by != "")
     assert work.tokens[-1] > latest
     await survivor.close()
     with pytest.raises(oarlock.Stopped):

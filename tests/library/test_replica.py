@@ -7,13 +7,13 @@ import contextlib
 import errno
 import re
 import shutil
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-from tests.polling import PATIENCE, comes_below, comes_true
+from tests.polling import PATIENCE, comes_below, comes_true, until, until_started
 
 import oarlock
 from oarlock.library.identity import cluster_id, member_id
@@ -69,18 +69,19 @@ class Team:
         return oarlock.Replica(self.machine(), name=name, request_timeout=PATIENCE, **settings)
 
     async def start(self, *names: str, **options: Any) -> oarlock.Replica[Counter]:
-        """Start members, wait until there is a leader, and return the last of them."""
+        """Start members, wait until all have finished starting, and return the last of them."""
         for name in names:
             self.members[name] = self.make(name, **options)
             await self.members[name].start()
         await self.members[names[-1]].wait_for_leader()
+        await until_started(each for each in self.members.values() if not each.status().failed)
         return self.members[names[-1]]
 
     async def leader(self) -> oarlock.Replica[Counter]:
         """Return the leader, once all members agree on it."""
         members = self.members.values()
-        await eventually(lambda: len({*(member.leader for member in members)} - {None}) == 1)
-        await eventually(lambda: any(member.is_leader for member in members))
+        await until(lambda: len({*(member.leader for member in members)} - {None}) == 1)
+        await until(lambda: any(member.is_leader for member in members))
         return next(member for member in members if member.is_leader)
 
     async def follower(self) -> oarlock.Replica[Counter]:
@@ -185,7 +186,7 @@ async def test_without_a_majority_requests_time_out_and_peek_still_works(team: T
     with pytest.raises(oarlock.RequestTimeout) as read:
         await member.within(0.2).query(Counter.read)
     assert read.value.outcome_unknown is False
-    await eventually(lambda: member.leader is None)
+    await until(lambda: member.leader is None)
     with pytest.raises(
         oarlock.RequestTimeout, match=rf"nothing was done: . at {team.peers['a'][:16]}.*; . at"
     ):
@@ -337,7 +338,7 @@ async def test_with_certificates_members_connect_and_others_are_refused(
     await team.members["b"].start()
     with pytest.raises(oarlock.RequestTimeout):
         await team.members["b"].within(1).query(Counter.read)
-    await eventually(lambda: "failed: its certificate is not accepted: " in caplog.text)
+    await until(lambda: "failed: its certificate is not accepted: " in caplog.text)
 
 
 class TestWrongUse:
@@ -447,12 +448,6 @@ class Ledger(Counter):
 SOON = oarlock.SnapshotPolicy(entries=20, ratio=0.0, trailing_entries=5)
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(PATIENCE):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-
-
 async def enter(
     team: Team, name: str, by: oarlock.Replica[Counter], **options: Any
 ) -> oarlock.Replica[Counter]:
@@ -463,7 +458,7 @@ async def enter(
         name, initial_cluster=None, join=team.peers[by.name], peer_url=url, **options
     )
     await member.start()
-    await eventually(lambda: any(info.id == id_ and info.voter for info in member.members))
+    await until(lambda: any(info.id == id_ and info.voter for info in member.members))
     return member
 
 
@@ -508,7 +503,7 @@ async def test_a_new_member_receives_a_snapshot_if_the_log_was_compacted(team: T
     first = await team.start("a", snapshots=SOON)
     for _ in range(200):
         await first.submit(Counter.add, 1)
-    await eventually(lambda: first.status().first_index > 100)
+    await until(lambda: first.status().first_index > 100)
     second = await enter(team, "b", first, snapshots=SOON)
     assert await second.query(Counter.read) == 200
     assert second.status().snapshot.index > 0
@@ -559,7 +554,7 @@ async def test_two_members_are_replaced_in_one_step(team: Team) -> None:
     change = asyncio.ensure_future(
         first.change_members(add=new, remove=["b", "c"], timeout=60, progress=lines.append)
     )
-    await eventually(lambda: bool(lines))
+    await until(lambda: bool(lines))
     for name, url in new.items():
         team.members[name] = team.make(name, initial_cluster=None, join=team.peers["a"], peer_url=url)
         await team.members[name].start()
@@ -664,9 +659,7 @@ async def test_the_member_with_the_highest_priority_becomes_leader(team: Team) -
         team.members[name] = team.make(name, priority=5 if name == "b" else None, **options)
         await team.members[name].start()
     preferred = team.members["b"]
-    await eventually(
-        lambda: preferred.is_leader and [info.priority for info in preferred.members].count(5) == 1
-    )
+    await until(lambda: preferred.is_leader and [info.priority for info in preferred.members].count(5) == 1)
 
 
 async def test_lease_reads_are_answered(team: Team) -> None:
@@ -783,7 +776,7 @@ async def test_a_timeout_in_a_session_says_whether_the_command_may_still_be_appl
     session = await member.session()
     for name in [name for name in team.members if name != member.name]:
         await team.members.pop(name).close()
-    await eventually(lambda: not member.is_leader and member.leader is None)
+    await until(lambda: not member.is_leader and member.leader is None)
     session._request_timeout = 0.3
     with pytest.raises(oarlock.RequestTimeout) as error:
         await session.submit(Counter.add, 1)
@@ -856,17 +849,17 @@ async def test_every_member_logs_the_name_of_the_new_leader_and_the_reason(
 
     await team.start("a", "b", "c")
     first = await team.leader()
-    await eventually(lambda: logged(rf"{first.name} became leader at term \d+") == 2)
+    await until(lambda: logged(rf"{first.name} became leader at term \d+") == 2)
     assert logged(rf"{first.name} was elected leader in term \d+ with the votes of .* and .") == 1
     target = next(name for name in "abc" if name != first.name)
     await first.transfer_leadership(target)
     handed_over = (
         rf"{target} was elected leader in term \d+.* \(the previous leader was {first.name}.*transfer.*\)"
     )
-    await eventually(lambda: logged(handed_over) == 3)
+    await until(lambda: logged(handed_over) == 3)
     for name in [name for name in "abc" if name != target]:
         await team.members.pop(name).close()
-    await eventually(
+    await until(
         lambda: logged(f"this member, {target}, is no longer the leader: no quorum answered for .*") == 1
     )
     assert len([record for record in caplog.records if "lead" in record.getMessage()]) < 15

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import importlib
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.polling import eventually
+from tests.polling import until, until_started
 
 import oarlock
 from oarlock.library.consistency import replica_check
@@ -66,14 +66,8 @@ async def raffles(*places: str) -> AsyncIterator[list[oarlock.Replica[Raffle]]]:
                 for name, place in zip(peers, places, strict=True)
             ]
             await asyncio.gather(*map(stack.enter_async_context, replicas))
+            await until_started(replicas)
             yield replicas
-
-
-async def holds(condition: Callable[[], bool]) -> None:
-    async def check() -> bool:
-        return condition()
-
-    await eventually(check)
 
 
 async def test_the_first_command_with_different_results_is_named(
@@ -89,8 +83,8 @@ async def test_the_first_command_with_different_results_is_named(
             index = replicas[1].status().applied_index
             await replicas[2].submit(Raffle.place_of, "8")
             last = replicas[2].status().applied_index
-            await holds(lambda: all(replica.status().applied_index >= last for replica in replicas))
-        await holds(lambda: all(replica.status().difference for replica in replicas))
+            await until(lambda: all(replica.status().applied_index >= last for replica in replicas))
+        await until(lambda: all(replica.status().difference for replica in replicas))
         for replica in replicas:
             found = replica.status().difference
             assert found is not None
@@ -99,7 +93,7 @@ async def test_the_first_command_with_different_results_is_named(
         assert "the replicas of Raffle differ: place_of had different results" in caplog.text
         assert "a, b | c" in caplog.text
         # The state is the same, so all members can serve.
-        await holds(lambda: all(replica.health() for replica in replicas))
+        await until(lambda: all(replica.health() for replica in replicas))
         assert replicas[2].status().snapshot.index == 0
 
 
@@ -113,7 +107,7 @@ async def test_a_settled_difference_gives_way_to_the_next() -> None:
         for ticket in "78":
             before = replicas[0].status().applied_index
             await replicas[0].submit(Raffle.place_of, ticket)
-            await holds(partial(settled_after, before))
+            await until(partial(settled_after, before))
 
 
 def test_another_release_of_a_program_has_another_checksum(
@@ -153,7 +147,7 @@ def test_source_code_that_the_state_machine_uses_counts_too(
 async def test_without_a_majority_no_replica_is_blamed() -> None:
     async with raffles("a", "b", "c") as replicas:
         await replicas[0].submit(Raffle.place_of, "7")
-        await holds(lambda: all(replica.status().difference for replica in replicas))
+        await until(lambda: all(replica.status().difference for replica in replicas))
         assert all(replica.health() for replica in replicas)
 
 
@@ -164,9 +158,9 @@ async def test_a_state_that_differs_is_found_although_the_results_are_equal() ->
         await asyncio.sleep(0.5)
         assert not any(replica.status().difference for replica in replicas), "the order of lists may differ"
         await replicas[0].submit(Raffle.swap)
-        await holds(lambda: replicas[2].status().snapshot.index > 0 and bool(replicas[2].health()))
+        await until(lambda: replicas[2].status().snapshot.index > 0 and bool(replicas[2].health()))
         assert sorted(replicas[2].machine.drawn) == ["1", "2"]
-        await holds(lambda: all(replica.status().difference for replica in replicas))
+        await until(lambda: all(replica.status().difference for replica in replicas))
         for replica in replicas:
             found = replica.status().difference
             assert found is not None
@@ -181,5 +175,5 @@ async def test_a_large_state_is_compared_too() -> None:
         for number in range(5):
             await replicas[0].submit(Raffle.draw, f"{number}" * 1_000_000)
         await replicas[0].submit(Raffle.swap)
-        await holds(lambda: replicas[2].status().snapshot.index > 0 and bool(replicas[2].health()))
+        await until(lambda: replicas[2].status().snapshot.index > 0 and bool(replicas[2].health()))
         assert len(replicas[2].machine.drawn) == 5

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 import pytest
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE, eventually, until_started
 from tests.shared_member import has_ended, member_in
 
 import oarlock
@@ -262,16 +262,12 @@ async def test_successive_event_loops_of_a_process_use_one_session(machine: Mach
         await replica.submit(Shop.run, "x")
         return (await anext(replica.changes(after=0))).index
 
-    async def until_history_has_an_id() -> None:
-        """Its entry would come between the commands."""
+    async def start() -> None:
+        """The entries of the startup steps would come between the commands."""
+        await replica.wait_for_leader(60)
+        await until_started([replica])
 
-        async def has_id() -> bool:
-            await replica.wait_for_leader(60)
-            return bool(replica.status().history.id)
-
-        await eventually(has_id)
-
-    await asyncio.to_thread(asyncio.run, until_history_has_an_id())
+    await asyncio.to_thread(asyncio.run, start())
     first, *others = [await asyncio.to_thread(asyncio.run, handle_request()) for _ in range(3)]
     assert others == [first + 1, first + 2]
 

@@ -73,7 +73,7 @@ def test_a_member_that_has_stopped_fails_every_probe() -> None:
     assert b"this member has stopped: the disk failed" in pages.page("/livez")[2]
 
 
-async def test_a_member_tries_to_catch_up_until_it_succeeds_or_stops() -> None:
+async def test_a_member_tries_to_catch_up_until_it_succeeds_even_while_halted() -> None:
     class Replica:
         def __init__(self, *outcomes: Exception | None) -> None:
             self.outcomes = list(outcomes)
@@ -83,7 +83,6 @@ async def test_a_member_tries_to_catch_up_until_it_succeeds_or_stops() -> None:
                 raise outcome
 
     late = RequestTimeout(0, outcome_unknown=False)
-    for last in (None, Stopped("closed")):
-        replica = Replica(late, late, last, None)
-        await catch_up(replica, retry=0.0)
-        assert replica.outcomes == [None]
+    replica = Replica(late, Stopped("halted"), late, None, None)
+    await catch_up(replica, retry=0.0)
+    assert replica.outcomes == [None]

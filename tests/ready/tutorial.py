@@ -16,6 +16,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import msgspec
+
+from oarlock.runtime.startup import unfinished
+from oarlock.runtime.status import Status
+
 PAGE = (Path(__file__).parents[2] / "docs/start.md").read_text().partition("## The etcd server")[0]
 BLOCKS = re.findall(r"^```(\w+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 LINES = {
@@ -101,6 +106,11 @@ def wipe(names: str) -> None:
         run(f"find {name} -mindepth 1 -delete")
 
 
+def status_of(host: str) -> Status:
+    page = run("curl -sS --noproxy * http://127.0.0.1:7201/status", host)
+    return msgspec.json.decode(page, type=Status)
+
+
 def wait_for_voters(names: str) -> str:
     """Wait until the members vote and nothing is pending, and return the leader."""
     roles: dict[str, str] = {}
@@ -114,6 +124,7 @@ def wait_for_voters(names: str) -> str:
         return sorted(roles) == sorted(names) and "leader" in roles.values() and not warnings
 
     wait_until(settled)
+    wait_until(lambda: not unfinished([status_of(name) for name in names]))
     return next(name for name, role in roles.items() if role == "leader")
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import oarlock
 from oarlock.batteries import Counter, Dict, Locks, Parts, PriorityQueue, Queue
 from oarlock.server.processes import HOST, PortReservation
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE, until, until_started
 
 
 class Overdrawn(Exception):
@@ -57,8 +57,11 @@ class Members:
                 kind(), name=name, data_dir=self.directory / name, initial_cluster=self.peers, **settings
             )
         await asyncio.gather(*(self.running[name].start() for name in names))
-        await self.running[names[-1]].wait_for_leader()
-        return self.running[names[-1]]
+        last = self.running[names[-1]]
+        await last.wait_for_leader()
+        cluster_id = last.status().cluster_id  # a recovered member has left the cluster of the others
+        await until_started(each for each in self.running.values() if each.status().cluster_id == cluster_id)
+        return last
 
     async def stop(self, name: str) -> None:
         await self.running.pop(name).close()
@@ -72,10 +75,7 @@ class Members:
         return sum(len(each._access.frontend.waits) for each in self.running.values())
 
     async def until_waiting(self, count: int) -> None:
-        async def reached() -> bool:
-            return self.waiters() == count
-
-        await eventually(reached)
+        await until(lambda: self.waiters() == count)
 
     async def close(self) -> None:
         for each in (*self._clients, *self.running.values()):

@@ -13,7 +13,7 @@ from oarlock.library.long_polls import ZERO
 from oarlock.library.member import proposer, waits
 from oarlock.machine import encode_keep_alive
 from oarlock.machine.lock_table import LockTable
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE, until
 from tests.remote.office import Members
 
 LONG = 3600.0
@@ -30,10 +30,7 @@ def no_timers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def until_deferred(member: Any, count: int) -> None:
-    async def reached() -> bool:
-        return len(member._access.frontend.proposer.batch) == count
-
-    await eventually(reached)
+    await until(lambda: len(member._access.frontend.proposer.batch) == count)
 
 
 async def take(client: Any) -> str:

@@ -17,7 +17,8 @@ from oarlock.runtime.replacement import add_replacement
 from oarlock.storage import LoopWorker
 from oarlock.storage.disk import Append
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Node
-from tests.runtime.test_snapshots import SOON, settle, until, write
+from tests.runtime.test_snapshots import SOON, settle, write
+from tests.runtime.virtual_time import until
 
 
 async def join(cluster: Cluster, node_id: int, **change: Any) -> Node:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 
 from oarlock.raft import Configuration, Member
 from oarlock.runtime.consistency_checks import ConsistencyChecks
 from oarlock.runtime.out_of_band import OutOfBandChannel, out_of_band_group
 from oarlock.transport import ChannelNetwork
-from tests.polling import eventually
+from tests.polling import until
 
 GROUP = 1
 PART = b"part"
@@ -56,20 +56,13 @@ async def members(*values: bytes | None, timeout: float = 60.0) -> AsyncIterator
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def holds(condition: Callable[[], bool]) -> None:
-    async def check() -> bool:
-        return condition()
-
-    await eventually(check)
-
-
 async def test_every_member_gets_all_values_once_the_last_one_has_its_own() -> None:
     async with members(b"a", b"b", None) as (first, second, third):
         assert first.checks.ask(PART)
-        await holds(lambda: len(third.checks) == 1)
+        await until(lambda: len(third.checks) == 1)
         assert not first.found
         third.value = b"a"
-        await holds(lambda: all(one.found for one in (first, second, third)))
+        await until(lambda: all(one.found for one in (first, second, third)))
         assert all(one.found == [{1: b"a", 2: b"b", 3: b"a"}] for one in (first, second, third))
         assert not second.checks.ask(PART), "each part is compared once"
 
@@ -77,7 +70,7 @@ async def test_every_member_gets_all_values_once_the_last_one_has_its_own() -> N
 async def test_members_that_say_nothing_are_not_waited_for_forever() -> None:
     async with members(b"a", b"a", timeout=0.2) as (first, second):
         second.checks.ask(PART)
-        await holds(lambda: bool(first.found and second.found))
+        await until(lambda: bool(first.found and second.found))
         assert first.found == second.found == [{1: b"a", 2: b"a"}]
 
 
@@ -87,5 +80,5 @@ async def test_unknown_notes_and_senders_are_ignored() -> None:
             second.out_of_band.send(note, [1])
         second.out_of_band.on_payload(9, b"\x92\xc4\x01a\xc4\x01b")
         first.checks.ask(PART)
-        await holds(lambda: all(one.found for one in (first, second, third)))
+        await until(lambda: all(one.found for one in (first, second, third)))
         assert [len(one.checks) for one in (first, second, third)] == [0, 0, 0]

@@ -12,7 +12,8 @@ from oarlock.errors import DiskFull
 from oarlock.raft import Message
 from oarlock.raft.messages import AppendEntries
 from tests.runtime.cluster import DIRECTORY, ELECTION_TIMEOUT, Cluster, Node
-from tests.runtime.test_snapshots import SOON, settle, until
+from tests.runtime.test_snapshots import SOON, settle
+from tests.runtime.virtual_time import until
 
 
 def fill_log(node: Node) -> list[str]:

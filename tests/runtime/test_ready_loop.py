@@ -56,6 +56,7 @@ from oarlock.runtime.snapshot_writer import SnapshotWriter
 from oarlock.storage import MemorySnapshots
 from oarlock.transport import PeerStatus
 from tests.runtime.cluster import at_once
+from tests.runtime.virtual_time import until
 
 US, LEADER, OTHER = 1, 2, 3
 GROUP = 7
@@ -395,12 +396,8 @@ def install_snapshot(index: int, term: int, round: int = 1) -> InstallSnapshot:
     return InstallSnapshot(2, LEADER, US, snapshot, len(SNAPSHOT), checksum, round)
 
 
-async def until(bench: Bench, event: str) -> None:
-    for _ in range(100):
-        if any(event in seen for seen in bench.events):
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError(f"no {event}: {bench.events}")
+async def until_seen(bench: Bench, event: str) -> None:
+    await until(lambda: any(event in seen for seen in bench.events))
 
 
 async def test_an_offered_snapshot_is_made_durable_then_installed_then_acknowledged() -> None:
@@ -409,7 +406,7 @@ async def test_an_offered_snapshot_is_made_durable_then_installed_then_acknowled
     await bench.durable()  # the term
     bench.events.clear()
     bench.sent.clear()
-    await until(bench, "install")
+    await until_seen(bench, "install")
     assert bench.events == [
         "fetch 50 from 2",
         "store 0 behind CompactedPrefix(index=50, term=2)",
@@ -439,7 +436,7 @@ async def test_callers_are_answered_when_a_snapshot_replaces_the_entries_they_wa
     await bench.receive(ReadIndexReply(2, LEADER, US, question.context, 40))
     assert answers == []
     await bench.receive(install_snapshot(50, 2))
-    await until(bench, "install")
+    await until_seen(bench, "install")
     assert sorted(map(str, answers)) == ["None", "a snapshot may include the command"]
 
 
@@ -555,7 +552,7 @@ class TestWhatTakesLong:
         await asyncio.sleep(1)
         assert bench.events[-1] == "store 1 behind None"
         at_work.set_result(None)
-        await until(bench, "install")
+        await until_seen(bench, "install")
         assert bench.applied == [b"2"]
         assert bench.raft.applied_index == 50
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +26,7 @@ from oarlock.runtime import Runtime, RuntimeLimits
 from oarlock.storage import MemoryStorage
 from oarlock.transport import ChannelNetwork
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Journal, Node
+from tests.runtime.virtual_time import until
 
 
 async def test_every_member_accepts_commands_and_all_apply_the_same() -> None:
@@ -174,14 +175,6 @@ async def test_requests_do_not_circulate_after_a_leader_has_stepped_down() -> No
         stranded.clear()
         assert await writing == 1
         await reading
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    for _ in range(1000):
-        if condition():
-            return
-        await asyncio.sleep(ELECTION_TIMEOUT / 100)
-    raise AssertionError("it did not come about")
 
 
 async def test_a_read_without_a_majority_times_out() -> None:

@@ -30,6 +30,7 @@ from tests.runtime.cluster import (
     Node,
     at_once,
 )
+from tests.runtime.virtual_time import until
 
 SOON = SnapshotPolicy(entries=20, ratio=0.0, trailing_entries=5, retry_after=0.2)
 
@@ -71,14 +72,6 @@ async def settle(cluster: Cluster) -> list[bytes]:
     journals = [node.machine.commands for node in cluster.nodes.values()]
     assert all(journal == journals[0] for journal in journals)
     return journals[0]
-
-
-async def until(condition: Any, seconds: float = 10.0) -> None:
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + seconds
-    while not condition():
-        assert loop.time() < deadline, "it did not come about"
-        await asyncio.sleep(0.005)
 
 
 class TestWhenOneIsDue:

@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import selectors
+from collections.abc import Callable
 from typing import Any
+
+from tests import polling
 
 
 class _JumpingSelector(selectors.SelectSelector):
@@ -37,3 +40,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def stand_still(self, seconds: float) -> None:
         """Let time pass while nothing runs."""
         self._jumping.now += seconds
+
+
+async def until(condition: Callable[[], object], seconds: float = 10.0) -> None:
+    """Wait for a condition. On virtual time, the limit is a claim, and frequent polls cost little."""
+    await polling.until(condition, seconds, pause_max=0.005)

@@ -8,7 +8,7 @@ from oarlock.client import Client
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.server.server import Server
 from oarlock.server.settings import Settings, load_settings
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE, eventually, until_started
 
 
 class Place:
@@ -31,10 +31,13 @@ class Place:
             {},
         )
 
-    async def start(self, settings: Settings) -> Server:
+    async def start(self, settings: Settings, *, can_finish: bool = True) -> Server:
+        """Start a server, and wait until its cluster has finished starting, unless a test prevents that."""
         server = Server(settings)
         await server.start()
         self._running.append(server)
+        if can_finish:
+            await until_started(each.node for each in self._running if each.cluster_id == server.cluster_id)
         return server
 
     async def stop(self, *servers: Server) -> None:

@@ -197,7 +197,7 @@ async def test_a_duplicate_name_is_logged_once(place: Place, caplog: pytest.LogC
     joiner = place.settings("b", "--name", "a", "--join", first.settings.advertise_peer_urls[0])
     async with client_of(first) as client:
         added = await client.member_add(list(joiner.advertise_peer_urls))
-        await place.start(joiner)
+        await place.start(joiner, can_finish=False)
 
         async def logged() -> bool:
             return "cannot publish this member's name and addresses" in caplog.text

@@ -13,7 +13,7 @@ import oarlock
 from oarlock.server.processes import PortReservation
 from oarlock.sync import Client, Leadership, Replica, ReplicaLeadership
 from tests.library.test_replica import Counter
-from tests.polling import PATIENCE, insist
+from tests.polling import PATIENCE, have_started, insist
 from tests.server.api.single import SingleMember
 
 
@@ -28,6 +28,7 @@ def replicas() -> Iterator[list[Replica[Counter]]]:
         ]
         for member in threads.map(Replica.__enter__, members):
             stack.callback(member.close)
+        insist(lambda: have_started(member.status() for member in members))
         yield members
 
 

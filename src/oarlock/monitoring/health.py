@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple, Protocol
 
-from oarlock.errors import RequestError, Stopped
+from oarlock.errors import RequestError
 from oarlock.runtime.status import Status
 
 
@@ -67,13 +67,13 @@ class _Replica(Protocol):
 async def catch_up(replica: _Replica, retry: float) -> None:
     """Wait until a member has caught up with the cluster, which sets `Status.caught_up`.
 
+    The caller cancels this when the member closes. `Stopped` does not end it, as a halted member may resume.
+
     Args:
         retry: Seconds between two attempts.
     """
     while True:
         try:
             return await replica.barrier()
-        except Stopped:
-            return
         except RequestError:
             await asyncio.sleep(retry)

@@ -39,6 +39,7 @@ class BackgroundFiles:
         self._directory = directory
         self._in_thread = in_thread
         self._pending: dict[str, msgspec.Struct] = {}
+        self._writing = ""
         self._task: asyncio.Task[None] | None = None
         self._closed = False
 
@@ -48,6 +49,10 @@ class BackgroundFiles:
         if not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(self._write_pending())
 
+    def is_pending(self, name: str) -> bool:
+        """Return whether a write to a file is scheduled or in progress."""
+        return name in self._pending or name == self._writing
+
     async def close(self) -> None:
         """Wait for pending writes, and start no new ones."""
         self._closed = True
@@ -56,8 +61,9 @@ class BackgroundFiles:
 
     async def _write_pending(self) -> None:
         while self._pending:
-            name = next(iter(self._pending))
+            self._writing = name = next(iter(self._pending))
             try:
                 await self._in_thread(write_file, self._files, self._directory, name, self._pending.pop(name))
             except OSError as error:
                 _log.warning("%s: cannot write %s: %s", self._directory, name, error.strerror or error)
+        self._writing = ""

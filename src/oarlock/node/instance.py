@@ -40,6 +40,7 @@ from oarlock.raft.types import Change
 from oarlock.runtime import LogStorage, Runtime, SnapshotStorage
 from oarlock.runtime.addresses import settle
 from oarlock.runtime.replacement import is_lost_voter
+from oarlock.runtime.startup import Step
 from oarlock.storage import (
     DataDir,
     DiskSnapshots,
@@ -179,7 +180,9 @@ class MemberInstance:
         parts.push_async_callback(joins.close)
         transport.answer_joins(joins.answer)
         parts.callback(runtime.spawn(self._commit_history_id()).cancel)
+        runtime.startup[Step.HISTORY_ID] = lambda: bool(logged_id(runtime.raft) and self.history.current().id)
         if directory is not None:
+            runtime.startup[Step.PEERS_FILE] = lambda: not self._background.is_pending(PEERS)
             parts.callback(runtime.spawn(self._sweep(directory.path)).cancel)
             if isinstance(self._files, RealFiles):
                 parts.callback(runtime.spawn(self._watch_mount(self._files, directory.path)).cancel)

@@ -41,6 +41,7 @@ from oarlock.node.suspect_data import (
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.cluster_events import EventHistory
+from oarlock.runtime.startup import Step
 from oarlock.runtime.status import QuarantineStatus, Status, status_without_core
 from oarlock.storage import DataDir
 from oarlock.transport.joining import ask_to_join
@@ -488,6 +489,8 @@ class Node:
             for path, it in self._quarantines.items()
         )
         status = replace(status, state=self.state.value, quarantined=quarantined)
+        if self.state is not State.SERVING and Step.OPEN not in status.starting:
+            status = replace(status, starting=(Step.OPEN.value, *status.starting))
         if self.instance is None or self.runtime is None:
             return replace(status, waiting=self._waiting or "this member is starting")
         admission, history = self.instance.admission, self.instance.history

@@ -329,6 +329,12 @@ class ChangeRequests:
         """Return the change that `replace_lost_voters` would make now."""
         return complete_replacement(self.raft.configuration, self.raft.id, self._peer_urls)
 
+    def awaits_promotion(self) -> bool:
+        """Return whether this member is neither a voter nor a permanent learner yet."""
+        own, configuration = self.raft.id, self.raft.configuration
+        is_joining = own not in configuration.ids or own in configuration.joining
+        return is_joining or self.pending_replacement() is not None
+
     async def replace_lost_voters(self) -> None:
         """Make this member a voter in place of its old ID, once the member has caught up.
 

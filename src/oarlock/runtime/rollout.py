@@ -23,6 +23,7 @@ from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.startup import Step
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -74,6 +75,7 @@ class Rollout:
         self._logged: tuple[Term, int] = (0, 0)
         """The term and version of the last switch that this member proposed."""
         runtime.out_of_band.listeners.append(self._on_announcement)
+        runtime.startup[Step.VERSIONS] = self._is_settled
 
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""
@@ -149,6 +151,15 @@ class Rollout:
                 version,
                 index,
             )
+
+    def _is_settled(self) -> bool:
+        """Return whether all connected members have announced their versions, and no switch is due."""
+        runtime = self._runtime
+        for member, said in self._announced().items():
+            is_current = said is not None and said.configuration == runtime.configuration_index
+            if not is_current and runtime.is_connected(member):
+                return False
+        return self.manual or self._common_version() <= self._machine.version
 
     def _common_version(self) -> int:
         """Return the highest version that all members have announced in the current configuration, or 0."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
@@ -31,6 +32,7 @@ from oarlock.runtime.recovery import InitialState, recover
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
+from oarlock.runtime.startup import Step
 from oarlock.runtime.status import Difference, MachineStatus, Status, ended, hexadecimal, member_status
 
 _log = logging.getLogger("oarlock.runtime")
@@ -71,6 +73,7 @@ class Runtime:
         difference: the first difference between the replicas of the state machine, if one was found.
         machine_status: returns the versions of a user-defined state machine, for the status.
         describe: a hook that adds life cycle information to the status.
+        startup: for each startup step of this member, a function that returns whether it is finished.
         is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
             entries in larger batches.
         has_requests: whether this member was given a client's command since its start.
@@ -100,6 +103,12 @@ class Runtime:
         self.difference: Difference | None = None
         self.machine_status: Callable[[], MachineStatus] | None = None
         self.describe: Callable[[Status], Status] = lambda status: status
+        self.startup: dict[Step, Callable[[], bool]] = {
+            Step.CATCH_UP: lambda: math.isfinite(self._reads.fresh_at),
+            Step.PUBLISH: lambda: self._own is None or bool(self._publishing and self._publishing.done()),
+            Step.MOVE: lambda: not self._addresses.moved,
+            Step.PROMOTION: lambda: not self._changes.awaits_promotion(),
+        }
         self.is_watched: Callable[[], bool] = lambda: True
         self.has_requests = self.snapshot_at_close = False
         self._paused, self._paused_until = "", 0.0
@@ -416,13 +425,19 @@ class Runtime:
         """Replicate a command, and return its result or raise its error: `propose` as a coroutine."""
         future: asyncio.Future[Any] = self._loop.create_future()
         self.propose(data, partial(settle, future), request, timeout, only_in)
-        return await future
+        try:
+            return await future
+        finally:
+            del future  # The traceback of its exception refers to this frame, which would close a cycle.
 
     async def barrier(self, timeout: float | None = None, max_staleness: float = 0.0) -> None:
         """Wait until the local state is recent enough: `read_barrier` as a coroutine."""
         future: asyncio.Future[None] = self._loop.create_future()
         self.read_barrier(partial(settle, future, None), timeout, max_staleness)
-        await future
+        try:
+            await future
+        finally:
+            del future  # See `submit`.
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait without a timeout for a condition that depends only on this member's state.
@@ -656,6 +671,7 @@ class Runtime:
             removed=self.removed.done(),
             cluster_id=hexadecimal(self.cluster_id),
             difference=self.difference,
+            starting=tuple(step.value for step, is_finished in self.startup.items() if not is_finished()),
             machine=None if self.machine_status is None else self.machine_status(),
         )
         status = self.describe(status)

@@ -353,6 +353,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The state in the member's life cycle: starting, bootstrapping, joining, serving, suspect or halted."""
     waiting: str = ""
     """What the member is waiting for before it can participate in its cluster; otherwise ""."""
+    starting: tuple[str, ...] = ()
+    """The unfinished startup steps: see `oarlock.runtime.startup`. Releases before 0.4 list none."""
     history: HistoryStatus | None = None
     conflicts: tuple[HistoryConflict, ...] = ()
     quarantined: tuple[QuarantineStatus, ...] = ()

@@ -26,7 +26,10 @@ from pathlib import Path
 from ssl import SSLContext
 from typing import TYPE_CHECKING
 
+from oarlock.decoders import json_decoder
 from oarlock.errors import OarlockError
+from oarlock.runtime.startup import connected, unfinished
+from oarlock.runtime.status import Status
 
 if TYPE_CHECKING:
     from oarlock.server.demo_certificates import DemoCertificates
@@ -114,6 +117,8 @@ class MemberProcess:
         """The TLS context for HTTP/1.1 requests to the member, if it accepts only TLS."""
         self.environment: Mapping[str, str] = {}
         """Extra environment variables. Set PYTHONPATH here to run another release of Oarlock."""
+        self.cluster: Sequence[MemberProcess] = (self,)
+        """All members of its cluster, whether they run or not."""
         self.log_file = directory / f"{name}.log"
         self.stopped = False
         """Whether the process is stopped by SIGSTOP."""
@@ -132,7 +137,7 @@ class MemberProcess:
         return self._process is not None and self._process.poll() is None
 
     def start(self, environment: Mapping[str, str] | None = None) -> None:
-        """Start the process, and return immediately; `wait_ready` waits until it serves."""
+        """Start the process, and return immediately; `wait_ready` waits until it has started."""
         if self.running:
             raise ProcessError(f"member {self.name} is already running")
         with self.log_file.open("ab") as log:
@@ -210,7 +215,15 @@ class MemberProcess:
         return "\n".join(f"    {self.name}: {line}" for line in text.splitlines()[-lines:])
 
     async def wait_ready(self, timeout: float = TIMEOUT, page: str = "/health") -> None:
-        """Wait until `page` returns status 200.
+        """Wait until this member serves, and it and the members that it reaches have finished starting.
+
+        See `wait_serving` for the arguments and errors.
+        """
+        await self.wait_serving(timeout, page)
+        await _wait_started([self], timeout)
+
+    async def wait_serving(self, timeout: float = TIMEOUT, page: str = "/health") -> None:
+        """Wait until `page` returns status 200, even if startup steps are unfinished.
 
         Args:
             page: ``/health`` to wait until the member knows a leader and serves requests, or ``/readyz``
@@ -228,6 +241,30 @@ class MemberProcess:
             if time.monotonic() > deadline:
                 raise ProcessError(f"member {self.name} was not ready after {timeout:g} s\n{self.log_tail()}")
             await asyncio.sleep(_POLL_SECONDS)
+
+    async def status(self) -> Status | None:
+        """Return the member's status; None if it does not respond, or is etcd, which has no such page."""
+        if not self.running or self.stopped:
+            return None
+        code, page = await http_get(self.client_port, "/status", ssl=self.ssl)
+        return json_decoder(Status).decode(page) if code == 200 else None
+
+
+async def _wait_started(members: Sequence[MemberProcess], timeout: float) -> None:
+    """Wait until these members, and those to which they are connected, have finished their startup steps."""
+    deadline = time.monotonic() + timeout
+    while work := unfinished(await _statuses_around(members)):
+        if time.monotonic() > deadline:
+            output = "\n".join(member.log_tail() for member in members)
+            raise ProcessError(f"the start was unfinished after {timeout:g} s: {'; '.join(work)}\n{output}")
+        await asyncio.sleep(_POLL_SECONDS)
+
+
+async def _statuses_around(members: Sequence[MemberProcess]) -> list[Status]:
+    others = dict.fromkeys(other for member in members for other in member.cluster if other not in members)
+    own = [status for member in members if (status := await member.status())]
+    reached = {peer for status in own for peer in connected(status)}
+    return own + [status for other in others if (status := await other.status()) and status.id in reached]
 
 
 async def http_get(
@@ -309,6 +346,7 @@ class ProcessCluster:
         ]
         member = MemberProcess(name, command, self.directory, client_port, peer_url, self._http_ssl)
         member.environment = self._environments.get(name, {})
+        member.cluster = self.members
         self.members.append(member)
         return member
 
@@ -332,8 +370,10 @@ class ProcessCluster:
             member.start()
 
     async def wait_ready(self, timeout: float = TIMEOUT) -> None:
-        """Wait until every running member serves."""
-        await asyncio.gather(*(member.wait_ready(timeout) for member in self.members if member.running))
+        """Wait until every running member serves, and has finished its startup steps."""
+        running = [member for member in self.members if member.running]
+        await asyncio.gather(*(member.wait_serving(timeout) for member in running))
+        await _wait_started(running, timeout)
 
     def kill(self) -> None:
         """Send SIGKILL to all members at once, so that none sees the others fail, and reap them."""

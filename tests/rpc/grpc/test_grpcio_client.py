@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from oarlock.rpc.grpc import Call, Server
-from tests.polling import eventually
+from tests.polling import until
 from tests.rpc.grpc.services import Service, serving
 
 
@@ -32,13 +32,6 @@ def error_of(call: Callable[[], Any]) -> tuple[grpc.StatusCode, str | None]:
     with pytest.raises(grpc.RpcError) as caught:
         call()
     return caught.value.code(), caught.value.details()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async def holds() -> bool:
-        return condition()
-
-    await eventually(holds)
 
 
 async def test_unary_calls_are_answered_now_or_later() -> None:

@@ -15,6 +15,7 @@ from h2.events import ResponseReceived
 from oarlock.errors import OarlockError, UsageError
 from oarlock.rpc.grpc import Call, Channel, Limits, RpcError, Server, ServerStream, StatusCode
 from oarlock.rpc.http2.errors import ErrorCode
+from tests.polling import until
 from tests.rpc.grpc.services import serving
 from tests.rpc.http2.pump import everything, h2_client, reset_codes
 from tests.unused import unused_address
@@ -47,8 +48,7 @@ async def test_a_thousand_concurrent_calls(connections: int) -> None:
         asyncio.create_task(channels[number % connections].unary("/t.T/Collect", b"%d" % number))
         for number in range(1000)
     ]
-    while len(waiting) < 1000:  # noqa: ASYNC110 - all calls are on the server before the first is answered
-        await asyncio.sleep(0.001)
+    await until(lambda: len(waiting) >= 1000)  # all calls are on the server before the first is answered
     for call, message in waiting:
         call.reply(message)
     assert await asyncio.gather(*calls) == [b"%d" % number for number in range(1000)]
@@ -152,8 +152,7 @@ async def test_lost_connection_fails_every_call() -> None:
         calls = [asyncio.create_task(channel.unary("/t.T/Never", b"")) for _ in range(10)]
         stream = channel.stream("/t.T/Hang")
         assert await stream.receive() == b"started"
-        while len(service.calls) < 10:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+        await until(lambda: len(service.calls) >= 10)
         await server.close(0)
         for call in calls:
             with pytest.raises(RpcError) as lost:
@@ -403,8 +402,7 @@ async def test_goaway_during_shutdown_does_not_affect_running_calls() -> None:
         call = asyncio.create_task(channel.unary("/t.T/Never", b""))
         await service.started.wait()
         closing = asyncio.create_task(server.close(60))
-        while channel.connected:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+        await until(lambda: not channel.connected)
         service.calls[0].reply(b"finished")
         assert await call == b"finished"
         await closing

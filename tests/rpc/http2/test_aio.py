@@ -18,6 +18,7 @@ from oarlock.rpc.grpc import Call, Channel, RpcError, Server, StatusCode
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.exchange import Exchange
 from oarlock.rpc.http2.limits import Limits
+from tests.polling import until
 from tests.rpc.http2 import hostile
 
 DATA = Path(__file__).parent / "data"
@@ -256,8 +257,7 @@ async def test_graceful_close_waits_for_calls_and_accepts_no_new_ones() -> None:
     call = asyncio.create_task(channel.unary("/t.T/Hold", b""))
     await arrived.wait()
     closing = asyncio.create_task(server.close(60))
-    while channel.connected:  # noqa: ASYNC110 - wait until GOAWAY has arrived
-        await asyncio.sleep(0.001)
+    await until(lambda: not channel.connected)  # wait until GOAWAY has arrived
     with pytest.raises(RpcError) as refused:
         await channel.unary("/t.T/Hold", b"")
     assert refused.value.not_processed
@@ -292,8 +292,7 @@ async def test_connection_above_the_limit_is_closed_at_once() -> None:
     with pytest.raises(RpcError, match="cannot connect"):
         await channels[2].connect()
     await channels[0].close()
-    while server.connections > 1:  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
+    await until(lambda: server.connections <= 1)
     await channels[2].connect()
     assert await channels[2].unary("/t.T/Echo", b"x") == b"x"
     for channel in channels:

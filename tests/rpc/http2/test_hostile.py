@@ -11,7 +11,7 @@ import pytest
 
 from oarlock.rpc.grpc import Channel, Limits, Server
 from oarlock.rpc.http2 import frames
-from tests.polling import eventually
+from tests.polling import until
 from tests.rpc.http2 import hostile
 
 # The attacker needs only one loop. The attacked servers run on uvloop, like `oarlock serve`, and on asyncio's
@@ -52,11 +52,7 @@ async def test_server_survives(name: str, victim: tuple[int, int]) -> None:
 
 async def until_left(server: Server, connections: int) -> None:
     """Wait for the server, because a client may notice the end of its connection first."""
-
-    async def left() -> bool:
-        return server.connections == connections
-
-    await eventually(left)
+    await until(lambda: server.connections == connections)
 
 
 async def test_half_open_connections_are_closed_in_time() -> None:

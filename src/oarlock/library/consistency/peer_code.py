@@ -19,6 +19,7 @@ from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.divergence import agreed_value
 from oarlock.runtime.leader_changes import member_name
+from oarlock.runtime.startup import Step
 
 _TICK_SECONDS = 0.1
 _ANNOUNCE_TICKS = 10
@@ -70,6 +71,7 @@ class PeerCode:
         self._ticks_with_quorum = 0
         self.known = self.uniform = False
         subscribe(runtime, CodeReport, self._receive)
+        runtime.startup[Step.CLASSES] = self._knows_all
         self._update()
 
     async def run(self) -> None:
@@ -149,6 +151,11 @@ class PeerCode:
     def _is_running(self, member: NodeId) -> bool:
         report = self._reports.get(member)
         return self._runtime.is_connected(member) and not (report is not None and report.halted)
+
+    def _knows_all(self) -> bool:
+        """Return whether all connected members count as running, with a known class."""
+        connected = filter(self._runtime.is_connected, self._runtime.others)
+        return self.known and all(each in self._schemas and self._is_running(each) for each in connected)
 
     async def wait(self, timeout: float) -> None:
         """Wait until `known`. Raises `RequestTimeout` or `Stopped`."""

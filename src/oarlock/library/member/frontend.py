@@ -22,6 +22,7 @@ from oarlock.machine.extensions import LEVEL, NotEnabled
 from oarlock.runtime import Runtime
 from oarlock.runtime.proposals import settle
 from oarlock.runtime.rollout import Rollout
+from oarlock.runtime.startup import Step
 
 _SWITCH_SECONDS = 2.0
 """How long a command that needs a newer state machine version waits for the cluster to upgrade."""
@@ -57,6 +58,7 @@ class Frontend:
         self._rollout = rollout
         self._loop = asyncio.get_running_loop()
         self._prepared = asyncio.Event()
+        runtime.startup[Step.FEATURE_LEVEL] = self._prepared.is_set
         self._probing: deque[asyncio.Event] = deque()
         """The commands that wait for a probe or behind one. The event of the first is set."""
         commands = machine.commands

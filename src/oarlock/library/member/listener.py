@@ -38,6 +38,7 @@ from oarlock.machine.calls import Call
 from oarlock.machine.sessions import OPEN
 from oarlock.node.history import logged_id
 from oarlock.raft import NodeId
+from oarlock.runtime.startup import Step
 from oarlock.tls import Acceptor, server_context, stop_listening
 from oarlock.transport.tcp import listen_problem
 
@@ -98,6 +99,8 @@ class RemoteService(Service):
         """The backups in progress: the number of the next piece, and the remaining data."""
         self._loop = asyncio.get_running_loop()
         self._problem = "it has not reached a quorum yet"
+        self._has_served = False
+        frontend.runtime.startup[Step.CLIENTS] = lambda: self._has_served
         self._urls: dict[NodeId, str] = {}
         self._greeting: dict[Connection, asyncio.TimerHandle] = {}
         self._tokens: dict[Connection, tuple[bytes, bool]] = {}
@@ -281,6 +284,7 @@ class RemoteService(Service):
                 leader_id,
             ):
                 self._problem, history_id, leader_id = found
+                self._has_served |= not problem
                 self._announce()
                 self.broadcast(self._heartbeat())
             if problem or history_id:

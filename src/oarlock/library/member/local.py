@@ -42,6 +42,7 @@ from oarlock.node.source import SOURCE, read_source
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime import Runtime, Status
+from oarlock.runtime.startup import Step
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
 
@@ -108,6 +109,7 @@ class LocalAccess(MemberAccess):
                     raise
                 self._machine.reset()  # it has loaded a snapshot of the data that is now quarantined
                 runtime, checked = await self._open(parts)
+            runtime.startup[Step.OPEN] = lambda: self._runtime is not None
             self._safeguards = Safeguards(
                 runtime, checked, data_dir, auto_upgrade=self._assembly.auto_upgrade
             )

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from oarlock.errors import IncompatibleCode, RequestError, Stopped, StorageError
+from oarlock.errors import IncompatibleCode, Stopped, StorageError
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
@@ -97,7 +97,7 @@ class Safeguards:
                 self._snapshot_in_pauses,
                 partial(serve_requests, self._data_dir, {**admin_handlers, "omissions": self._omissions}),
             ]
-        for task in [*tasks, self._catch_up]:
+        for task in tasks:
             self.spawn(parts, task)
         runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
         parts.callback(self._prepare_close)
@@ -198,14 +198,6 @@ class Safeguards:
         if self._machine.omissions:
             raise StorageError(f"the backup is incomplete: {'; '.join(self._machine.omissions)}")
         return 0
-
-    async def _catch_up(self) -> None:
-        """Mark the member as caught up, even if a repair interrupted its initial catch-up."""
-        while not self._runtime.status().caught_up:
-            await asyncio.sleep(_MAINTENANCE_SECONDS)
-            if self._runtime.difference is not None:
-                with suppress(RequestError):
-                    await self._runtime.barrier()
 
     async def _maintain(self) -> None:
         while True:

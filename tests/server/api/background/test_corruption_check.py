@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -20,7 +20,7 @@ from oarlock.server.api import CorruptionCheck
 from oarlock.server.kv import ALARM, Store
 from oarlock.server.kv.commands import COMPARE, PUT
 from oarlock.server.kv.results import HashReport, HistoryHash
-from tests.polling import eventually
+from tests.polling import until
 from tests.server.api.single import SingleMember
 
 LEADER = 1
@@ -105,16 +105,9 @@ async def group(path: Path, size: int, leads: bool = True, **options: Any) -> As
         store.close()
 
 
-def holds(condition: Callable[[], bool]) -> Any:
-    async def check() -> bool:
-        return condition()
-
-    return eventually(check)
-
-
 async def some_rounds(members: Group) -> None:
     before = members.index
-    await holds(lambda: members.index > before + 5)
+    await until(lambda: members.index > before + 5)
 
 
 async def test_members_that_agree_report_nothing(tmp_path: Path) -> None:
@@ -134,21 +127,21 @@ async def test_a_member_that_differs_from_the_majority_is_blamed_even_if_it_lead
 ) -> None:
     async with group(tmp_path, 3) as members:
         members.damage(wrong)
-        await holds(lambda: members.alarms == (wrong,))
+        await until(lambda: members.alarms == (wrong,))
         assert members.corrupt == [wrong]
         members.disarm(wrong)
         before = members.index
         members.apply(
             COMPARE + msgspec.msgpack.encode(HashReport.of_leader(members.stores[3].hash_history(), 3))
         )
-        await holds(lambda: members.index > before + 2)  # it has reported its hash again
+        await until(lambda: members.index > before + 2)  # it has reported its hash again
         assert not members.alarms, "it serves no keys, so there is no reason to stop the cluster again"
 
 
 async def test_without_a_majority_no_member_is_blamed(tmp_path: Path) -> None:
     async with group(tmp_path, 2) as members:
         members.damage(2)
-        await holds(lambda: members.alarms == (0,))
+        await until(lambda: members.alarms == (0,))
         assert not members.corrupt
 
 
@@ -160,14 +153,14 @@ async def test_members_that_do_not_answer_are_waited_for_but_not_forever(tmp_pat
         for comparison in members.comparisons.values():
             comparison._timeout = 0
         members.apply(PUT + rpc_pb2.PutRequest(key=b"more").SerializeToString())  # begins another comparison
-        await holds(lambda: members.alarms == (0,))
+        await until(lambda: members.alarms == (0,))
         assert not members.corrupt
 
 
 async def test_a_member_that_lacks_revisions_is_corrupt_too(tmp_path: Path) -> None:
     async with group(tmp_path, 3) as members:
         members.stores[3].revision -= 5  # as if a page with an older state had come back
-        await holds(lambda: members.alarms == (3,))
+        await until(lambda: members.alarms == (3,))
 
 
 async def test_reports_of_a_leader_of_version_0_1_are_understood(tmp_path: Path) -> None:
@@ -175,7 +168,7 @@ async def test_reports_of_a_leader_of_version_0_1_are_understood(tmp_path: Path)
         members.damage(2)
         held = members.stores[LEADER].hash_history()
         members.apply(COMPARE + msgspec.msgpack.encode(held))
-        await holds(lambda: members.alarms == (2,))
+        await until(lambda: members.alarms == (2,))
         assert members.corrupt == [2]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -15,7 +15,7 @@ from oarlock.rpc.grpc import RpcError, StatusCode
 from oarlock.server.api.background import quota
 from oarlock.server.kv import ALARM
 from oarlock.server.kv.alarm_table import DISK_FULL
-from tests.polling import eventually
+from tests.polling import until
 from tests.server.api.single import SingleMember, limits_with
 
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
@@ -31,13 +31,6 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 async def member(tmp_path: Path) -> AsyncIterator[SingleMember]:
     async with SingleMember(tmp_path / "kv", limits_with(quota_bytes=1_000_000)) as running:
         yield running
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async def holds() -> bool:
-        return condition()
-
-    await eventually(holds)
 
 
 async def fill(client: Client) -> int:

@@ -19,7 +19,8 @@ from oarlock.server.kv.commands import COMPACT, PUT
 from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.kv.slices import Table
 from oarlock.transport import ChannelNetwork
-from tests.server.api.background.test_corruption_check import Group, Replica, holds
+from tests.polling import until
+from tests.server.api.background.test_corruption_check import Group, Replica
 
 GROUP = 1
 
@@ -87,7 +88,7 @@ def of(size: int) -> pytest.MarkDecorator:
 async def test_a_member_that_a_majority_contradicts_rebuilds_its_store(members: Members, wrong: int) -> None:
     members.damage(wrong)
     async with comparing(members, (1, 2, 3)):
-        await holds(lambda: wrong in members.left)
+        await until(lambda: wrong in members.left)
         assert list(members.left) == [wrong]
         assert isinstance(members.left[wrong], StoreDamaged)
         assert not members.alarms
@@ -97,7 +98,7 @@ async def test_a_member_that_a_majority_contradicts_rebuilds_its_store(members: 
 async def test_if_the_rebuilt_store_differs_again_the_member_leaves_again(members: Members) -> None:
     members.damage(2)
     async with comparing(members, (1, 3)), comparing(members, (2,), StoreDamaged("it differed")):
-        await holds(lambda: 2 in members.left)
+        await until(lambda: 2 in members.left)
         assert isinstance(members.left[2], StoreDamaged)
         assert not members.alarms
 
@@ -106,7 +107,7 @@ async def test_if_the_rebuilt_store_differs_again_the_member_leaves_again(member
 async def test_of_two_members_none_leaves_and_the_alarm_is_raised(members: Members) -> None:
     members.damage(2)
     async with comparing(members, (1, 2)):
-        await holds(lambda: members.alarms == (0,))
+        await until(lambda: members.alarms == (0,))
         assert not members.left
 
 
@@ -117,9 +118,9 @@ async def test_two_of_three_members_wait_for_the_third_one(
     monkeypatch.setattr(store_check, "ATTEMPTS_MAX", 1 << 60)
     members.damage(2)
     async with comparing(members, (1, 2)):
-        await holds(lambda: len(members.handler) == 2)
+        await until(lambda: len(members.handler) == 2)
         async with comparing(members, (3,)):
-            await holds(lambda: 2 in members.left)
+            await until(lambda: 2 in members.left)
         assert list(members.left) == [2]
         assert not members.alarms
 
@@ -131,7 +132,7 @@ async def test_without_the_third_one_the_alarm_is_raised_in_the_end(
     monkeypatch.setattr(store_check, "ATTEMPTS_MAX", 2)
     members.damage(2)
     async with comparing(members, (1, 2)):
-        await holds(lambda: members.alarms == (0,))
+        await until(lambda: members.alarms == (0,))
         assert not members.left
 
 
@@ -141,7 +142,7 @@ async def test_the_alarm_ends_when_a_member_has_recovered(members: Members) -> N
         await set_alarm(Replica(members, 1), 0, True, 1)  # type: ignore[arg-type]
         assert members.alarms == (0,)
         async with comparing(members, (3,), StoreDamaged("it differed")):
-            await holds(lambda: not members.alarms)
+            await until(lambda: not members.alarms)
         assert not members.left
 
 
@@ -151,7 +152,7 @@ async def test_a_damaged_record_is_found_without_other_members(members: Members)
     with store._env.begin(write=True) as txn:
         txn.put(b"state", b"damaged", db=store._tables.meta)
     async with comparing(members, (1,)):
-        await holds(lambda: isinstance(members.left.get(1), StoreDamaged))
+        await until(lambda: isinstance(members.left.get(1), StoreDamaged))
 
 
 @of(3)
@@ -169,7 +170,7 @@ async def test_a_rebuilt_store_whose_history_cannot_be_removed_is_contradicted(m
     with pytest.raises(StoreDamaged):
         store.remove_compacted()
     async with comparing(members, (1, 3)), comparing(members, (2,), StoreDamaged("it differed")):
-        await holds(lambda: isinstance(members.left.get(2), StoreDamaged))
+        await until(lambda: isinstance(members.left.get(2), StoreDamaged))
 
 
 @of(2)
@@ -178,7 +179,7 @@ async def test_a_member_that_rebuilds_its_damaged_store_is_no_reason_for_an_alar
     with members.stores[2]._env.begin(write=True) as txn:
         txn.put(b"state", b"damaged", db=members.stores[2]._tables.meta)
     async with comparing(members, (1, 2)):
-        await holds(lambda: isinstance(members.left.get(2), StoreDamaged))
+        await until(lambda: isinstance(members.left.get(2), StoreDamaged))
         await asyncio.sleep(0.5)
         assert not members.alarms
 
@@ -191,7 +192,7 @@ async def test_a_store_that_stays_damaged_is_not_rebuilt_again_and_again(
     with members.stores[1]._env.begin(write=True) as txn:
         txn.put(b"state", b"damaged", db=members.stores[1]._tables.meta)
     async with comparing(members, (1,), StoreDamaged("it was damaged")):
-        await holds(lambda: caplog.text.count("although it was just rebuilt") > 2 * len(Table))
+        await until(lambda: caplog.text.count("although it was just rebuilt") > 2 * len(Table))
         assert not members.left
         assert members.handler[1].after is not None
 
@@ -202,7 +203,7 @@ async def test_a_members_state_is_in_doubt_until_its_store_has_been_compared(mem
     for check in checks:
         check._replica.set_unverified(True)
     chores = [asyncio.create_task(check.run()) for check in checks]
-    await holds(lambda: not any(check._replica.in_doubt for check in checks))
+    await until(lambda: not any(check._replica.in_doubt for check in checks))
     for chore in chores:
         chore.cancel()
     await asyncio.gather(*chores, return_exceptions=True)

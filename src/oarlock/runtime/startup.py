@@ -1,0 +1,77 @@
+"""The steps that a member completes in the background after its start, and when a cluster has completed all.
+
+A member may serve clients before these steps are finished. Each component registers its step in
+`Runtime.startup`, and `Status.starting` lists the unfinished ones. A step that involves other members is
+unfinished again while one of them starts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import StrEnum
+
+from oarlock.runtime.status import ConfigurationStatus, Status
+
+
+class Step(StrEnum):
+    """A startup step, by its name in the status."""
+
+    OPEN = "open"
+    """Load the data, be admitted by the peers, and open the ports."""
+    CATCH_UP = "catch_up"
+    """Apply everything that the cluster had committed at the start."""
+    PUBLISH = "publish"
+    """Commit this member's name, client URLs and priority."""
+    MOVE = "move"
+    """Commit this member's new peer URL."""
+    PROMOTION = "promotion"
+    """Become a voter, as a new member or in place of a lost ID."""
+    HISTORY_ID = "history_id"
+    """Commit the history ID, for which all members have to be connected."""
+    PEERS_FILE = "peers_file"
+    """Store the addresses of the other members in the data directory."""
+    VERSIONS = "versions"
+    """Learn the release and the state machine version of each connected member, and switch if that is due."""
+    CLASSES = "classes"
+    """Learn the class of each connected member, none of which may be halted."""
+    FEATURE_LEVEL = "feature_level"
+    """Commit the feature level and, after a restore, the epoch."""
+    CLIENTS = "clients"
+    """Confirm the quorum, and accept remote clients."""
+
+
+def unfinished(statuses: Collection[Status]) -> list[str]:
+    """Return what the running members of a cluster have yet to do after a start, as a line for each member.
+
+    Work that needs a member that is not running is omitted, so the result eventually becomes empty.
+    """
+    if opening := [status for status in statuses if not status.id]:  # they may complete the quorum
+        return [f"{status.name}: {Step.OPEN}" for status in opening]
+    running = {status.id for status in statuses}
+    configurations = [status.configuration for status in statuses]
+    newest = max(configurations, key=lambda each: each.index, default=None)
+    if newest is None or not _has_quorum(newest, running):
+        return []
+    is_complete = all(member.id in running for member in newest.members)
+    if not is_complete and all(status.last_index <= 1 for status in statuses):
+        return []  # the log has only the initial configuration, and a bootstrap needs all members
+    lines = []
+    for status in statuses:
+        work = [step for step in status.starting if is_complete or step != Step.HISTORY_ID]
+        if min(status.stored_index, status.applied_index) < newest.index:
+            work.append(f"apply the configuration at index {newest.index}")
+        absent = running - {status.id} - connected(status)
+        work += [f"connect to {member}" for member in sorted(absent)]
+        if work:
+            lines.append(f"{status.name or status.id}: {', '.join(work)}")
+    return lines
+
+
+def _has_quorum(configuration: ConfigurationStatus, running: set[str]) -> bool:
+    groups = filter(None, (configuration.voters, configuration.outgoing))
+    return all(2 * len(running.intersection(voters)) > len(voters) for voters in groups)
+
+
+def connected(status: Status) -> set[str]:
+    """Return the IDs of the members to which a member is connected."""
+    return {peer.id for peer in status.peers if peer.connection is not None and peer.connection.connected}

@@ -1,0 +1,59 @@
+"""When the running members of a cluster have finished starting."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from oarlock.runtime.startup import Step, unfinished
+from oarlock.runtime.status import ConnectionStatus, MemberStatus, PeerReport, Status, status_without_core
+from tests.test_docs import ROOT
+
+
+def member(own: int, *steps: Step, connected: str = "123", index: int = 5) -> Status:
+    """Return the status of one of the voters 1, 2 and 3, which has applied the configuration at `index`."""
+    bare = status_without_core(own, 1, f"m{own}", 1.0)
+    members = tuple(msgspec.convert({"id": each, "name": f"m{each}"}, MemberStatus) for each in "123")
+    return replace(
+        bare,
+        starting=steps,
+        last_index=index,
+        stored_index=index,
+        applied_index=index,
+        configuration=replace(bare.configuration, index=index, voters=("1", "2", "3"), members=members),
+        peers=tuple(PeerReport(id=each, connection=ConnectionStatus(connected=True)) for each in connected),
+    )
+
+
+@pytest.mark.parametrize(
+    ("statuses", "work"),
+    [
+        ([member(1), member(2), member(3)], []),
+        ([member(1), member(2, Step.PUBLISH, Step.HISTORY_ID), member(3)], ["m2: publish, history_id"]),
+        ([member(1, index=4), member(2), member(3)], ["m1: apply the configuration at index 5"]),
+        ([member(1, connected="2"), member(2), member(3)], ["m1: connect to 3"]),
+        ([member(1), member(2, Step.PUBLISH, Step.HISTORY_ID)], ["m2: publish"]),
+        ([member(1, Step.CATCH_UP)], []),
+        ([member(1, Step.OPEN, index=1), member(2, Step.OPEN, index=1)], []),
+        ([status_without_core(0, 0, "new", 1.0)], ["new: open"]),
+    ],
+    ids=["done", "steps", "lag", "link", "one is down", "no quorum", "no bootstrap", "no ID"],
+)
+def test_only_work_that_the_running_members_can_do_is_awaited(
+    statuses: list[Status], work: list[str]
+) -> None:
+    assert unfinished(statuses) == work
+
+
+def test_the_status_of_an_earlier_release_lists_no_step() -> None:
+    page = msgspec.to_builtins(member(1, Step.PUBLISH))
+    assert page.pop("starting") == ("publish",)
+    assert msgspec.convert(page, Status).starting == ()
+
+
+def test_the_manual_explains_each_step() -> None:
+    manual = Path(ROOT, "docs/guide/health.md").read_text()
+    assert [step for step in Step if f"| `{step}` |" not in manual] == []
