@@ -41,6 +41,12 @@ In YAML, the flag determines the type: `name: no` and `initial-cluster-token: 01
 number may be written like `8.589934592e+09`, and is decimal even if it begins with 0. A key or section that
 is repeated with another value is refused.
 
+As in etcd, a YAML key that is unknown, obsolete or in the wrong section has no effect. The member logs each
+such key at every log level, and says where it belongs: `peer-client-cert-auth`, for example, is called
+`client-cert-auth` in the section `peer-transport-security`. In TOML, an unknown key is refused.
+
+All invalid values are reported together, and then all invalid combinations.
+
 [etcd compatibility](etcd-compatibility.md#flags) says what happens to etcd's other flags.
 """
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import yaml
+from msgspec.structs import replace
 
 from oarlock.errors import UsageError
+from oarlock.server.processes import OARLOCK, ProcessCluster
 from oarlock.server.settings import Settings, load_settings
 
 ETCDS = """\
@@ -71,10 +74,8 @@ def test_etcds_file_is_obeyed(tmp_path: Path, name: str, encoding: str) -> None:
     [
         ("a: b: c", "not YAML: mapping values are not allowed here"),
         ("- a", "not YAML with settings"),
-        ("nmae: x", "unknown setting 'nmae'"),
-        ("1: x", "unknown setting '1'"),
         ("name: {a: b}", "name: expected a string"),
-        ("peer-transport-security: {cert: x}", "unknown setting 'peer-transport-security: cert'"),
+        ("discovery-config: {token: x}", "--discovery-token: etcd's discovery service is not supported"),
         ("client-transport-security: x", "line 1: expected settings"),
         ("discovery: https://discovery.example", "--discovery: etcd's discovery service is not supported"),
         ("name: !!python/object/apply:os.getpid []", "remove the tag"),
@@ -109,9 +110,95 @@ def test_a_wrong_file_gets_one_line_that_names_the_setting(tmp_path: Path, text:
     assert "\n" not in str(caught.value)
 
 
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        ("debug: false", "'debug' has no effect, as in etcd: it is obsolete; use 'log-level'"),
+        ("log-package-levels:", "use 'log-level'"),
+        ("log-output: default", "use 'log-outputs'"),
+        (
+            "client-transport-security: {ca-file: a}",
+            "protects nothing: it is obsolete; use 'trusted-ca-file'",
+        ),
+        (
+            "peer-transport-security: {peer-client-cert-auth: true}",
+            "protects nothing: in this section, it is called 'client-cert-auth'",
+        ),
+        ("peer-transport-security: {peer-cert-allowed-cn: a}", "it is called 'allowed-cn'"),
+        ("peer-transport-security: {data-dir: a}", "it belongs at the top level"),
+        ("peer-transport-security: {cert-fle: a}", "did you mean 'cert-file'?"),
+        ("skip-client-san-verification: true", "it belongs in the section 'peer-transport-security'"),
+        ("client-transport-securty: {auto-tls: true}", "did you mean 'client-transport-security'?"),
+        ("nmae: x", "did you mean 'name'?"),
+        ("1: [{a: b}]", "there is no such setting"),
+    ],
+)
+def test_a_key_that_etcd_ignores_gets_a_warning_and_changes_nothing(
+    tmp_path: Path, text: str, warning: str
+) -> None:
+    settings = load(tmp_path / "etcd.yml", text)
+    (logged,) = settings.ignored_keys
+    assert warning in logged
+    assert replace(settings, ignored_keys=()) == load(tmp_path / "etcd.yml", "")
+
+
+def test_security_keys_that_etcd_obeys_are_not_among_the_ignored(tmp_path: Path) -> None:
+    text = "Client-Transport-Security: {Client-Cert-Auth: true, allowed-cn: [ann, bob]}"
+    settings = load(tmp_path / "etcd.yml", text)
+    assert (settings.client_tls.client_cert_auth, settings.client_tls.allowed_cn) == (True, "ann,bob")
+    assert not settings.ignored_keys
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("program", ["oarlock", "etcd"])
+async def test_a_member_starts_with_ignored_keys_as_etcd_does(
+    tmp_path: Path, etcd_binary: str, program: str
+) -> None:
+    command = OARLOCK if program == "oarlock" else (etcd_binary,)
+    with closing(ProcessCluster(tmp_path, size=1)) as cluster:
+        (member,) = cluster.members
+        flags = member.command[len(OARLOCK) :]
+        keys = {flag.removeprefix("--"): value for flag, value in zip(flags[::2], flags[1::2], strict=True)}
+        more = {"log-level": "error", "unsafe-no-fsync": True, "debug": False, "log-package-levels": None}
+        misplaced = {"peer-transport-security": {"peer-client-cert-auth": True}}
+        (tmp_path / "etcd.yml").write_text(yaml.dump(keys | more | misplaced))
+        member.command = [*command, "--config-file", "etcd.yml"]
+        member.start()
+        await member.wait_ready()
+        if program == "oarlock":
+            assert "peer-client-cert-auth' has no effect" in member.log_file.read_text()
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "problems"),
+    [
+        (
+            "a.yml",
+            "name: {a: b}\ncors: {a: b}\nproxy: 'on'\nmax-txn-ops: x",
+            "name cors --proxy --max-txn-ops",
+        ),
+        ("a.toml", "nmae = 1\ndebug = true\nauto-tls = 7", "'nmae' 'debug' --auto-tls"),
+        (
+            "a.yml",
+            "election-timeout: 200\ninitial-cluster: b=http://b:1\ncert-file: a\npeer-key-file: b",
+            "--election-timeout --initial-cluster --cert-file --peer-cert-file",
+        ),
+    ],
+)
+def test_all_refused_settings_are_reported_at_once(
+    tmp_path: Path, name: str, text: str, problems: str
+) -> None:
+    with pytest.raises(UsageError) as caught:
+        load(tmp_path / name, text)
+    for line, named in zip(str(caught.value).splitlines(), problems.split(), strict=True):
+        assert named in line.removeprefix(f"--config-file {tmp_path / name}")
+
+
 def test_a_file_without_a_telling_name_that_is_neither_is_called_wrong_toml(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="not TOML: Invalid value"):
         load(tmp_path / "oarlock.conf", "name = ")
+    with pytest.raises(UsageError, match="not TOML"):
+        load(tmp_path / "oarlock.conf", 'name = "a: b')
     assert load(tmp_path / "oarlock.conf", 'name = "a"').name == "a"
     assert load(tmp_path / "empty.yml", "").name == "default"
 

@@ -7,36 +7,19 @@ in sections and writes durations as numbers of nanoseconds.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from oarlock.errors import UsageError
 from oarlock.host import read_text
 from oarlock.host.text_files import odd_character
-from oarlock.server import flag_table, unsupported_flags, value_parsers
+from oarlock.server import config_keys, flag_table, unsupported_flags, value_parsers
 
 if TYPE_CHECKING:
     from yaml import Node
 
-_SECTIONS = {
-    "client-transport-security": {
-        "allowed-cn": "client-cert-allowed-cn",
-        "allowed-hostname": "client-cert-allowed-hostname",
-    },
-    "peer-transport-security": {
-        "client-cert-file": "peer-client-cert-file",
-        "client-key-file": "peer-client-key-file",
-        "allowed-cn": "peer-cert-allowed-cn",
-        "allowed-hostname": "peer-cert-allowed-hostname",
-        "skip-client-san-verification": "peer-skip-client-san-verification",
-    },
-    "socket-options": {"reuse-port": "socket-reuse-port", "reuse-address": "socket-reuse-address"},
-}
-"""For each section of etcd's config file, the keys whose flag names are irregular."""
-_PREFIXES = {"peer-transport-security": "peer-"}
-_RENAMED = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 _DURATIONS = frozenset(
     option.flag
     for option in flag_table.SUPPORTED
@@ -50,22 +33,39 @@ _DIRECTORIES = {"data-dir": "{}", "name": "{}.oarlock"}
 """Maps each flag that determines the data directory to a template for the path."""
 
 
-def read_config_file(name: str) -> dict[str, str]:
-    """Read the settings in a file, and return each flag's value as a string.
+@dataclass
+class ConfigFile:
+    """The content of a configuration file."""
+
+    values: dict[str, str] = field(default_factory=dict)
+    """The value of each flag, as on the command line."""
+    problems: list[str] = field(default_factory=list)
+    """A line for each key that is refused."""
+    ignored: list[str] = field(default_factory=list)
+    """A warning for each key that sets no flag."""
+
+
+def read_config_file(name: str) -> ConfigFile:
+    """Read the settings in a file.
 
     Raises:
-        UsageError: The file cannot be read, or contains an unknown setting.
+        UsageError: The file cannot be read, or has a syntax error.
     """
     try:
         content = read_text(name)
     except UsageError as error:
         raise UsageError(f"--config-file {error}") from None
     try:
-        return _parse(content, Path(name).suffix)
+        found = _parse(content, Path(name).suffix)
     except RecursionError:
         raise UsageError(f"--config-file {name}: lists or sections are nested too deeply") from None
     except ValueError as error:
         raise UsageError(f"--config-file {name}: {error}{_hint(content, str(error))}") from None
+    return ConfigFile(
+        found.values,
+        [f"--config-file {name}: {problem}" for problem in found.problems],
+        [f"--config-file {name}: {warning}" for warning in found.ignored],
+    )
 
 
 def _hint(content: str, complaint: str) -> str:
@@ -76,14 +76,14 @@ def _hint(content: str, complaint: str) -> str:
     return ""
 
 
-def _parse(content: str, suffix: str) -> dict[str, str]:
+def _parse(content: str, suffix: str) -> ConfigFile:
     """Parse a config file as TOML or YAML.
 
     The suffix .toml, .yaml or .yml selects the format. With any other suffix, the format is detected from the
     content.
 
     Raises:
-        ValueError: The content is neither TOML nor YAML, or a setting is invalid.
+        ValueError: The content is neither TOML nor YAML.
     """
     import tomllib  # imported lazily: slow, and most members have no config file
 
@@ -98,7 +98,7 @@ def _parse(content: str, suffix: str) -> dict[str, str]:
             if suffix == ".toml":
                 raise ValueError(wrong) from None
         else:
-            return {_flag(key, key): _from_toml(key, value) for key, value in table.items()}
+            return _read_toml(table)
     try:
         nodes = read_yaml(content)
     except ValueError as error:
@@ -106,35 +106,44 @@ def _parse(content: str, suffix: str) -> dict[str, str]:
             wrong and str(error).startswith("not YAML") and not re.search(r"(?m)^[\w-]+:\s|\A\s*{", content)
         )
         raise ValueError(wrong if is_toml else str(error)) from None
-    found: dict[str, str] = {}
-    for key, flag, node in _flattened(nodes):
-        try:
-            text = _from_yaml(unsupported_flags.RENAMED.get(flag, flag), node)
-        except ValueError as error:
-            raise ValueError(f"{key}: {error}") from None
-        if text and found.setdefault(flag, text) != text:
-            raise ValueError(f"{key}: --{flag} is already set to {found[flag]!r}")
+    if wrong and any("=" in key for key in nodes):  # a line of TOML with a colon is valid YAML, too
+        raise ValueError(wrong)
+    found = ConfigFile()
+    _read_section(found, "", nodes)
     return found
 
 
-def _flattened(nodes: dict[str, Node]) -> Iterator[tuple[str, str, Node]]:
-    """Yield the key, the flag and the value of each setting, including those in sections."""
+def _read_toml(table: dict[str, Any]) -> ConfigFile:
+    """Read Oarlock's own format, in which an unknown key is a mistake."""
+    found = ConfigFile()
+    for key, value in table.items():
+        if (flag := config_keys.flag_of("", key)) is None:
+            found.problems.append(f"unknown setting {key!r}")
+            continue
+        try:
+            found.values[flag] = _from_toml(key, value)
+        except ValueError as error:
+            found.problems.append(str(error))
+    return found
+
+
+def _read_section(found: ConfigFile, section: str, nodes: dict[str, Node]) -> None:
+    """Add the settings of a section of etcd's file. `section` is "" for the top level."""
     from oarlock.server.yaml_settings import entries
 
-    for key, node in nodes.items():
-        if key in _SECTIONS:
-            for inner, setting in entries(node).items():
-                flag = _SECTIONS[key].get(inner, f"{_PREFIXES.get(key, '')}{inner}")
-                yield f"{key}: {inner}", _flag(f"{key}: {inner}", flag), setting
-        else:
-            yield key, _flag(key, key), node
-
-
-def _flag(key: str, flag: str) -> str:
-    flag = _RENAMED.get(flag, flag)
-    if flag not in flag_table.KNOWN or flag == "config-file":
-        raise ValueError(f"unknown setting {key!r}")
-    return flag
+    for written, node in nodes.items():
+        key = written.lower()  # etcd ignores the case of keys
+        try:
+            if not section and key in config_keys.SECTIONS:
+                _read_section(found, key, entries(node))
+            elif (flag := config_keys.flag_of(section, key)) is None:
+                found.ignored.append(config_keys.why_ignored(section, key))
+            else:
+                text = _from_yaml(unsupported_flags.RENAMED.get(flag, flag), node)
+                if text and found.values.setdefault(flag, text) != text:
+                    raise ValueError(f"--{flag} is already set to {found.values[flag]!r}")
+        except ValueError as error:
+            found.problems.append(f"{config_keys.label(section, written)}: {error}")
 
 
 def _from_toml(key: str, value: Any) -> str:

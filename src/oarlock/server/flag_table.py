@@ -287,6 +287,7 @@ SUPPORTED: tuple[Option, ...] = (
         "Require client certificates. A client without a token is authenticated by its common name.",
     ),
     file("client-crl-file", "List of revoked client certificates, in PEM or DER."),
+    Option("client-cert-allowed-cn", "Common name that client certificates must have.", metavar="NAME"),
     Option(
         "client-cert-allowed-hostname",
         "Host name for which client certificates must be valid.",

@@ -18,6 +18,8 @@ async def serve(settings: Settings, files: Files | None = None) -> int:
     """Run a server, and return its exit code: see `supervise`. For `files`, see `Server`."""
     for warning in settings.warnings:
         _log.warning("%s", warning)
+    for warning in settings.ignored_keys:  # such a key may be about security, so no log level hides it
+        _log.log(max(logging.WARNING, _log.getEffectiveLevel()), "%s", warning)
     rejoin = (
         f"delete the data in {settings.data_dir} and add this server as a new member: `oarlock member add`"
     )

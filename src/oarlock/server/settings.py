@@ -7,13 +7,14 @@ A setting is taken from the following sources, in order of precedence (shown for
 3. the file given by ``--config-file``
 4. the default
 
-Invalid settings are reported before the member opens anything, in one line that names the setting.
+Invalid settings are reported before the member opens anything, together, each in one line that names it.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +23,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.server import flag_table, value_parsers
 from oarlock.server.advertise_urls import reachable, unspecified
-from oarlock.server.config_file import read_config_file
+from oarlock.server.config_file import ConfigFile, read_config_file
 from oarlock.server.environment import read_environment, unknown_variables
 from oarlock.server.flag_syntax import parse_bool, parse_flags
 from oarlock.server.unsupported_flags import IGNORED, REJECTED, RENAMED
@@ -107,6 +108,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Whether to run the initial corruption check before serving clients."""
     warnings: tuple[str, ...]
     """Warnings about settings, to be logged at startup."""
+    ignored_keys: tuple[str, ...] = ()
+    """Warnings about the keys of the configuration file that set no flag."""
 
     @property
     def listening(self) -> dict[str, tuple[Address, ...]]:
@@ -118,6 +121,23 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         }
 
 
+class _Problems(list[str]):
+    """Collects what is wrong with the settings, so that one attempt to start reports all of it."""
+
+    @contextmanager
+    def collect(self) -> Iterator[None]:
+        """Note a `UsageError` of the block, and continue after the block."""
+        try:
+            yield
+        except UsageError as error:
+            self.append(str(error))
+
+    def report(self) -> None:
+        """Raise `UsageError` with a line for each problem, if there is one."""
+        if self:
+            raise UsageError("\n".join(dict.fromkeys(self)))
+
+
 def load_settings(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
     """Read and validate the settings from all sources.
 
@@ -126,8 +146,8 @@ def load_settings(arguments: Sequence[str], environment: Mapping[str, str]) -> S
         environment: Usually `os.environ`.
 
     Raises:
-        UsageError: A setting is invalid. The error message is one line that names the setting and says how to
-            fix it.
+        UsageError: Settings are invalid. The error message has one line for each, which names the setting and
+            says how to fix it. Combinations of settings are checked once each value is valid.
     """
     # In a script with CRLF line endings, the last word of each line ends with a carriage return.
     words = [argument.rstrip("\r") for argument in arguments]
@@ -136,24 +156,30 @@ def load_settings(arguments: Sequence[str], environment: Mapping[str, str]) -> S
         raise UsageError(f"{rest[0]!r} is not a flag: see `oarlock serve --help`")
     variables = read_environment(environment)
     file_name = flags.get("config-file") or variables.get("config-file")
-    sources = (read_config_file(file_name) if file_name else {}, variables, flags)
+    file = read_config_file(file_name) if file_name else ConfigFile()
     given: dict[str, str] = {}
-    for source in sources:
+    for source in (file.values, variables, flags):
         for flag in sorted(source, key=lambda flag: flag not in RENAMED):  # new names override old ones
             given[RENAMED.get(flag, flag)] = source[flag]
-    return _settings(given, unknown_variables(environment))
+    problems, read = _Problems(file.problems), {}
+    warnings = _check_unsupported(given, problems)
+    for option in flag_table.SUPPORTED:
+        with problems.collect():
+            read[option.flag] = option.read(given.get(option.flag, ""))
+    problems.report()
+    settings = _settings(read, given.get("feature-gates", ""))
+    return msgspec.structs.replace(
+        settings,
+        warnings=(*warnings, *settings.warnings, *unknown_variables(environment)),
+        ignored_keys=tuple(file.ignored),
+    )
 
 
-def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
-    """Check and combine the values of all flags.
-
-    Args:
-        unknown: Warnings about environment variables.
-    """
-    warnings = _check_unsupported(given)
-    read = {option.flag: option.read(given.get(option.flag, "")) for option in flag_table.SUPPORTED}
+def _settings(read: Mapping[str, Any], gates: str) -> Settings:
+    """Check the combinations of the flags' values, and combine the values."""
+    problems, warnings = _Problems(), []
     if read["election-timeout"] < round(5 * read["heartbeat-interval"], 3):  # the same limit as in etcd
-        raise UsageError("--election-timeout must be at least five times --heartbeat-interval")
+        problems.append("--election-timeout must be at least five times --heartbeat-interval")
     listen_client, listen_peer = read["listen-client-urls"], read["listen-peer-urls"]
     asked = read["advertise-client-urls"]
     on_network = [address for address in listen_client if not address.path]
@@ -162,24 +188,31 @@ def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
     )
     warnings += url_warnings
     own, url_warnings = reachable("initial-advertise-peer-urls", _texts(listen_peer), given=False)
-    cluster, join = _cluster(read, own)
-    own_urls = dict(cluster)[read["name"]]
-    warnings += url_warnings if own_urls == own else []
-    for url in (url for _, urls in cluster for url in urls if unspecified(url)):
-        # Not replaced: the member IDs are derived from these URLs, which have to be identical on all members.
-        warnings.append(f"other machines cannot connect to {url}: set its address in --initial-cluster")
+    with problems.collect():
+        cluster, join = _cluster(read, own)
+        own_urls = dict(cluster)[read["name"]]
+        warnings += url_warnings if own_urls == own else []
+        for url in (url for _, urls in cluster for url in urls if unspecified(url)):
+            # Not replaced: the member IDs are derived from these URLs, so all members need the same ones.
+            warnings.append(f"other machines cannot connect to {url}: set its address in --initial-cluster")
     listen_client = tuple(dict.fromkeys((*listen_client, *read["listen-client-http-urls"])))
     listen_metrics = read["listen-metrics-urls"]
     secure_metrics = tuple(address for address in listen_metrics if address.tls)  # plain ones are intentional
     client_tls, peer_tls = _certificates(read, "client"), _certificates(read, "peer")
-    warnings += _check_certificates("", client_tls, read["auto-tls"], (*listen_client, *secure_metrics))
-    warnings += _check_certificates("peer-", peer_tls, read["peer-auto-tls"], listen_peer)
+    with problems.collect():
+        warnings += _check_certificates("", client_tls, read["auto-tls"], (*listen_client, *secure_metrics))
+    with problems.collect():
+        warnings += _check_certificates("peer-", peer_tls, read["peer-auto-tls"], listen_peer)
     if bool(read["peer-client-cert-file"]) != bool(read["peer-client-key-file"]):
-        raise UsageError("--peer-client-cert-file and --peer-client-key-file go together: give both")
+        problems.append("--peer-client-cert-file and --peer-client-key-file go together: give both")
     if read["unsafe-no-fsync"]:
         warnings.append("--unsafe-no-fsync: a power failure may lose acknowledged writes")
-    keep_seconds, keep_revisions = _retention(read["auto-compaction-mode"], read["auto-compaction-retention"])
-    feature_gates = given.get("feature-gates", "").replace(" ", "").lower().split(",")
+    with problems.collect():
+        keep_seconds, keep_revisions = _retention(
+            read["auto-compaction-mode"], read["auto-compaction-retention"]
+        )
+    problems.report()
+    feature_gates = gates.replace(" ", "").lower().split(",")
     direct = {flag.replace("-", "_"): value for flag, value in read.items()}
     combined = {
         "data_dir": Path(read["data-dir"] or f"{read['name']}.oarlock"),
@@ -196,21 +229,23 @@ def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
         "keep_revisions": keep_revisions,
         "initial_corrupt_check": read["experimental-initial-corrupt-check"]
         or "initialcorruptcheck=true" in feature_gates,
-        "warnings": (*warnings, *unknown),
+        "warnings": tuple(warnings),
     }
     fields = {**direct, **combined}
-    return Settings(**{name: fields[name] for name in Settings.__struct_fields__})
+    return Settings(**{name: fields[name] for name in Settings.__struct_fields__ if name in fields})
 
 
-def _check_unsupported(given: Mapping[str, str]) -> list[str]:
+def _check_unsupported(given: Mapping[str, str], problems: _Problems) -> list[str]:
     """Reject the unsupported etcd flags that are unsafe to ignore, and return warnings for the others."""
     warnings = []
     for flag, text in given.items():
-        value = str(parse_bool(flag, text)).lower() if flag in flag_table.BOOLEANS else text
+        if flag in flag_table.BOOLEANS:
+            with problems.collect():
+                parse_bool(flag, text)
         if flag in REJECTED:
             harmless, reason = REJECTED[flag]
-            if value not in harmless:
-                raise UsageError(f"--{flag}: {reason}")
+            if text not in harmless:
+                problems.append(f"--{flag}: {reason}")
         elif flag in IGNORED and not _SUPPORTED_GATE.fullmatch(text):
             warnings.append(f"--{flag} has no effect: {IGNORED[flag]}")
     return warnings
@@ -287,7 +322,7 @@ def _certificates(read: Mapping[str, Any], side: str) -> Certificates:
         trusted_ca_file=read[f"{prefix}trusted-ca-file"],
         client_cert_auth=read[f"{prefix}client-cert-auth"],
         crl_file=read[f"{side}-crl-file"],
-        allowed_cn=read.get(f"{side}-cert-allowed-cn", ""),
+        allowed_cn=read[f"{side}-cert-allowed-cn"],
         allowed_hostname=read[f"{side}-cert-allowed-hostname"],
         min_version=read["tls-min-version"],
         max_version=read["tls-max-version"],
