@@ -2,6 +2,8 @@
 
 This package exports the names that most programs need: `Replica`, `StateMachine`, `command`, `query` and the
 exceptions. Names are imported lazily, so that importing only the exceptions is fast.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if this module was imported before pytest started.
 """
 
 from __future__ import annotations

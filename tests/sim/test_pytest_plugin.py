@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+import oarlock
+
 pytest_plugins = ["pytester"]
 
 MACHINE = """
@@ -98,3 +100,30 @@ def test_the_plugin_imports_nothing_until_it_is_used(tmp_path: Path) -> None:
         "oarlock.raft",
         "oarlock.sim.machine_tests.storm",
     }
+
+
+MAIN = """
+import sys, oarlock, oarlock.sync, oarlock.sim, oarlock.sim.pytest_plugin, oarlock.sync.pytest_plugin, pytest
+sys.exit(pytest.main(sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize(
+    "loaded", ["editable", "wheel", "oarlock.sim.pytest_plugin", "oarlock.sync.pytest_plugin"]
+)
+def test_a_program_that_has_imported_oarlock_can_run_pytest_without_a_warning(
+    pytester: pytest.Pytester, loaded: str
+) -> None:
+    options = (
+        ("--disable-plugin-autoload", "-p", loaded) if loaded.startswith("oarlock") else ("-p", "no:asyncio")
+    )
+    if loaded == "wheel":  # pytest finds the packages of a normal installation in its list of files
+        record = pytester.mkdir("oarlock-1.dist-info")
+        (record / "METADATA").write_text("Name: oarlock\nVersion: 1\n")
+        (record / "entry_points.txt").write_text("[pytest11]\noarlock = oarlock.sim.pytest_plugin\n")
+        (record / "RECORD").write_text("oarlock/__init__.py,,\n")
+        (pytester.path / "oarlock").symlink_to(Path(oarlock.__file__).parent)
+    test = pytester.makepyfile("def test_rewritten():\n    assert [1, 2] == [1, 3]")
+    result = pytester.run(sys.executable, "-c", MAIN, *QUIET, "-W", "error", *options, test)
+    result.assert_outcomes(failed=1)
+    assert "At index 1 diff: 2 != 3" in result.stdout.str()

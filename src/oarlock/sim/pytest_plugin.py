@@ -2,6 +2,8 @@
 
 If Oarlock is installed, pytest loads this plugin in every test run. The plugin therefore imports the
 simulator only when a test uses the fixture.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if this module was imported before pytest started.
 """
 
 from __future__ import annotations

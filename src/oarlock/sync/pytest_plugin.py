@@ -1,4 +1,7 @@
-"""A pytest plugin with the fixture `oarlock_member`. It imports the library only if a test needs it."""
+"""A pytest plugin with the fixture `oarlock_member`. It imports the library only if a test needs it.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if this module was imported before pytest started.
+"""
 
 from __future__ import annotations
 
