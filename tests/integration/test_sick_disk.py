@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.server.processes import MemberProcess, ProcessCluster
+from oarlock.server.processes import MemberProcess, ProcessCluster, http_get, http_status
 from tests.integration.traffic import Traffic, agreed_hash, leader_of, status_of
-from tests.polling import comes_below, eventually
+from tests.polling import comes_below, comes_true, eventually
 
 pytestmark = pytest.mark.processes
 
@@ -37,6 +37,7 @@ async def test_a_leader_with_a_hanging_disk_is_replaced_and_returns_as_a_followe
             gap = traffic.longest_gap(began, time.monotonic())
             print(f"replaced after {seconds * 1000:.0f} ms; no write for {gap * 1000:.0f} ms")
 
+            await comes_true(lambda: only_the_sick_is_not_ready(sick, healthy))
             await does_not_stand(sick, healthy)
             await traffic.progress(cluster.members)
 
@@ -49,6 +50,14 @@ async def test_a_leader_with_a_hanging_disk_is_replaced_and_returns_as_a_followe
             await comes_below(3 * ELECTION_TIMEOUT, replaced)
         await agreed_hash(cluster.endpoints)
         await traffic.check_nothing_lost(cluster.members)
+
+
+async def only_the_sick_is_not_ready(sick: MemberProcess, healthy: list[MemberProcess]) -> None:
+    code, page = await http_get(sick.client_port, "/readyz")
+    assert code == 503
+    assert b"[-]disk failed: this member's disk hangs" in page
+    assert await http_status(sick.client_port, "/livez") == 200
+    assert [await http_status(member.client_port, "/readyz") for member in healthy] == [200, 200]
 
 
 async def does_not_stand(sick: MemberProcess, healthy: list[MemberProcess]) -> None:

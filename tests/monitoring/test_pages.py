@@ -34,7 +34,7 @@ def test_a_member_is_ready_once_it_has_caught_up() -> None:
         return status, body
 
     assert ask("/livez") == (200, b"ok\n")
-    voter = b"[+]non_learner ok\n"
+    voter = b"[+]non_learner ok\n[+]disk ok\n"
     failed = b"[-]linearizable_read failed: this member knows no leader\n"
     assert ask("/readyz") == (503, b"[+]data_corruption ok\n[+]serializable_read ok\n" + failed + voter)
     assert ask("/readyz/linearizable_read") == (503, failed)

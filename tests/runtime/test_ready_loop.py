@@ -53,6 +53,7 @@ from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.settings import Host, SnapshotPolicy
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
+from oarlock.runtime.status import DiskStatus, member_status
 from oarlock.storage import MemorySnapshots
 from oarlock.transport import PeerStatus
 from tests.runtime.cluster import at_once
@@ -272,6 +273,25 @@ async def test_entries_are_acknowledged_only_when_they_are_durable() -> None:
     bench = Bench()
     assert await bench.receive(append(2, 2)) == []
     assert acknowledged(await bench.durable()) == [3]
+
+
+async def test_a_disk_hangs_only_if_it_finishes_nothing_although_it_has_space() -> None:
+    bench = Bench()
+
+    def disk() -> DiskStatus:
+        return member_status(bench.ready_loop, asyncio.get_running_loop().time(), {}, removed=False).disk
+
+    await bench.receive(append(2))
+    for index in (2, 3, 4):
+        await bench.receive(append(2, previous=(index, 2)))
+    for _ in range(3):
+        await asyncio.sleep(2.5)
+        assert (disk().stalled, disk().hangs_for) == (True, 0)
+        await bench.durable()
+    await asyncio.sleep(4)
+    assert disk().hangs_for == pytest.approx(4)
+    bench.blocked = True
+    assert not disk().hangs_for
 
 
 async def test_a_vote_is_sent_only_when_it_is_durable() -> None:

@@ -39,8 +39,14 @@ def stopped(status: Status) -> str:
     return f"this member has stopped: {status.failed}" if status.failed else ""
 
 
+def disk_problem(status: Status) -> str:
+    """Return a sentence about a member's disk if it hangs, or ""."""
+    seconds = status.disk.hangs_for
+    return f"this member's disk hangs: no write has finished for {seconds:.1f} s" if seconds else ""
+
+
 def problem_of(status: Status) -> str:
-    """Return why a member cannot serve linearizable requests, or ""."""
+    """Return why a member cannot serve linearizable requests, apart from its disk, or ""."""
     if status.failed:
         return stopped(status)
     if status.removed:

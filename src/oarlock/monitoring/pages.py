@@ -4,13 +4,13 @@ The health checks return 200 under these conditions:
 
 - /livez: the process serves requests, and its member has not failed. A member counts as live even while it
   waits for its peers, for its data or for an operator.
-- /health: the member knows a leader and is not paused, and no alarm is active. ``exclude=NOSPACE`` ignores
-  the NOSPACE alarm. On a member that is cut off from the majority, /health fails within two election
-  timeouts.
+- /health: the member knows a leader and is not paused, its disk does not hang, and no alarm is active.
+  ``exclude=NOSPACE`` ignores the NOSPACE alarm. On a member that is cut off from the majority, /health fails
+  within two election timeouts.
 - /health?serializable=true: no alarm is active, with or without a leader. For a liveness probe, add
   ``exclude=NOSPACE``, or use /livez.
-- /readyz: the member is not a learner, knows a leader and has caught up since startup, and there is no
-  CORRUPT alarm. To probe a learner, add ``exclude=non_learner``.
+- /readyz: the member is not a learner, knows a leader and has caught up since startup, its disk does not
+  hang, and there is no CORRUPT alarm. To probe a learner, add ``exclude=non_learner``.
 
 The other endpoints always return 200, with JSON:
 
@@ -32,7 +32,7 @@ from urllib.parse import parse_qs, urlsplit
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.monitoring.health import health_because, problem_of, stopped
+from oarlock.monitoring.health import disk_problem, health_because, problem_of, stopped
 from oarlock.rpc.http2.exchange import Exchange
 from oarlock.runtime.cluster_events import EventHistory
 from oarlock.runtime.status import AlarmStatus, Status
@@ -42,7 +42,7 @@ _JSON = [("Content-Type", "application/json")]
 _TEXT = [("Content-Type", "text/plain; charset=utf-8")]
 _CHECKS = {
     "livez": ("serializable_read",),
-    "readyz": ("data_corruption", "serializable_read", "linearizable_read", "non_learner"),
+    "readyz": ("data_corruption", "serializable_read", "linearizable_read", "non_learner", "disk"),
 }
 """Page → its checks."""
 
@@ -107,8 +107,8 @@ class StatusPages:
         status = self._replica.status()
         serializable = query.get("serializable", [""])[-1] == "true"
         problem = next((f"ALARM {alarm.name}" for alarm in self._alarms() if alarm.name not in excluded), "")
-        if not problem and not serializable and not status.leader:
-            problem = "RAFT NO LEADER"
+        if not problem and not serializable:
+            problem = disk_problem(status) or ("" if status.leader else "RAFT NO LEADER")
         problem = problem or stopped(status) or ("" if serializable else status.waiting)
         health = health_because(problem)
         return health.status, _TEXT, msgspec.json.encode(health.page)
@@ -135,4 +135,6 @@ class StatusPages:
             return problem_of(status)
         if check == "non_learner" and status.learner:
             return "not supported for learner"
+        if check == "disk":
+            return disk_problem(status)
         return ""

@@ -21,6 +21,7 @@ from oarlock.machine import Machine
 from oarlock.node import quarantine, rules
 from oarlock.node.admission import Admission
 from oarlock.node.background_files import BackgroundFiles
+from oarlock.node.disk_probe import start_probing
 from oarlock.node.force_new_cluster import remember_flag
 from oarlock.node.history import (
     HISTORY,
@@ -186,6 +187,8 @@ class MemberInstance:
             parts.callback(runtime.spawn(self._sweep(directory.path)).cancel)
             if isinstance(self._files, RealFiles):
                 parts.callback(runtime.spawn(self._watch_mount(self._files, directory.path)).cancel)
+            if environment.probes_disk:
+                start_probing(runtime, environment.host(), self._files, directory.wal_dir, parts)
             self._store_peers(peers, settled)
 
     def _open_directory(self) -> DataDir | None:

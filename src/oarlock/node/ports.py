@@ -108,6 +108,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """Returns Unix time, for display and to tell which of two histories is older."""
     boot_id: str | None = None
     """See `DataDir.open`."""
+    probes_disk: bool = False
+    """Whether the disk is probed while the member is idle: see `oarlock.node.disk_probe`."""
     segment_bytes: int | None = None
     log_options: Callable[[], dict[str, Any]] = dict
     """Returns extra keyword arguments for `DiskStorage`."""

@@ -53,6 +53,8 @@ class RuntimeMetrics:
 
     Attributes:
         writes: how long each write to the log took until it was durable.
+        written_at: when the latest of these writes became durable.
+        probe_began: when the pending probe of an idle disk began, or None. The probe's thread sets it.
         applies: how long the state machine took to apply each batch of committed entries.
         slow_applies: number of batches that took longer than `SLOW_APPLY` to apply.
         snapshots: how long it took to write each snapshot.
@@ -65,6 +67,8 @@ class RuntimeMetrics:
     def __init__(self) -> None:
         self._recent_writes: deque[float] = deque(maxlen=_RECENT_WRITES)
         self.writes = Histogram()
+        self.written_at = 0.0
+        self.probe_began: float | None = None
         self.applies = Histogram()
         self.slow_applies = 0
         self.snapshots = Histogram()

@@ -227,7 +227,8 @@ class ReadyLoop:
         invariant(self._storing, "the storage reported more appends than there were")
         number, messages, since = self._storing.popleft()
         try:
-            seconds = self._clock() - since
+            self.observations.written_at = now = self._clock()
+            seconds = now - since
             self.observations.written(seconds)
             if seconds >= self.raft.config.stall_timeout:
                 self.events.add("disk", f"waited {seconds:.1f} s for its disk")

@@ -27,6 +27,11 @@ from oarlock.runtime.snapshot_writer import SnapshotWriter
 
 T = TypeVar("T", bound=msgspec.Struct)
 
+HANG_SECONDS = 3.0
+"""A disk that finishes no write for this long hangs. A disk that is merely slow must not fail a probe."""
+_HANG_STALLS = 3
+"""That limit is at least this many stall timeouts, which an operator may have raised for a slow disk."""
+
 
 class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """One member in the cluster's configuration, as part of a status report."""
@@ -139,10 +144,12 @@ class DiskStatus(msgspec.Struct, frozen=True, kw_only=True):
     median: float | None = None
     p99: float | None = None
     oldest_write_age: float | None = None
-    """Age of the oldest write that is not durable yet."""
+    """Age of the oldest write that is not durable yet: to the log, or the probe of an idle disk."""
     stalled: bool = False
     """Whether the oldest write has exceeded `Config.disk_stall_timeout`. A member with a stalled disk
     transfers leadership and does not campaign."""
+    hangs_for: float = 0.0
+    """Seconds without a finished write, if that is long enough to say that the disk hangs; otherwise 0."""
 
 
 class Measurements(msgspec.Struct, frozen=True, kw_only=True):
@@ -375,11 +382,10 @@ def member_status(
     Args:
         known: the fields of `Status` that the caller supplies.
     """
-    raft, storage, observations, reads = loop.raft, loop.storage, loop.observations, loop.reads
+    raft, observations, reads = loop.raft, loop.observations, loop.reads
     configuration = raft.configuration
     own = configuration.member(raft.id)
     peers = sorted({*configuration.ids, *raft.progress} - {raft.id})
-    age = None if loop.oldest_write is None else now - loop.oldest_write
     return Status(
         id=hexadecimal(raft.id),
         name="" if own is None else own.name,
@@ -402,15 +408,7 @@ def member_status(
         configuration=_configuration_status(raft),
         snapshot=_snapshot_status(loop.applier.snapshots, loop.applier.fetching, now),
         peers=tuple(_peer_report(raft, peer, connections.get(peer), now) for peer in peers),
-        disk=DiskStatus(
-            full=storage.full or storage.lacks_snapshot_space,
-            blocked=storage.blocked or raft.durable.disk_full,
-            last_write=observations.last_write,
-            median=observations.write_quantile(0.5),
-            p99=observations.write_quantile(0.99),
-            oldest_write_age=age,
-            stalled=age is not None and age >= raft.config.stall_timeout,
-        ),
+        disk=_disk_status(loop, now),
         proposals=len(loop.proposals),
         proposals_failed=loop.proposals.failed,
         reads=len(reads),
@@ -498,6 +496,25 @@ def _configuration_status(raft: Raft) -> ConfigurationStatus:
         members=tuple(
             _copied(MemberStatus, member, id=hexadecimal(member.id)) for member in configuration.members
         ),
+    )
+
+
+def _disk_status(loop: ReadyLoop, now: float) -> DiskStatus:
+    storage, observations, stall_timeout = loop.storage, loop.observations, loop.raft.config.stall_timeout
+    pending = [began for began in (loop.oldest_write, observations.probe_began) if began is not None]
+    age = max(now - min(pending), 0.0) if pending else None
+    blocked = storage.blocked or loop.raft.durable.disk_full
+    # A write may be old because it waits for space, or behind others that the disk does finish.
+    silence = 0.0 if age is None or blocked else min(age, now - observations.written_at)
+    return DiskStatus(
+        full=storage.full or storage.lacks_snapshot_space,
+        blocked=blocked,
+        last_write=observations.last_write,
+        median=observations.write_quantile(0.5),
+        p99=observations.write_quantile(0.99),
+        oldest_write_age=age,
+        stalled=age is not None and age >= stall_timeout,
+        hangs_for=silence if silence >= max(HANG_SECONDS, _HANG_STALLS * stall_timeout) else 0.0,
     )
 
 

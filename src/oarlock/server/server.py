@@ -141,6 +141,7 @@ class Server(Application):
             files=self._files,
             # The event loop's clock without its caching, because leases depend on it.
             host=partial(Host, clock=time.monotonic),
+            probes_disk=True,
         )
         self._node = node = Node(node_settings(settings), self, environment)
         if self._stopping:

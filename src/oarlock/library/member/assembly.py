@@ -96,6 +96,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             make_transport=self._make_transport,
             ssl_client=client_context(self.certificates),
             host=partial(Host, clock=monotonic),
+            probes_disk=True,
         )
         node = Node(settings, _Embedded(self, machine), environment)
         async with AsyncExitStack() as opened:

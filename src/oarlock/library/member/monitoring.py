@@ -14,7 +14,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from oarlock.errors import OarlockError, UsageError
-from oarlock.monitoring.health import Health, health_because, problem_of
+from oarlock.monitoring.health import Health, disk_problem, health_because, problem_of, stopped
 from oarlock.node.node import Node
 from oarlock.runtime import Status
 from oarlock.tls import Certificates, server_context
@@ -87,9 +87,10 @@ def serve_pages(
 def check_health(get_status: Callable[[], Status]) -> Health:
     """Return whether a member can serve requests, given its status or the error from reading the status."""
     try:
-        return health_because(problem_of(get_status()))
+        status = get_status()
     except OarlockError as error:
         return health_because(str(error))
+    return health_because(stopped(status) or disk_problem(status) or problem_of(status))
 
 
 def make_collector(get_status: Callable[[], Status]) -> Collector:
