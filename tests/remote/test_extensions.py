@@ -66,7 +66,7 @@ async def test_a_member_with_other_locks_or_ttls_is_repaired(
     elif damage == "enabled":
         adapter.extensions.level = 0
     else:
-        adapter.extensions.deadlines["settings."].by_key.clear()
+        adapter.extensions.deadlines["settings."].clear()
     assert state_sums(adapter) != right
     await leader.part(leader.machine.settings).submit(Dict.pop, "absent", None)
 

@@ -250,7 +250,7 @@ def test_sizes_are_exact_and_a_snapshot_is_unaffected_by_later_commands(seed):
         total = 0
         for each in adapter.machine._structures.values():
             if each.kind == "queue":
-                sizes = [len(entry.item) for entry in each.battery._entries.values()]
+                sizes = [len(entry.item) for entry in each.battery.snapshot().entries]
             else:
                 sizes = [len(key) + (each.kind == "dict" and len(each.battery[key])) for key in each.battery]
             assert each.bytes == sum(sizes) + ITEM_BYTES * len(sizes)

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableMapping
+from heapq import nlargest
+from operator import itemgetter
 from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
+from oarlock.machine.cleanup import emptied
+from oarlock.machine.deadlines import plain, unexpired, whole
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
-from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState, Rereadable
 from oarlock.machine.topics import topic
 
 T = TypeVar("T")
@@ -24,9 +28,11 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
     count it.
     """
 
+    __oarlock_table__ = "_numbers"
+
     def __init__(self) -> None:
         super().__init__()
-        self._numbers: dict[T, int] = {}
+        self._numbers: MutableMapping[T, int] = {}
 
     @command
     @topic("key")
@@ -55,13 +61,13 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
     @topic("key")
     def pop(self, key: T) -> int:
         """Reset the count of a key to 0. Return the previous number."""
-        deadlines_of(self).pop(key, None)
+        deadlines_of(self).discard(key)
         return self._numbers.pop(key, 0)
 
     @command
     def clear(self) -> None:
-        self._numbers.clear()
         deadlines_of(self).clear()
+        self._numbers = emptied(whole(self._numbers), self._readers)
 
     @query
     @topic("key")
@@ -71,25 +77,30 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
     @query
     def copy(self) -> dict[T, int]:
         """Return all nonzero counts."""
-        return dict(self._numbers)
+        return dict(plain(self._numbers))
 
     @query
     def most_common(self, count: int) -> list[tuple[T, int]]:
         """Return the keys with the highest counts, in descending order."""
-        return sorted(self._numbers.items(), key=lambda item: -item[1])[: max(0, count)]
+        return nlargest(count, plain(self._numbers).items(), key=itemgetter(1))
 
     def snapshot(self) -> Stored[tuple[T, int]]:
-        return Stored(self._maxsize, list(self._numbers.items()))
+        return Stored(self._maxsize, list(plain(self._numbers).items()))
 
     def restore(self, state: Stored[tuple[T, int]]) -> None:
         self._maxsize, self._numbers = state.maxsize, dict(state.items)
 
     def _freeze(self) -> FrozenState:
-        return FrozenState((self._maxsize,), len(self), self._numbers.copy().items())
+        table = whole(self._numbers)
+        items = Rereadable(zip, list(table), list(table.values()))  # several times faster than `dict.copy`
+        return FrozenState((self._maxsize,), len(self), unexpired(self._numbers, items))
 
     @topic("key")
     def __oarlock_expire__(self, key: T) -> None:
         Counter.pop(self, key)
+
+    def __oarlock_preserve__(self, key: T, value: int) -> None:
+        """Do nothing, because a snapshot has its own list of the numbers."""
 
     def __getitem__(self, key: T) -> int:
         return self._numbers.get(key, 0)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableMapping
 from typing import Any, Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored, lend, unshared
 from oarlock.machine import command, query
+from oarlock.machine.cleanup import emptied, is_large
+from oarlock.machine.deadlines import plain, unexpired, whole
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 from oarlock.machine.loans import current_loans
@@ -40,9 +42,11 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
     Writing a key without a `ttl` removes the TTL that it had.
     """
 
+    __oarlock_table__ = "_items"
+
     def __init__(self) -> None:
         super().__init__()
-        self._items: dict[K, V] = {}
+        self._items: MutableMapping[K, V] = {}
         self._replaced_values: list[tuple[list[bool], dict[K, V]]] = []
         """For each snapshot in progress: its reader, and the old values of the keys modified meanwhile."""
         self._copied: dict[K, None] = {}
@@ -58,7 +62,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
             self._need_room()
         self.__store(key, value, copy)
         if expire is None:
-            deadlines_of(self).pop(key, None)
+            deadlines_of(self).discard(key)
         else:
             expire(key)
 
@@ -86,7 +90,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         if value is None:
             self._preserve(key)
             self._items.pop(key, None)
-            deadlines_of(self).pop(key, None)
+            deadlines_of(self).discard(key)
         else:
             self.set(key, value)
         return True
@@ -103,7 +107,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
                 self.__store(key, given.get(key, copy) if isinstance(given, dict) else copy, copy)
         if deadlines := deadlines_of(self):
             for key in items:
-                deadlines.pop(key, None)
+                deadlines.discard(key)
 
     @command
     @topic("key")
@@ -114,15 +118,18 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         value = self._own(key)
         self._preserve(key)
         del self._items[key]
-        deadlines_of(self).pop(key, None)
+        deadlines_of(self).discard(key)
         return value
 
     @command
     def clear(self) -> None:
-        for key in self._items if any(self._readers) else ():
-            self._preserve(key)
-        self._items.clear()
         deadlines_of(self).clear()
+        table = whole(self._items)
+        if any(self._readers):
+            # Of a large dictionary, only the last item is deleted before the snapshots have been written.
+            for key in [next(reversed(table))] if is_large(len(table)) else table:
+                self.__oarlock_preserve__(key, table[key])
+        self._items, self._replaced_values = emptied(table, self._readers), []
 
     @query
     @topic("key")
@@ -131,18 +138,16 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
 
     @query
     def keys(self) -> list[K]:
-        return list(self._items)
+        return list(plain(self._items))
 
     @query
     def copy(self) -> dict[K, V]:
         """Return all items."""
-        return dict(Dict.items(self))
+        return dict(self.__own_all())
 
     @query
     def items(self) -> list[tuple[K, V]]:
-        if any(self._readers):
-            return [(key, self._own(key)) for key in self._items]
-        return list(self._items.items())
+        return list(self.__own_all().items())
 
     def snapshot(self) -> Stored[tuple[K, V]]:
         return Stored(self._maxsize, self.items())  # as pairs, because a key can be an object
@@ -156,7 +161,8 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         replaced: dict[K, V] = {}
         in_progress = [each for each in self._replaced_values if each[0]]
         self._replaced_values = [*in_progress, (self._readers[-1], replaced)]
-        return FrozenState((self._maxsize,), len(self), _FrozenItems(self._items, replaced))
+        items = _FrozenItems(whole(self._items), replaced)
+        return FrozenState((self._maxsize,), len(self), unexpired(self._items, items))
 
     def __store(self, key: K, value: V, copy: V) -> None:
         if self._replaced_values:
@@ -171,11 +177,13 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
 
     def _preserve(self, key: K) -> None:
         """Save the value of a key for the snapshots in progress, before it is replaced or deleted."""
-        if not self._replaced_values or key not in self._items:
-            return
+        if self._replaced_values and key in self._items:
+            self.__oarlock_preserve__(key, self._items[key])
+
+    def __oarlock_preserve__(self, key: K, value: V) -> None:
         self._replaced_values = [each for each in self._replaced_values if each[0]]
         for _, replaced in self._replaced_values:
-            replaced.setdefault(key, self._items[key])
+            replaced.setdefault(key, value)
 
     def _own(self, key: K) -> V:
         """Return a key's value for modification, copying it first if a snapshot shares it."""
@@ -191,6 +199,13 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         if (loans := current_loans.get()) is not None:  # `note_read`, inlined
             loans.read = self, key, value
         return value
+
+    def __own_all(self) -> dict[K, V]:
+        """Return all items, in a dictionary that must not be changed: see `_own`."""
+        items = plain(self._items)
+        if any(self._readers) and not ATOMS.issuperset(map(type, items.values())):
+            return {key: self._own(key) for key in items}
+        return items
 
     @topic("key")
     def __oarlock_expire__(self, key: K) -> None:

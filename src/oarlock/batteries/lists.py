@@ -8,6 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored, lend, note_read, unshared
 from oarlock.machine import command, query
+from oarlock.machine.cleanup import release
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 
 T = TypeVar("T")
@@ -74,6 +75,7 @@ class List(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def clear(self) -> None:
+        release([self._items.copy()], self._readers)
         self._items.clear()
         self._copied.clear()
 

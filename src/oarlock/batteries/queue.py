@@ -4,26 +4,32 @@ from __future__ import annotations
 
 import heapq
 import math
+from collections.abc import Iterable, Iterator
 from copy import deepcopy
+from itertools import islice
+from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from oarlock.batteries.backlog import Backlog, Cutoff, DeadLetters, Pending, RankedRun
 from oarlock.batteries.battery import Battery, lend
 from oarlock.errors import UsageError
 from oarlock.machine import command, now, query
+from oarlock.machine.cleanup import is_large, release
 from oarlock.machine.clock import deadline, has_passed, query_clock, running_epoch
 from oarlock.machine.declare import extension
 from oarlock.machine.extensions import require_extensions
-from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState, Rereadable
+from oarlock.machine.loans import current_loans
+from oarlock.machine.timeline import Timed, Timeline
 from oarlock.machine.topics import claims, supplies
 
 T = TypeVar("T")
 
-_OBSOLETE_MAX = 100
-"""Minimum number of obsolete entries in the heap `Queue._deadlines` before the heap is rebuilt."""
 _DEAD = -1
 """The value of `Entry.token` that marks an item as a dead letter."""
+_id_of = attrgetter("id")
 
 
 class Task(msgspec.Struct, Generic[T], frozen=True):
@@ -78,20 +84,21 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         super().__init__()
         self._last_id = self._last_token = 0
         self._entries: dict[int, Entry[T]] = {}
-        """All items by ID, including those in progress."""
+        """The items by ID, including those in progress, but not the dead letters."""
         self._waiting: list[tuple[int, int]] = []
-        """A heap with the priority and ID of each available item."""
+        """A heap with the priority and ID of each available item that is not in the backlog."""
         self._tasks: dict[int, Entry[T]] = {}
-        """The items in progress, by token."""
-        self._deadlines: list[tuple[float, int]] = []
-        """A heap of the items in progress, as pairs of (lower bound on the deadline, token)."""
+        """The items in progress by token, and those in the backlog whose tasks have expired."""
+        self._deadlines = Timeline(RankedRun)
+        """The deadlines of the items in progress."""
         self._copied: set[int] = set()
         """The IDs of the entries that are not shared with any snapshot, and can be modified in place."""
         # Mangled names, because existing subclasses may use any other.
-        self.__delayed: list[tuple[float, int]] = []
-        """A heap with the due time and ID of each delayed item."""
-        self.__dead: set[int] = set()
-        """The IDs of the dead letters."""
+        self.__delayed = Timeline(RankedRun)
+        self.__dead = DeadLetters()
+        self.__backlog = Backlog()
+        self.__is_sorted = True
+        """Whether `_entries` is in the order of the IDs, as it is in a snapshot."""
 
     @command
     @supplies
@@ -117,15 +124,12 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
             require_extensions()
             if attempts < 1:
                 raise UsageError(f"attempts must be at least 1, not {attempts}")
-        self._end_tasks()
-        while self.__delayed and self.__delayed[0][0] <= now():
-            entry = self._own(self._entries[heapq.heappop(self.__delayed)[1]])
-            entry.until = 0.0
-            heapq.heappush(self._waiting, (entry.priority, entry.id))
+        self.__make_available()
         while True:
             if not self._waiting:
                 return None
             entry = self._own(self._entries[heapq.heappop(self._waiting)[1]])
+            self.__admit()
             if attempts is None or entry.attempts < attempts:
                 break
             self.__bury(entry)
@@ -133,7 +137,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         entry.attempts += 1
         entry.token, entry.until = self._last_token, until
         self._tasks[entry.token] = entry
-        heapq.heappush(self._deadlines, (until, entry.token))
+        self._deadlines.add(_timed(entry))
         return Task(entry.token, entry.item, entry.attempts)
 
     @command
@@ -142,23 +146,23 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
         Return False if the task was reassigned or is already done.
         """
-        entry = self._tasks.pop(token, None)
-        if entry is None:
+        if (entry := self.__task(token)) is None:
             return False
+        self.__end_task(entry)
         del self._entries[entry.id]
-        if len(self._deadlines) > 2 * len(self._tasks) + _OBSOLETE_MAX:
-            self._deadlines = [(each.until, each.token) for each in self._tasks.values()]
-            heapq.heapify(self._deadlines)
         return True
 
     @command
     def extend(self, token: int, seconds: float = 60.0) -> bool:
         """Move a task's deadline to `seconds` from now. Return False if the worker has lost the task."""
         until = deadline(seconds)
-        entry = self._tasks.get(token)
-        if entry is not None:
-            self._own(entry).until = max(entry.until, until)
-        return entry is not None
+        if (entry := self.__task(token)) is None:
+            return False
+        self._deadlines.remove((entry.until, token))
+        entry = self._own(entry)
+        entry.until = max(entry.until, until)
+        self._deadlines.add(_timed(entry))
+        return True
 
     @command
     def give_back(self, token: int, delay: float | None = None, refund: bool = False) -> bool:
@@ -170,15 +174,15 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
             refund: If True, this delivery is not counted as an attempt.
         """
         due = 0.0 if delay is None else _due(delay)
-        if token not in self._tasks:
+        if (entry := self.__task(token)) is None:
             return False
+        self.__end_task(entry := self._own(entry))
         if refund:
-            self._own(self._tasks[token]).attempts -= 1
+            entry.attempts -= 1
         if delay is None:
-            self._wait_again(token)
+            self.__wait(entry)
         else:
-            entry = self._own(self._tasks[token])
-            del self._tasks[token], self._entries[entry.id]
+            del self._entries[entry.id]
             self.__append(entry.item, entry.priority, entry.attempts, due)
         return True
 
@@ -187,10 +191,9 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     def bury(self, token: int) -> bool:
         """Move a task's item to the dead letters. Return False if the worker has lost the task."""
         require_extensions()
-        if token not in self._tasks:
+        if (entry := self.__task(token)) is None:
             return False
-        entry = self._own(self._tasks[token])
-        del self._tasks[token]
+        self.__end_task(entry := self._own(entry))
         self.__bury(entry)
         return True
 
@@ -198,44 +201,56 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     @extension
     def retry_dead(self) -> int:
         """Append all dead letters to the queue, with their attempts reset. Return their number."""
-        entries = self.__remove_dead()
-        for entry in entries:
-            self.__append(entry.item, entry.priority, 0, 0.0)
-        return len(entries)
+        dead, self.__dead = self.__dead, DeadLetters()
+        loans = current_loans.get()
+        # `__oarlock_swap__` would not find an item in the backlog.
+        if is_large(len(dead)) and not (loans and loans.stored):
+            self.__backlog.add_retried(dead, self._last_id + 1)
+            self._last_id += len(dead)
+            self.__is_sorted = False
+            self.__admit()
+        else:
+            for entry in dead:
+                self.__append(self.__unshared(entry).item, entry.priority, 0, 0.0)
+        return len(dead)
 
     @command
     @extension
     def clear_dead(self) -> int:
         """Delete all dead letters, and return their number."""
-        return len(self.__remove_dead())
+        dead, self.__dead = self.__dead, DeadLetters()
+        release(dead.runs, self._readers)
+        return len(dead)
 
     @command
     def clear(self) -> None:
         """Remove all items, including those in progress and dead letters."""
+        runs = *self._deadlines.runs, *self.__delayed.runs, *self.__dead.runs
+        pending = (each.run for each in self.__backlog.runs)
+        release([self._entries, self._tasks, self._waiting, *runs, *pending], self._readers)
         self._load([])
 
     @query
     def waiting(self) -> int:
         """Return the number of items that are available to `get`."""
-        count = len(self._waiting)
-        if query_clock.get() is None:  # compat: 0.1. A command does not see expired tasks.
+        count = len(self._waiting) + self.__backlog.size
+        if (clock := query_clock.get()) is None:  # compat: 0.1. A command does not see expired tasks.
             return count
-        count += sum(has_passed(entry.until) for entry in self._tasks.values())
-        heap, places = self.__delayed, [0]
-        while places:
-            if (place := places.pop()) < len(heap) and has_passed(heap[place][0]):
-                count += 1
-                places += (2 * place + 1, 2 * place + 2)
+        for timeline in (self._deadlines, self.__delayed):
+            count += timeline.count(bound := (clock.now, math.inf))
+            if (upcoming := timeline.after(bound)) is not None:
+                has_passed(upcoming[0])  # which notes until when the result is valid
         return count
 
     @query
     @extension
     def dead_letters(self, count: int = 100) -> list[T]:
         """Return the oldest dead letters. Dead letters count towards the queue's capacity."""
-        return [self._own(self._entries[id_]).item for id_ in heapq.nsmallest(count, self.__dead)]
+        oldest = list(islice(self.__dead, min(max(count, 0), len(self.__dead))))
+        return [self._own(entry).item for entry in oldest]
 
     def snapshot(self) -> Stored[T]:
-        return Stored(self._maxsize, self._last_id, self._last_token, list(self._entries.values()))
+        return Stored(self._maxsize, self._last_id, self._last_token, list(self.__stored()))
 
     def restore(self, state: Stored[T]) -> None:
         self._maxsize, self._last_id, self._last_token = state.maxsize, state.last_id, state.last_token
@@ -243,28 +258,46 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
     def _freeze(self) -> FrozenState:
         self._copied = set()
-        return FrozenState(
-            (self._maxsize, self._last_id, self._last_token), len(self), self._entries.copy().values()
+        return FrozenState((self._maxsize, self._last_id, self._last_token), len(self), self.__stored())
+
+    def __stored(self) -> Iterable[Entry[T]]:
+        """Return a point-in-time view of all entries, as they would be without a backlog."""
+        entries, dead, backlog = (
+            list(self._entries.values()),
+            list(map(tuple, self.__dead.runs)),
+            self.__backlog,
         )
+        if not (dead or backlog.runs) and self.__is_sorted:
+            return entries
+        return Rereadable(_merged, entries, self.__is_sorted, dead, backlog.runs.copy(), backlog.cutoff)
 
     def _own(self, entry: Entry[T]) -> Entry[T]:
         """Return a queue entry for modification, copying it first if a snapshot shares it."""
-        if self._is_shared(entry) and entry.id not in self._copied:
-            self._entries[entry.id] = entry = deepcopy(entry)
-            self._copied.add(entry.id)
-            if entry.token > 0:
-                self._tasks[entry.token] = entry
-        return entry
+        if (own := self.__unshared(entry)) is not entry:
+            self._copied.add(own.id)
+            if own.token == _DEAD:
+                self.__dead.replace(own)
+            else:
+                self._entries[own.id] = own
+            if own.token > 0:
+                self._tasks[own.token] = own
+        return own
+
+    def __unshared(self, entry: Entry[T]) -> Entry[T]:
+        """Return an entry, or a copy of it if a snapshot shares it."""
+        if not self._is_shared(entry) or entry.id in self._copied:
+            return entry
+        return deepcopy(entry) if self._is_shared(entry.item) else msgspec.structs.replace(entry)
 
     def __oarlock_release__(self) -> None:
         for token in list(self._tasks):
             Queue.give_back(self, token, None, True)
 
-    def __oarlock_dead__(self) -> int:
-        return len(self.__dead)
+    def __oarlock_dead__(self) -> DeadLetters:
+        return self.__dead
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self._entries) + len(self.__dead) + self.__backlog.retried
 
     def _put(self, item: T, priority: int) -> None:
         Queue._put_later(self, item, priority, 0.0)
@@ -276,61 +309,105 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
     def __oarlock_swap__(self, place: Any, item: Any, new: Any) -> bool:
         for id_ in range(place, self._last_id + 1):  # an item that is given back gets a new ID
-            if (entry := self._entries.get(id_)) is not None and entry.item is item:
+            if (entry := self._entries.get(id_) or self.__dead.get(id_)) is not None and entry.item is item:
                 entry.item = new
                 return True
         return False
 
     def __append(self, item: T, priority: int, attempts: int, due: float) -> None:
         self._last_id += 1
-        self._entries[self._last_id] = Entry(self._last_id, priority, item, attempts, 0, due)
+        self.__insert(Entry(self._last_id, priority, item, attempts, 0, due))
+
+    def __insert(self, entry: Entry[T]) -> None:
+        self._entries[entry.id] = entry
         if any(self._readers):
-            self._copied.add(self._last_id)
-        if due:
-            heapq.heappush(self.__delayed, (due, self._last_id))
+            self._copied.add(entry.id)
+        if entry.until:
+            self.__delayed.add(_timed(entry))
         else:
-            heapq.heappush(self._waiting, (priority, self._last_id))
+            heapq.heappush(self._waiting, (entry.priority, entry.id))
 
-    def __bury(self, entry: Entry[T]) -> None:
-        entry.token, entry.until = _DEAD, 0.0
-        self.__dead.add(entry.id)
+    def __task(self, token: int) -> Entry[T] | None:
+        """Return the entry of a task, or None if the worker has lost the task."""
+        entry, backlog = self._tasks.get(token), self.__backlog
+        return None if entry is None or (backlog.runs and backlog.cutoff.covers(entry)) else entry
 
-    def __remove_dead(self) -> list[Entry[T]]:
-        entries = [self._own(self._entries[id_]) for id_ in sorted(self.__dead)]
-        for entry in entries:
-            del self._entries[entry.id]
-        self.__dead.clear()
-        return entries
+    def __end_task(self, entry: Entry[T]) -> None:
+        del self._tasks[entry.token]
+        self._deadlines.remove((entry.until, entry.token))
 
-    def _end_tasks(self) -> None:
-        """Requeue the items of expired tasks."""
-        while self._deadlines and self._deadlines[0][0] <= now():
-            _, token = heapq.heappop(self._deadlines)
-            entry = self._tasks.get(token)
-            if entry is None:
-                continue
-            if entry.until > now():  # it was extended
-                heapq.heappush(self._deadlines, (entry.until, token))
-            else:
-                self._wait_again(token)
-
-    def _wait_again(self, token: int) -> None:
-        entry = self._own(self._tasks[token])
-        del self._tasks[token]
+    def __wait(self, entry: Entry[T]) -> None:
         entry.token, entry.until = 0, 0.0
         heapq.heappush(self._waiting, (entry.priority, entry.id))
 
+    def __bury(self, entry: Entry[T]) -> None:
+        del self._entries[entry.id]
+        entry.token, entry.until = _DEAD, 0.0
+        self.__dead.add(entry)
+
+    def __make_available(self) -> None:
+        """Requeue the items of expired tasks, and those whose delay has ended."""
+        time, backlog = now(), self.__backlog
+        backlog.add_due(self._deadlines.cut((time, math.inf)) + self.__delayed.cut((time, math.inf)))
+        if backlog.runs:
+            backlog.cutoff = Cutoff(time, self._last_id, self._last_token)
+            self.__admit()
+
+    def __admit(self) -> None:
+        """Move a small backlog to `_waiting`, or as much of a large one as the next `get` needs."""
+        backlog, waiting = self.__backlog, self._waiting
+        while backlog.runs and (
+            not waiting or backlog.runs[0].lowest < waiting[0] or not is_large(backlog.size)
+        ):
+            self.__admit_run(backlog.pop())
+
+    def __admit_run(self, pending: Pending) -> None:
+        if pending.first_id:
+            for id_, (*_, entry) in enumerate(pending.run, pending.first_id):
+                self.__insert(Entry(id_, entry.priority, self.__unshared(entry).item))
+            return
+        for *_, (_, id_) in pending.run:
+            entry = self._own(self._entries[id_])
+            self._tasks.pop(entry.token, None)
+            self.__wait(entry)
+
     def _load(self, entries: list[Entry[T]]) -> None:
-        self._entries = {entry.id: entry for entry in entries}
+        self._entries = {entry.id: entry for entry in entries if entry.token != _DEAD}
         self._tasks = {entry.token: entry for entry in entries if entry.token > 0}
         self._waiting = [(entry.priority, entry.id) for entry in entries if not (entry.token or entry.until)]
-        self.__delayed = sorted(
-            (entry.until, entry.id) for entry in entries if entry.until and not entry.token
-        )
-        self.__dead = {entry.id for entry in entries if entry.token == _DEAD}
-        self._deadlines = [(entry.until, entry.token) for entry in self._tasks.values()]
         heapq.heapify(self._waiting)
-        heapq.heapify(self._deadlines)
+        self._deadlines = Timeline(RankedRun, map(_timed, self._tasks.values()))
+        self.__delayed = Timeline(
+            RankedRun, (_timed(each) for each in entries if each.until and not each.token)
+        )
+        self.__dead = DeadLetters(entry for entry in entries if entry.token == _DEAD)
+        self.__backlog, self.__is_sorted = Backlog(), True
+
+
+def _timed(entry: Entry[T]) -> Timed:
+    """Return a task or a delayed item as an entry of a `RankedRun`."""
+    return entry.until, entry.token or entry.id, (entry.priority, entry.id)
+
+
+def _merged(
+    entries: list[Entry[T]],
+    is_sorted: bool,
+    dead: list[tuple[Timed, ...]],
+    backlog: list[Pending],
+    cutoff: Cutoff,
+) -> Iterator[Entry[T]]:
+    """Yield a queue's entries, its dead letters and its backlog, in the order of their IDs."""
+    live = (
+        Entry(each.id, each.priority, each.item, each.attempts) if backlog and cutoff.covers(each) else each
+        for each in (entries if is_sorted else sorted(entries, key=_id_of))
+    )
+    retried = (
+        Entry(id_, entry.priority, entry.item)
+        for pending in sorted(backlog, key=attrgetter("first_id"))
+        if pending.first_id
+        for id_, (*_, entry) in enumerate(pending.run, pending.first_id)
+    )
+    return heapq.merge(live, (entry for run in dead for *_, entry in run), retried, key=_id_of)
 
 
 def _due(delay: float) -> float:

@@ -7,6 +7,7 @@ from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
+from oarlock.machine.cleanup import emptied
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 from oarlock.machine.topics import topic
 
@@ -54,7 +55,7 @@ class Set(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def clear(self) -> None:
-        self._items.clear()
+        self._items = emptied(self._items, self._readers)
 
     @query
     @topic("item")
@@ -73,7 +74,7 @@ class Set(Battery, CopyOnWriteMachine, Generic[T]):
         self._maxsize, self._items = state.maxsize, dict.fromkeys(state.items)
 
     def _freeze(self) -> FrozenState:
-        return FrozenState((self._maxsize,), len(self), self._items.copy())
+        return FrozenState((self._maxsize,), len(self), list(self._items))
 
     def __contains__(self, item: object) -> bool:
         return item in self._items

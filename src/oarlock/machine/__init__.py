@@ -9,7 +9,8 @@ clock), `sessions` (exactly-once execution), `snapshot` (serialization) and `par
 The modules `versions` and `commands` support rolling upgrades of a state machine class, and `incremental`
 takes copy-on-write snapshots of large built-in collections. `generics` resolves type arguments, and
 `pydantic_models` supports Pydantic. `round_trip`, `direct_calls`, `schema`, `snapshot_verification` and
-`fingerprints` detect application bugs.
+`fingerprints` detect application bugs. `deadlines`, `timeline` and `cleanup` expire and free any number of
+keys in short steps.
 """
 
 from oarlock.machine.calls import encode_call, encode_in_session, encode_query, prepare_query, run_query

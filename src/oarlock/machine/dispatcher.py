@@ -147,6 +147,7 @@ class MachineAdapter:
             with self._clock:
                 self._clock.milliseconds = self._sessions.now
                 results = self._apply_all(commands)
+            self.extensions.cleanup.run()
         finally:
             self.inside = False
             self.running = None
@@ -371,11 +372,10 @@ class MachineAdapter:
         """
         self._sessions.advance(command.time)
         self._clock.milliseconds = command.time
-        for prefix, deadlines in self.extensions.deadlines.items():
-            for key in deadlines.expire(command.time / 1000):
-                self.last_run[f"{prefix}expire"] = self.changed_at = command.index
-                if self.on_change is not None:
-                    self.on_change(f"{prefix}expire", (key,))
+        for prefix, arguments in self.extensions.expire(command.time / 1000):
+            self.last_run[f"{prefix}expire"] = self.changed_at = command.index
+            if self.on_change is not None:
+                self.on_change(f"{prefix}expire", arguments)
 
     def _execute(self, call: Call, command: Command) -> tuple[MethodSignature, Any]:
         """Call the method of a command. Raises `CommandFailed`, or `IncompatibleCode`."""

@@ -11,23 +11,27 @@ its source. See `oarlock.library.member.features` for when both are logged.
 
 from __future__ import annotations
 
-import heapq
 import math
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 from typing import Annotated, Any
+from zlib import crc32
 
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError, WrongVersion
 from oarlock.machine import clock
+from oarlock.machine.cleanup import Cleanup
+from oarlock.machine.deadlines import Deadlines, FrozenDeadlines
 from oarlock.machine.declare import StateMachine, command
 from oarlock.machine.generics import hints_of
 from oarlock.machine.lock_table import LockTable, Semaphore
 from oarlock.machine.parts import by_prefix
 from oarlock.machine.pydantic_models import fields_of, from_fields
+from oarlock.machine.state_capture import array_header, map_header
 
 BUILT_IN = "oarlock/"
 """The prefix of the built-in commands. The prefix cannot collide with a method or attribute name."""
@@ -42,8 +46,8 @@ LEVEL = 2
 - 2: epochs, commands for a part of a part, derived snapshots, details (`oarlock.machine.details`) and loans
   (`oarlock.machine.loans`).
 """
-_OBSOLETE_MAX = 100
-"""The expiry heap is never rebuilt while it has fewer than this many obsolete entries."""
+_SLICE_KEYS = 1024
+"""How many keys or deadlines a snapshot's thread encodes at a time, while it holds the GIL."""
 _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
@@ -74,53 +78,14 @@ class StoredExtensions(msgspec.Struct, array_like=True, frozen=True):
     epoch: Epoch = Epoch()
 
 
-class Deadlines:
-    """The expiry times of the keys in one replicated collection.
-
-    Args:
-        battery: Returns the collection, or None if it no longer exists.
-    """
-
-    def __init__(self, battery: Callable[[], Any]) -> None:
-        self.battery = battery
-        self.by_key: dict[Any, float] = {}
-        self._heap: list[tuple[float, int, Any]] = []
-        """A heap of (deadline, serial, key), possibly with obsolete entries. The serial breaks ties."""
-        self._serial = 0
-
-    @property
-    def earliest(self) -> float:
-        heap = self._heap
-        while heap and self.by_key.get(heap[0][2]) != heap[0][0]:
-            heapq.heappop(heap)
-        return heap[0][0] if heap else math.inf
-
-    def add(self, key: Any, until: float) -> None:
-        self.by_key[key] = until
-        self._serial += 1
-        heapq.heappush(self._heap, (until, self._serial, key))
-        if len(self._heap) > 2 * len(self.by_key) + _OBSOLETE_MAX:
-            current = {entry[2]: entry for entry in self._heap if self.by_key.get(entry[2]) == entry[0]}
-            self._heap = sorted(current.values())
-
-    def expire(self, now: float) -> list[Any]:
-        """Delete the expired keys from the collection, and return them."""
-        keys = []
-        while self.earliest <= now:
-            keys.append(key := heapq.heappop(self._heap)[2])
-            del self.by_key[key]
-            if (battery := self.battery()) is not None:
-                battery.__oarlock_expire__(key)
-        return keys
-
-
 class Extensions(StateMachine):
     """The built-in locks and the TTLs of keys that belong to one state machine.
 
     Attributes:
         level: The feature level: see `LEVEL`.
         deadlines: The expiry times in each collection that has used TTLs, keyed by the collection's command
-            prefix, such as "cache.".
+            prefix, such as "cache.". Their weight is a checksum of the times.
+        cleanup: Frees expired keys and cleared collections in steps.
         on_deadline: Called when a key gets a TTL.
         on_epoch: Called when an epoch begins.
     """
@@ -132,6 +97,7 @@ class Extensions(StateMachine):
         self.on_epoch: Callable[[], None] = lambda: None
         self.locks = LockTable()
         self.deadlines: dict[str, Deadlines] = {}
+        self.cleanup = Cleanup()
         self.on_deadline: Callable[[float], None] = lambda until: None
 
     @command
@@ -168,6 +134,18 @@ class Extensions(StateMachine):
         """The cluster time at which the next key expires."""
         return min(each.earliest for each in self.deadlines.values()) if self.deadlines else math.inf
 
+    def expire(self, now: float) -> Iterator[tuple[str, tuple[Any, ...]]]:
+        """Expire the keys that are due, and yield the prefix and the arguments of each deletion.
+
+        The arguments are the key, or are empty if too many keys of a collection have expired to name them.
+        """
+        for prefix, deadlines in self.deadlines.items():
+            if (keys := deadlines.expire(now, self.cleanup)) is None:
+                self.cleanup.add_sweep(deadlines, deadlines.sweep)
+                yield prefix, ()
+            for key in keys or ():
+                yield prefix, (key,)
+
     def add_deadlines(self, battery: StateMachine) -> Deadlines:
         """Start tracking TTLs for a collection.
 
@@ -175,38 +153,49 @@ class Extensions(StateMachine):
         """
         for prefix, each in by_prefix(self._machine).items():
             if each is battery:
-                self.deadlines[prefix] = Deadlines(partial(self._find, prefix))
+                self.deadlines[prefix] = Deadlines(partial(self._find, prefix), _checksum)
                 return self.deadlines[prefix]
         raise UsageError(
             f"keys can only expire in a {type(battery).__name__} that is the state machine or one of its "
             "attributes, not in one inside a container"
         )
 
-    def encode(self) -> bytes:
-        """Encode the state for a snapshot; return b"" if locks and TTLs are not enabled yet."""
-        deadlines = {
-            prefix: (msgspec.Raw(_encode(list(each.by_key))), list(each.by_key.values()))
-            for prefix, each in sorted(self.deadlines.items())
-            if each.by_key
-        }
+    def capture(self) -> list[bytes | Iterator[bytes]]:
+        """Capture the state for a snapshot, as pieces of its encoding. A worker thread can run the iterators.
+
+        There are no pieces if locks and TTLs are not enabled yet.
+        """
+        if not self.level:
+            return []
+        frozen = {prefix: each.freeze() for prefix, each in sorted(self.deadlines.items()) if each}
         newer = (self.level, self.epoch) if self.level > 1 else ()
-        return (
-            _encode((self.locks.last_token, self.locks.semaphores, deadlines, *newer)) if self.level else b""
-        )
+        return [
+            array_header(3 + len(newer)),
+            *map(_encode, (self.locks.last_token, self.locks.semaphores)),
+            map_header(len(frozen)),
+            *map(_encode_deadlines, frozen, frozen.values()),
+            *map(_encode, newer),
+        ]
+
+    def encode(self) -> bytes:
+        """Encode the state all at once: see `capture`."""
+        return b"".join(each if isinstance(each, bytes) else b"".join(each) for each in self.capture())
 
     def install(self, stored: StoredExtensions | None) -> None:
         """Restore the locks and TTLs from a snapshot, after the state machine itself has been restored."""
         stored = stored or StoredExtensions(0, {}, {}, 0)
         self.level, self.epoch = stored.level, stored.epoch
         self.locks.load(stored.last_token, stored.semaphores)
+        for each in self.deadlines.values():
+            each.abandon()
         self.deadlines.clear()
+        self.cleanup.cancel_sweeps()
         for prefix, (keys, times) in stored.deadlines.items():
             if (battery := self._find(prefix)) is not None:  # unless the part is retired
                 key_type = hints_of(battery.__oarlock_expire__, battery)["key"]
                 decode = msgpack_decoder(list[key_type], from_fields).decode  # type: ignore[valid-type]
-                deadlines = self.deadlines[prefix] = Deadlines(partial(self._find, prefix))
-                for key, until in zip(decode(keys), times, strict=True):
-                    deadlines.add(key, until)
+                deadlines = self.deadlines[prefix] = Deadlines(partial(self._find, prefix), _checksum)
+                deadlines.load(zip(decode(keys), times, strict=True))
 
     def _find(self, prefix: str) -> Any:
         """Look up a collection by its command prefix.
@@ -219,6 +208,21 @@ class Extensions(StateMachine):
         return found if hasattr(found, "__oarlock_expire__") else None
 
 
+def _checksum(table: Any, key: Any, until: float) -> int:
+    """Return the weight of a TTL. Equal keys can differ in their encoding, so only the time counts."""
+    return crc32(_encode(until))
+
+
+def _encode_deadlines(prefix: str, frozen: FrozenDeadlines) -> Iterator[bytes]:
+    """Yield one item of `StoredExtensions.deadlines`."""
+    yield _encode(prefix) + array_header(2)
+    for field in (0, 1):
+        yield array_header(frozen.size)
+        items = frozen.items()
+        while values := [item[field] for item in islice(items, _SLICE_KEYS)]:
+            yield _encode(values)[len(array_header(len(values))) :]
+
+
 def encode_enable(level: int) -> bytes:
     """Encode the command that raises the feature level. Release 0.2 knows it only without an argument."""
     return _encode((ENABLE, (level,) if level > 1 else ()))
@@ -228,6 +232,7 @@ def encode_enable(level: int) -> bytes:
 
 _unreplicated: list[Deadlines] = []
 """The TTLs in collections that a unit test uses without a replica."""
+_NO_DEADLINES = Deadlines(lambda: None)
 
 
 def _expire_unreplicated(now: float) -> None:
@@ -245,13 +250,10 @@ def require_extensions() -> None:
         raise UsageError("this cluster had not enabled TTLs, delays and dead letters yet: try again")
 
 
-def deadlines_of(battery: StateMachine) -> dict[Any, float]:
-    """Return the expiry times of a collection's keys.
-
-    Deleting a key from the returned dictionary removes the key's TTL.
-    """
+def deadlines_of(battery: StateMachine) -> Deadlines:
+    """Return the expiry times of a collection's keys. To add one, use `prepare_expiry`."""
     found = _find_deadlines(battery)
-    return {} if found is None else found.by_key
+    return _NO_DEADLINES if found is None else found
 
 
 def prepare_expiry(battery: StateMachine, ttl: float) -> Callable[[Any], None]:
@@ -267,7 +269,9 @@ def prepare_expiry(battery: StateMachine, ttl: float) -> Callable[[Any], None]:
     deadlines = _find_deadlines(battery)
     if extensions is not None:
         require_extensions()
-        deadlines = deadlines or extensions.add_deadlines(battery)
+        if deadlines is None:
+            deadlines = extensions.add_deadlines(battery)
+        extensions.cleanup.note_key()
         extensions.on_deadline(until)
     elif deadlines is None:
         _unreplicated.append(deadlines := Deadlines(weakref.ref(battery)))
@@ -279,8 +283,9 @@ def _find_deadlines(battery: StateMachine) -> Deadlines | None:
     if own is not None:
         return own
     extensions = clock.running_extensions()
-    each: Deadlines
+    found: Deadlines | None = None
     for each in _unreplicated if extensions is None else extensions.deadlines.values():
-        if each.battery() is battery:
-            return each
-    return None
+        # Each of them has to notice if its collection has moved, before that collection changes.
+        if each.battery() is battery and found is None:
+            found = each
+    return found

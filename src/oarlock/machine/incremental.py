@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from oarlock.machine.round_trip import ATOMS
@@ -20,6 +20,16 @@ class FrozenState(NamedTuple):
     size: int
     items: Iterable[Any]
     """The items for the struct's last field, taken from a shallow copy of the collection."""
+
+
+class Rereadable:
+    """The items that a function yields for these arguments. Each iteration calls the function anew."""
+
+    def __init__(self, function: Callable[..., Iterator[Any]], *arguments: Any) -> None:
+        self._function, self._arguments = function, arguments
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._function(*self._arguments)
 
 
 class CopyOnWriteMachine:

@@ -72,6 +72,7 @@ from oarlock.machine.state_capture import (
     CapturedPart,
     Drop,
     Inspection,
+    Piece,
     StateCapture,
     array_header,
     joined,
@@ -249,18 +250,19 @@ class SnapshotMethods:
         level = extensions.level
         head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.stored(level)]
         tail: list[Any] = []
+        built_in: list[Piece] = []
         if self._declared.version > 1 or level or provisional:
             defaults = self._defaults()
             tail = [version, defaults | {name: [*defaults.get(name, ()), ANY_VALUE] for name in provisional}]
         if level:
             head[0] = LEVEL_FORMATS[level]
-            tail += [msgspec.Raw(extensions.encode()), self.types()]
+            built_in = [*extensions.capture(), encode_value(self.types())]
         # A derived snapshot never loses anything, because the class would be right without one.
         inspection = Inspection(level > 1, self._dropping(version, {}), whole or self.is_derived)
-        first = array_header(len(head) + 1 + len(tail) + inspection.detailed) + b"".join(
-            map(encode_value, head)
-        )
-        return StateCapture(joined([first, *self._pieces(inspection), *map(encode_value, tail)]), inspection)
+        fields = len(head) + 1 + len(tail) + (2 if built_in else 0) + inspection.detailed
+        first = array_header(fields) + b"".join(map(encode_value, head))
+        pieces = [first, *self._pieces(inspection), *map(encode_value, tail), *built_in]
+        return StateCapture(joined(pieces), inspection)
 
     def capture_state(self, level: int) -> StateCapture:
         """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
@@ -273,7 +275,7 @@ class SnapshotMethods:
         with closing(StateCapture(self._pieces(inspection), inspection)) as capture:
             return b"".join(capture.chunks())
 
-    def _pieces(self, inspection: Inspection) -> list[bytes | CapturedPart]:
+    def _pieces(self, inspection: Inspection) -> list[Piece]:
         self._checked.clear()
         if self._incremental:
             own, blank = (snapshot_verification.own_state(each) for each in (self._machine, self._initial))
@@ -281,7 +283,7 @@ class SnapshotMethods:
             return [CapturedPart(self, *freeze(self._machine))]
         if not self._parts:
             return [self._encode_whole(inspection)]
-        pieces: list[bytes | CapturedPart] = [map_header(len(self._parts))]
+        pieces: list[Piece] = [map_header(len(self._parts))]
         try:
             for name, part in self._parts.items():
                 pieces += [encode_value(name), *part._pieces(inspection)]

@@ -55,11 +55,15 @@ class CapturedPart(typing.NamedTuple):
     """The attributes that `restore` sets to something of its own, such as the time."""
 
 
+Piece = bytes | Iterator[bytes] | CapturedPart
+"""A stretch of a snapshot. The worker thread encodes all but the bytes."""
+
+
 class StateCapture:
     """The state of a `StateMachine` at one log index, used to write a snapshot or to compute checksums."""
 
-    def __init__(self, pieces: Sequence[bytes | CapturedPart], inspection: Inspection) -> None:
-        self._pieces: Sequence[bytes | CapturedPart] | None = pieces
+    def __init__(self, pieces: Sequence[Piece], inspection: Inspection) -> None:
+        self._pieces: Sequence[Piece] | None = pieces
         self._inspection = inspection
 
     @property
@@ -75,9 +79,7 @@ class StateCapture:
     def chunks(self) -> Iterator[bytes]:
         inspection = self._inspection
         for piece in self._open():
-            for data in (
-                [piece] if isinstance(piece, bytes) else piece.methods.encoded(piece.state, inspection)
-            ):
+            for data in self._encoded(piece):
                 self._open()  # after `close`, commands may mutate the data being encoded
                 for start in range(0, len(data), CHUNK_BYTES):
                     yield data[start : start + CHUNK_BYTES]
@@ -86,6 +88,11 @@ class StateCapture:
             for path, batches in inspection.details.items():
                 yield encode_value(path) + array_header(len(batches))
                 yield from map(bytes, batches)
+
+    def _encoded(self, piece: Piece) -> Iterable[bytes]:
+        if isinstance(piece, CapturedPart):
+            return piece.methods.encoded(piece.state, self._inspection)
+        return [piece] if isinstance(piece, bytes) else piece
 
     def add_checksums(self, sums: StateSums) -> Iterator[None]:
         """Compute the checksums incrementally, yielding between steps. Raises `CaptureFailed`."""
@@ -101,19 +108,19 @@ class StateCapture:
             if isinstance(piece, CapturedPart):
                 piece.reading.clear()
 
-    def _open(self) -> Iterator[bytes | CapturedPart]:
+    def _open(self) -> Iterator[Piece]:
         if self._pieces is None:
             raise CaptureFailed("the captured state was released before it was read")
         return iter(self._pieces)
 
 
-def joined(pieces: Iterable[bytes | CapturedPart]) -> list[bytes | CapturedPart]:
+def joined(pieces: Iterable[Piece]) -> list[Piece]:
     """Concatenate the leading pieces that are already encoded, so that chunks have their full size."""
     left = [
         each.state if isinstance(each, CapturedPart) and isinstance(each.state, bytes) else each
         for each in pieces
     ]
-    count = next((place for place, each in enumerate(left) if isinstance(each, CapturedPart)), len(left))
+    count = next((place for place, each in enumerate(left) if not isinstance(each, bytes)), len(left))
     return [b"".join(typing.cast("list[bytes]", left[:count])), *left[count:]]
 
 

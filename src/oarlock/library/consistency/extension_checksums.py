@@ -27,10 +27,8 @@ def extension_sums(adapter: MachineAdapter) -> StateSums:
         if not hasattr(part, "__oarlock_expire__"):
             continue
         deadlines = extensions.deadlines.get(prefix)
-        times = {} if deadlines is None else deadlines.by_key
-        # Equal keys can differ in their order and encoding, so only the times count.
-        total = sum(map(crc32, map(encode, times.values())))
-        sums[f"{BUILT_IN}{prefix}ttls"] = crc32(b"%d %d" % (len(times), total))
+        count, total = (0, 0) if deadlines is None else (len(deadlines), deadlines.weight)
+        sums[f"{BUILT_IN}{prefix}ttls"] = crc32(b"%d %d" % (count, total))
     return sums
 
 

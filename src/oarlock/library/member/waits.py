@@ -42,6 +42,8 @@ _CHECK_SECONDS = 0.25
 """How often to check whether the member has stopped or halted."""
 _TICK_SECONDS = 0.01
 """Minimum interval between log entries that only advance the cluster time, so that expiries are batched."""
+_CLEANUP_SECONDS = 0.005
+"""The pause between two steps of `oarlock.machine.cleanup`."""
 _FOLLOWER_SECONDS = 0.5
 """How long a follower waits for the leader to expire keys before it triggers the expiry itself."""
 _RATION_SECONDS = 0.1
@@ -210,10 +212,13 @@ class Waits:
 
     async def run(self) -> None:
         """Advance the cluster time at deadlines; fail waiters if the member stops. Runs until cancelled."""
-        reads, runtime = self._reads, self._reads.runtime
+        reads, runtime, cleanup = self._reads, self._reads.runtime, self._machine.extensions.cleanup
         try:
             while not (runtime.failed.done() or runtime.removed.done()):
                 seconds = min(max(self._next_tick() - reads.time, _TICK_SECONDS), _CHECK_SECONDS)
+                if cleanup.pending:  # An idle member applies no batches, after which it would clean up.
+                    cleanup.run()
+                    seconds = _CLEANUP_SECONDS
                 self._alarm_at = reads.time + seconds
                 self._alarm.clear()
                 with suppress(TimeoutError):

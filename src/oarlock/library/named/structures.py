@@ -9,8 +9,10 @@ from __future__ import annotations
 import inspect
 import math
 import struct
+import weakref
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from copy import copy
+from functools import partial
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
@@ -23,9 +25,11 @@ from oarlock.batteries.queue import Stored as StoredQueue
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
 from oarlock.machine import StateMachine, command, now, query
+from oarlock.machine.cleanup import running_cleanup
 from oarlock.machine.clock import query_clock
+from oarlock.machine.deadlines import Deadlines
 from oarlock.machine.declare import kind_of
-from oarlock.machine.extensions import Deadlines, deadlines_of, prepare_expiry
+from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.generics import hints_of
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState, freeze
 from oarlock.machine.topics import claims, scope_of, supplies, topics
@@ -97,16 +101,19 @@ class Stored(msgspec.Struct, array_like=True, frozen=True):
     """For each structure: its header, its items and the deadlines of its keys, each encoded separately."""
 
 
+def _weigh(table: dict[str, Any], key: str, until: float) -> int:
+    """Return the size of a key of a dictionary or a counter."""
+    value = table[key]
+    return ITEM_BYTES + len(key) + (len(value) if isinstance(value, bytes) else 0)
+
+
 class _Structure:
     """One battery, with its size in bytes and the TTLs of its keys."""
 
     def __init__(self, kind: str) -> None:
         self.kind, self.battery, self.bytes = kind, _KINDS[kind].battery(), 0
         self.battery._maxsize = 2**63 - 1  # the limit on bytes replaces it
-        self.battery.__oarlock_deadlines__ = self.deadlines = Deadlines(self._itself)
-
-    def _itself(self) -> _Structure:
-        return self
+        self.battery.__oarlock_deadlines__ = self.deadlines = Deadlines(weakref.ref(self.battery), _weigh)
 
     def run(self, method: str, arguments: Sequence[Any]) -> Any:
         """Run a command of the battery, and keep `bytes` up to date."""
@@ -124,22 +131,19 @@ class _Structure:
         if self.kind == "queue":
             if method == "done" and (entry := battery._tasks.get(arguments[0])) is not None:
                 return ITEM_BYTES + len(entry.item)
-            dead = battery.dead_letters(len(battery)) if method == "clear_dead" else ()
-            return sum(ITEM_BYTES + len(item) for item in dead)
+            dead = battery.__oarlock_dead__()
+            return int(ITEM_BYTES * len(dead) + dead.bytes) if method == "clear_dead" else 0
         total = 0
         for key in dict.fromkeys(arguments[0]) if method == "update" else arguments[:1]:
             if key in battery:
                 total += ITEM_BYTES + len(key) + (len(battery[key]) if self.kind == "dict" else 0)
         return total
 
-    def __oarlock_expire__(self, key: str) -> None:
-        self.run("pop", (key,))
-
     def rows(self, name: str, battery: Any, reading: list[bool]) -> Iterable[Iterable[Any]]:
         """Return a view of the rows for a snapshot. `battery` keeps it valid until `reading` is emptied."""
         battery._readers = (*filter(None, battery._readers), reading)
-        frozen, deadlines = battery._freeze(), self.deadlines.by_key.copy()
-        header = name, self.kind, self.bytes, frozen.head, frozen.size, len(deadlines)
+        frozen, deadlines = battery._freeze(), self.deadlines.freeze()
+        header = name, self.kind, self.bytes, frozen.head, frozen.size, deadlines.size
         return (header,), frozen.items, deadlines.items()
 
     def info(self, name: str) -> StructureInfo:
@@ -153,8 +157,8 @@ class _Structure:
         since = [STAMP.unpack_from(each.item)[0] for each in first if each.token >= 0 and each.until <= time]
         if since and clock is not None:  # makes an idle cluster log the time
             clock.valid_until = min(clock.valid_until, time + 1)
-        busy = sum(each.until > time for each in battery._tasks.values())
-        counts = battery.waiting(), busy, battery.__oarlock_dead__()
+        busy = len(battery._deadlines) - battery._deadlines.count((time, math.inf))
+        counts = battery.waiting(), busy, len(battery.__oarlock_dead__())
         return StructureInfo(
             name, self.kind, len(battery), self.bytes, *counts, round(time - min([time, *since]), 3)
         )
@@ -218,8 +222,9 @@ class Structures(StateMachine, CopyOnWriteMachine):
         if (found := self._structures.pop(name, None)) is not None:
             self._bytes -= found.bytes
             self._last_token = max(self._last_token, getattr(found.battery, "_last_token", 0))
-            deadlines_of(self).pop(name, None)
-            del found.deadlines.battery  # frees the memory without the garbage collector
+            deadlines_of(self).discard(name)
+            self._before_change(name, found)
+            found.battery.clear()  # which frees a large structure in steps
         return found is not None
 
     @command
@@ -270,18 +275,22 @@ class Structures(StateMachine, CopyOnWriteMachine):
     def _settle(self, name: str, found: _Structure, before: int) -> None:
         """Account for a change, and have the structure visited when its next key expires."""
         self._bytes += found.bytes - before
-        if found.deadlines.by_key and (due := found.deadlines.earliest) < deadlines_of(self).get(
-            name, math.inf
-        ):
+        if (due := found.deadlines.earliest) < deadlines_of(self).until(name):
             schedule: Callable[..., None] = prepare_expiry(self, due - now() + 1)
             schedule(name, until=due)
 
     @topics(_everything)
     def __oarlock_expire__(self, key: str) -> None:
         found = self._structures[key]
-        before = self._before_change(key, found)
-        found.deadlines.expire(now())
+        before, weight, cleanup = self._before_change(key, found), found.deadlines.weight, running_cleanup()
+        if found.deadlines.expire(now(), cleanup) is None and cleanup is not None:
+            cleanup.add_sweep(found, partial(self._sweep, key, found))
+        found.bytes -= weight - found.deadlines.weight
         self._settle(key, found, before)
+
+    def _sweep(self, name: str, found: _Structure, limit: int) -> int:
+        self._before_change(name, found)
+        return found.deadlines.sweep(limit)
 
     def __oarlock_release__(self) -> None:
         for name, each in self._structures.items():
@@ -302,7 +311,7 @@ class Structures(StateMachine, CopyOnWriteMachine):
         return Stored(self._bytes_max, self._last_token, rows)
 
     def _freeze(self) -> FrozenState:
-        size = sum(1 + len(each.battery) + len(each.deadlines.by_key) for each in self._structures.values())
+        size = sum(1 + len(each.battery) + len(each.deadlines) for each in self._structures.values())
         rows = _Rows(self._structures.copy(), self._readers[-1])
         self._captures = [*(each for each in self._captures if each.reading), rows]
         return FrozenState((self._bytes_max, self._last_token), size, rows)
@@ -314,8 +323,7 @@ class Structures(StateMachine, CopyOnWriteMachine):
             stored: Any = StoredQueue if kind == "queue" else StoredItems
             found.battery.restore(stored(*head, list(map(_KINDS[kind].decode_item, islice(rows, items)))))
             found.bytes = size
-            for key, until in map(msgspec.msgpack.decode, islice(rows, deadlines)):
-                found.deadlines.add(key, until)
+            found.deadlines.load(map(msgspec.msgpack.decode, islice(rows, deadlines)))
         self._bytes = sum(each.bytes for each in self._structures.values())
         self._bytes_max, self._last_token = state.bytes_max, state.last_token
 

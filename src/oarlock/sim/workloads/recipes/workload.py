@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from itertools import count
+from itertools import count, cycle
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,7 @@ from oarlock.library.remote.failover import Endpoints
 from oarlock.library.remote.link import Channel
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
+from oarlock.machine.cleanup import STEP
 from oarlock.node.source import SOURCE, read_source
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
@@ -70,6 +71,7 @@ class RecipesWorkload:
     def __init__(self, *, named: bool = False) -> None:
         self._machine: Callable[[], StateMachine] = Structures if named else Workshop
         self._handle: type[RemoteClient[Any]] = NamedClient if named else RemoteClient
+        self._steps = cycle((0, 1, STEP))
         self.history: dict[str, Operation] = {}
         self._services: dict[str, RemoteService] = {}
         self._streams: list[Stream] = []
@@ -79,7 +81,10 @@ class RecipesWorkload:
     # ---- Members
 
     def make_machine(self, directory: Path) -> Machine:
-        return MachineAdapter(self._machine())
+        adapter = MachineAdapter(self._machine())
+        # Members then differ in whether they hide or remove the few keys that expire together here.
+        adapter.extensions.cleanup.step = next(self._steps)
+        return adapter
 
     def member_started(self, member: SimMember) -> None:
         watched: Any = member.machine

@@ -1,0 +1,142 @@
+"""The parts of a `Queue` that let any number of its items change their state in one short step.
+
+When many delays end together, many tasks expire, or the dead letters are retried, the items enter the queue's
+`Backlog` in whole runs (`oarlock.machine.timeline`). They count as waiting from then on, but the queue only
+updates the entries of a run when one of them is next in line.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import Iterable, Iterator
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+from oarlock.machine.timeline import Run, Timed, Timeline
+
+Rank = tuple[float, int]
+"""The priority and the ID of an item. The item with the lowest rank is handed out first."""
+_LAST: Rank = (math.inf, 0)
+_third = itemgetter(2)
+
+
+class RankedRun(Run):
+    """Delayed items as (due time, ID, rank), or tasks as (deadline, token, rank), with their lowest rank."""
+
+    def __init__(self, entries: Iterable[Timed]) -> None:
+        super().__init__(entries)
+        self.lowest: Rank = min(map(_third, self), default=_LAST)
+
+    def added(self, entry: Timed) -> None:
+        self.lowest = min(self.lowest, entry[2])
+
+    def removed(self, entry: Timed) -> None:
+        if entry[2] == self.lowest:
+            self.lowest = min(map(_third, self), default=_LAST)
+
+
+class DeadRun(Run):
+    """Dead letters as (ID, ID, the queue's entry), with their lowest priority."""
+
+    def __init__(self, entries: Iterable[Timed]) -> None:
+        super().__init__(entries)
+        self.priority: float = min(each[2].priority for each in self)
+
+    def added(self, entry: Timed) -> None:
+        self.priority = min(self.priority, entry[2].priority)
+
+
+class DeadLetters:
+    """A queue's dead letters, in the order of their IDs.
+
+    Attributes:
+        bytes: The total length of the items that are `bytes`, which is what a named queue accounts for.
+    """
+
+    def __init__(self, entries: Iterable[Any] = ()) -> None:
+        self._by_id = Timeline(DeadRun)
+        self.bytes = 0
+        for entry in entries:
+            self.add(entry)
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def __iter__(self) -> Iterator[Any]:
+        return (each[2] for run in self.runs for each in run)
+
+    @property
+    def runs(self) -> list[DeadRun]:
+        return self._by_id.runs
+
+    def add(self, entry: Any) -> None:
+        self._by_id.add((entry.id, entry.id, entry))
+        self.bytes += len(entry.item) if type(entry.item) is bytes else 0
+
+    def get(self, id_: int) -> Any:
+        """Return the entry with this ID, or None."""
+        found = self._by_id.after((id_, id_))
+        return found[2] if found is not None and found[0] == id_ else None
+
+    def replace(self, entry: Any) -> None:
+        """Replace an entry by a copy of it."""
+        self._by_id.remove((entry.id, entry.id))
+        self._by_id.add((entry.id, entry.id, entry))
+
+
+class Cutoff(NamedTuple):
+    """The time of a `get`, with the last ID and the last token that had been issued before it."""
+
+    time: float = 0.0
+    last_id: int = 0
+    last_token: int = 0
+
+    def covers(self, entry: Any) -> bool:
+        """Return whether that `get` has ended the delay or the task that an entry still shows."""
+        existed = entry.token <= self.last_token if entry.token else entry.id <= self.last_id
+        return bool(existed and 0 < entry.until <= self.time)
+
+
+class Pending(NamedTuple):
+    """A run in the backlog, which no longer changes."""
+
+    lowest: Rank
+    run: Run
+    first_id: int = 0
+    """For dead letters that have been retried: the first of their new IDs, which are consecutive."""
+
+
+class Backlog:
+    """The items of a queue that are available, but whose entries do not say so yet.
+
+    Attributes:
+        runs: A heap, in which the run with the lowest rank is first.
+        size: The number of items.
+        retried: How many of them were dead letters. The queue has no entries for these.
+        cutoff: Identifies the entries of the others.
+    """
+
+    def __init__(self) -> None:
+        self.runs: list[Pending] = []
+        self.size = self.retried = 0
+        self.cutoff = Cutoff()
+
+    def add_due(self, runs: Iterable[RankedRun]) -> None:
+        for run in runs:
+            heapq.heappush(self.runs, Pending(run.lowest, run))
+            self.size += len(run)
+
+    def add_retried(self, dead: DeadLetters, first_id: int) -> None:
+        for run in dead.runs:
+            heapq.heappush(self.runs, Pending((run.priority, first_id), run, first_id))
+            first_id += len(run)
+        self.size += len(dead)
+        self.retried += len(dead)
+
+    def pop(self) -> Pending:
+        """Remove the run with the lowest rank, and return it."""
+        pending = heapq.heappop(self.runs)
+        self.size -= len(pending.run)
+        self.retried -= len(pending.run) if pending.first_id else 0
+        return pending
