@@ -108,46 +108,46 @@ class Calls:
         backoff = BACKOFF_MIN
         failures = logins = 0
         last: RpcError | None = None
-        while (left := deadline - loop.time()) > 0:
-            number = pool.current
-            token = self._login.token
-            connections.calls += 1
-            try:
-                channel = await connections.endpoints[number].channel(left)
-                left = max(deadline - loop.time(), 0.001)
-                if self._login.needed:
-                    logins += 1
-                    await self._login.renew(channel, left, connections.logging_in)
-                    left = max(deadline - loop.time(), 0.001)
+        try:
+            while (left := deadline - loop.time()) > 0:
+                number = pool.current
                 token = self._login.token
-                # A read leaves time for the other endpoints, in case this one hangs. A write does not: timing
-                # out early would only turn a slow response into an unknown outcome.
-                share = left if write else min(left, seconds / count)
-                return await attempt(channel, token, share)
-            except RpcError as error:
-                last = error
-            finally:
-                connections.calls -= 1
-            decision = classify(last, write=write)
-            if decision is RetryDecision.LOG_IN and self._login.has_user and logins < LOGINS_MAX:
-                self._login.invalidate(token)
-                continue
-            if decision in (RetryDecision.FINAL, RetryDecision.LOG_IN) or (
-                decision is RetryDecision.RETRY and not self._retry
-            ):
-                raise last
-            if pool.current == number:
-                pool.current = (number + 1) % count
-            if decision is RetryDecision.UNKNOWN:
-                raise OutcomeUnknown(f"the request may or may not have been applied: {last}") from last
-            failures += 1
-            if failures % count == 0:
-                await asyncio.sleep(min(backoff, max(deadline - loop.time(), 0)))
-                backoff = min(2 * backoff, BACKOFF_MAX)
-        expired = RequestTimeout(seconds, outcome_unknown=False)
-        if last is not None:
-            expired.add_note(f"last error: {last}")
-        raise expired from last
+                connections.calls += 1
+                try:
+                    channel = await connections.endpoints[number].channel(left)
+                    left = max(deadline - loop.time(), 0.001)
+                    if self._login.needed:
+                        logins += 1
+                        await self._login.renew(channel, left, connections.logging_in)
+                        left = max(deadline - loop.time(), 0.001)
+                    token = self._login.token
+                    # A read leaves time for the other endpoints, in case this one hangs. A write does not:
+                    # timing out early would only turn a slow response into an unknown outcome.
+                    share = left if write else min(left, seconds / count)
+                    return await attempt(channel, token, share)
+                except RpcError as error:
+                    last = error
+                finally:
+                    connections.calls -= 1
+                decision = classify(last, write=write)
+                if decision is RetryDecision.LOG_IN and self._login.has_user and logins < LOGINS_MAX:
+                    self._login.invalidate(token)
+                    continue
+                if decision in (RetryDecision.FINAL, RetryDecision.LOG_IN) or (
+                    decision is RetryDecision.RETRY and not self._retry
+                ):
+                    raise last
+                if pool.current == number:
+                    pool.current = (number + 1) % count
+                if decision is RetryDecision.UNKNOWN:
+                    raise OutcomeUnknown(f"the request may or may not have been applied: {last}") from last
+                failures += 1
+                if failures % count == 0:
+                    await asyncio.sleep(min(backoff, max(deadline - loop.time(), 0)))
+                    backoff = min(2 * backoff, BACKOFF_MAX)
+            raise _expired(seconds, last) from last
+        finally:
+            del last  # Its traceback refers to this frame, which would keep the request in a cycle.
 
     async def _open_stream(
         self,
@@ -195,6 +195,13 @@ class Calls:
 
         self._login.refresh_for_stream()
         return await self._with_retries(attempt, False, None)
+
+
+def _expired(seconds: float, last: RpcError | None) -> RequestTimeout:
+    expired = RequestTimeout(seconds, outcome_unknown=False)
+    if last is not None:
+        expired.add_note(f"last error: {last}")
+    return expired
 
 
 @cache

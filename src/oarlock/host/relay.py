@@ -69,7 +69,7 @@ async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitabl
     future: asyncio.Future[R] = here.create_future()
     tasks: list[asyncio.Task[None]] = []
 
-    async def run() -> None:
+    async def run(future: asyncio.Future[R]) -> None:
         try:
             back.put(partial(_settle, future, future.set_result, await function()))
         except asyncio.CancelledError:
@@ -77,14 +77,17 @@ async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitabl
         except Exception as error:
             back.put(partial(_settle, future, future.set_exception, error))
         tasks.clear()
+        del future  # The traceback of its exception refers to this frame, which would close a cycle.
 
-    out.put(lambda: tasks.append(loop.create_task(run())))
+    out.put(partial(lambda answer: tasks.append(loop.create_task(run(answer))), future))
     try:
         return await future
     except asyncio.CancelledError:
         out.put(lambda: tasks and tasks.pop().cancel())
         out.wake()  # this may be the loop's last iteration
         raise
+    finally:
+        del future  # See `run`.
 
 
 def run_inline(call: Awaitable[R], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:

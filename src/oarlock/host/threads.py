@@ -133,10 +133,13 @@ class CrossThreadCall(Generic[R]):
         return self._done
 
     def result(self) -> R:
-        """Return the result of a call that is done, or raise its exception."""
-        if self._error is not None:
+        """Return the result of a call that is done, or raise its exception. Call this only once."""
+        if self._error is None:
+            return self._result
+        try:
             raise self._error
-        return self._result
+        finally:
+            self._error = CancelledError()  # The original's traceback refers to this call: a reference cycle.
 
     def _begin(self) -> None:
         self._task = self._loop.create_task(self._run())

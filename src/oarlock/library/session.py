@@ -257,7 +257,7 @@ class Session(Generic[M]):
                     raise Stopped("the replica has stopped", outcome_unknown=True) from None
                 raise
             except SessionExpired as error:
-                self._ended = error
+                self._ended = SessionExpired(str(error))  # The original holds the command in its traceback.
                 error.outcome_unknown = maybe_applied
                 raise
             except (UsageError, WrongVersion) as error:
@@ -291,7 +291,7 @@ class Session(Generic[M]):
             try:
                 await self._send(encode_keep_alive(self.id), interval)
             except SessionExpired as error:
-                self._ended = error
+                self._ended = SessionExpired(str(error))
             except Stopped:
                 return
             except (RequestError, UsageError):

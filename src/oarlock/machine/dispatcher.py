@@ -46,6 +46,7 @@ from oarlock.machine.sessions import (
 )
 from oarlock.machine.snapshot_format import DecodedSnapshot
 from oarlock.machine.state_sums import LIVE, Checkable, StateSums
+from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
@@ -155,7 +156,10 @@ class MachineAdapter:
             current_version.reset(before)
         self._applied_index = applied_index or self._applied_index
         self.fingerprints.reach(applied_index)
-        return results
+        # The traceback of a failure leads to the frames that hold `results`, which would close a cycle.
+        handed_over = results.copy()
+        results.clear()
+        return handed_over
 
     def ask(self, query: Callable[[], T]) -> T:
         """Run a query in a context where `machine_version` returns the cluster's version."""
@@ -335,7 +339,7 @@ class MachineAdapter:
             try:
                 result = method(*arguments)
             except (Exception, SystemExit) as error:
-                results.append(self._failure(error, name, command))
+                results.append(self._as_result(self._failure(error, name, command), command))
                 continue
             finally:
                 if loans.stored:
@@ -363,7 +367,13 @@ class MachineAdapter:
             # Without a local caller, nobody can mutate the result, so skip the copy.
             return result if command.request is None else spec.copy_result(result)
         except (RequestError, UsageError) as error:
-            return error
+            return self._as_result(error, command)
+
+    def _as_result(self, error: Exception, command: Command) -> Exception:
+        """Return an exception as a result, with tracebacks only if a `StateMachine`'s caller can see them."""
+        if command.request is None or type(command.request) is Call or self.backend.stage is not None:
+            drop_tracebacks(error)
+        return error
 
     def _advance(self, command: Command) -> None:
         """Set the clock to a command's timestamp, and delete the keys whose TTL has expired by then.
@@ -399,8 +409,7 @@ class MachineAdapter:
         try:
             result = method(*arguments)
         except (Exception, SystemExit) as error:
-            failure = self._failure(error, name, command)
-            raise failure from failure.__cause__
+            raise self._failure(error, name, command)  # noqa: B904 (it has its cause)
         finally:
             if self._loans.stored:
                 self._settle(name)
@@ -544,8 +553,8 @@ class MachineAdapter:
         """Return or raise the outcome of a command in a session, if it has a caller on this member."""
         if command.request is None:
             return None
-        if outcome.kind != VALUE and (error := outcome.error()):
-            raise error
+        if outcome.kind != VALUE:
+            raise outcome.error()
         encoded = outcome.exact or outcome.data
         return (
             encoded if command.request is call else self.commands.find(call.name).spec.decode_result(encoded)

@@ -165,14 +165,14 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
             return OUTCOME_BYTES + len(self.data)
         return OUTCOME_BYTES if self.kind == REFUSED else OUTCOME_BYTES + ERROR_CHARACTERS_MAX
 
-    def error(self) -> OarlockError | None:
-        """Return the cached exception, without its `__cause__`, or None if the command succeeded."""
+    def error(self) -> OarlockError:
+        """Return the cached exception of a command that has not succeeded, without its `__cause__`."""
         text = self.data.decode("utf-8", "replace")
         if self.kind == FAILED:
             return CommandFailed(text)
         if self.kind == WRONG_RESULT:
             return UsageError(text)
-        return Refused(_REFUSAL) if self.kind == REFUSED else None
+        return Refused(_REFUSAL)
 
 
 class SessionRecord(msgspec.Struct, array_like=True, frozen=True):

@@ -17,7 +17,7 @@ from oarlock.host.logs import EXIT_SECONDS, configure_logging
 from oarlock.runtime import Runtime
 
 GC_THRESHOLDS = (50_000, 25, 100)
-"""Requests create no reference cycles, so the garbage collector rarely has to run."""
+"""Requests form no reference cycles, so the collector rarely has to run. See also `oarlock.host.garbage`."""
 
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _RETRY_SECONDS = 0.1

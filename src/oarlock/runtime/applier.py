@@ -31,6 +31,7 @@ from oarlock.errors import (
     Stopped,
     invariant,
 )
+from oarlock.host.garbage import note_processed
 from oarlock.machine import Command, Machine, TakesLong
 from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.messages import InstallSnapshot
@@ -203,6 +204,8 @@ class Applier:
         invariant(len(results) == len(commands), "a state machine returns one result per command")
         self.raft.applied(entries[-1].index)
         self.proposals.applied(ours, results, entries[-1].term)
+        results.clear()  # The traceback of a failure leads to the frames that hold this list.
+        note_processed(ready.committed_bytes)
         self.snapshots.applied(len(entries), ready.committed_bytes)
         if len(commands) < len(entries):
             for entry in entries:

@@ -74,7 +74,8 @@ def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None
     if error is None:
         future.set_result(result)
     else:
-        future.set_exception(error)
+        # The traceback so far leads to frames that hold the future, which would close a reference cycle.
+        future.set_exception(error.with_traceback(None))
 
 
 class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle

@@ -86,6 +86,8 @@ class Proposer:
         finally:
             if not result.cancel() and not result.cancelled():
                 result.exception()  # so that asyncio does not complain if the caller was cancelled
+            del result  # The traceback of its exception refers to this frame, which would close a cycle.
+            batch = []  # The batch holds the future, too.
         if token == _NO_TOKEN:
             query = encode_query(table, LockTable.turn, (name, owner), {}, prefix=LOCKS)
             with suppress(RequestError):  # the command has succeeded, and the client waits again

@@ -339,16 +339,23 @@ class Link(ABC):
                 elif isinstance(message, (Submit, Query)):
                     self._after_call(channel)
                 return response.value
-            error = response.exception(self._find_class) if isinstance(response, Failure) else None
-            timed_out = error is None and not channel.closed.done()
-            if self._should_leave(error):
-                channel.abort(error or TimeoutError())
-            elif error is not None:
-                raise error
+            timed_out = not isinstance(response, Failure) and not channel.closed.done()
+            self._raise_or_leave(channel, response)
             if timed_out:
                 raise RequestTimeout(timeout, outcome_unknown=not repeat)
             if not repeat:
                 raise OutcomeUnknown("the connection to the member ended before it responded")
+
+    def _raise_or_leave(self, channel: Channel, response: object) -> None:
+        """Raise the exception that a member has sent, unless another member may do better."""
+        error = response.exception(self._find_class) if isinstance(response, Failure) else None
+        try:
+            if self._should_leave(error):
+                channel.abort(error or TimeoutError())
+            elif error is not None:
+                raise error
+        finally:
+            del error  # Its traceback refers to this frame, which would close a cycle.
 
     def _exchange(self, channel: Channel, request: Request, seconds: float) -> Awaitable[object]:
         if channel.schema_checksum not in (0, self.seen.guard.checksum) and isinstance(

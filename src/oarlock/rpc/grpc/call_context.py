@@ -91,8 +91,9 @@ async def _serve(stream: ServedStream, handler: StreamHandler) -> None:
     try:
         await handler(stream)
     except asyncio.CancelledError:
+        # The task ends normally. A cancelled one would keep the exception, whose traceback refers to the
+        # stream and its last message, while the stream refers to the task.
         stream.fail(StatusCode.CANCELLED, "the call was cancelled")
-        raise
     except Exception as error:
         if not stream.over:
             stream.fail(*status_of_failure(error, stream.method))

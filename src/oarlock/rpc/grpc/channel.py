@@ -15,6 +15,7 @@ import math
 import os
 import ssl as tls
 from collections import deque
+from functools import partial
 from typing import Final
 
 from oarlock.host import server_name
@@ -227,21 +228,17 @@ class Channel:
             RpcError: the call failed.
         """
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-
-        def on_done(response: bytes | None, error: RpcError | None) -> None:
-            if future.done():
-                return
-            if response is not None:
-                future.set_result(response)
-            else:
-                future.set_exception(error or RpcError(StatusCode.INTERNAL))
-
-        call = self.call(method, message, on_done, timeout=timeout, metadata=metadata)
+        call = self.call(method, message, partial(_answer, future), timeout=timeout, metadata=metadata)
         try:
             return await future
         except asyncio.CancelledError:
             call.cancel()
             raise
+        finally:
+            del (
+                future,
+                call,
+            )  # The traceback of the exception refers to this frame, which would close a cycle.
 
     def stream(self, method: str, *, timeout: float | None = None, metadata: Metadata = ()) -> ClientStream:
         """Start a streaming call. Any error is raised by the stream's `send` and `receive`."""
@@ -277,6 +274,15 @@ class Channel:
                 connection.open(call)
                 call.start(self._headers)
         connection.notify_closed = bool(self._waiting)
+
+
+def _answer(future: asyncio.Future[bytes], response: bytes | None, error: RpcError | None) -> None:
+    if future.done():
+        return
+    if response is not None:
+        future.set_result(response)
+    else:
+        future.set_exception(error or RpcError(StatusCode.INTERNAL))
 
 
 def _error_text(error: OSError) -> str:

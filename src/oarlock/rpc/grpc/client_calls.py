@@ -253,7 +253,7 @@ class ClientStream(OutgoingCall):
         while not self.id and not self.done:
             await self._wait_writing()
         if self.done:
-            raise self._error or RpcError(StatusCode.CANCELLED, "the server has ended this call")
+            raise _copy(self._error or RpcError(StatusCode.CANCELLED, "the server has ended this call"))
 
     async def _wait_writing(self) -> None:
         invariant(self._writing is None, "two tasks send on one stream")
@@ -271,7 +271,7 @@ class ClientStream(OutgoingCall):
         """
         while not self._inbox:
             if self._error is not None:
-                raise self._error
+                raise _copy(self._error)
             if self.done:
                 return None
             invariant(self._reading is None, "two tasks receive from one stream")
@@ -322,3 +322,8 @@ class ClientStream(OutgoingCall):
 def _wake(future: asyncio.Future[None] | None) -> None:
     if future is not None and not future.done():
         future.set_result(None)
+
+
+def _copy(error: RpcError) -> RpcError:
+    """Copy a stream's error before it is raised, because its traceback would refer back to the stream."""
+    return RpcError(error.code, error.message, not_processed=error.not_processed)

@@ -226,7 +226,7 @@ class KvService(Service):
             except TooManyKeys as error:
                 error.__traceback__ = None  # it refers to the pairs that were read so far
             await self._large.stream(stream, request)
-        except OarlockError as error:
+        except (OarlockError, TooManyKeys) as error:
             raise RpcError(*status_of(error)) from None
 
     # ---- Txn

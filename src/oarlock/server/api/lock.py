@@ -288,4 +288,7 @@ async def _call(
     """Call another service's `handler`, and return its response. Raises `RpcError`."""
     call = _InProcessCall(outer)
     handler(call, request.SerializeToString())
-    return response.FromString(await call.answer)
+    try:
+        return response.FromString(await call.answer)
+    finally:
+        del call  # It holds the exception, whose traceback refers to this frame.

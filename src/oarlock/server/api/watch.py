@@ -145,6 +145,7 @@ class _WatchStream:
             self._timer.cancel()
         for watch in self._watches.values():
             self._remove(watch)
+        self._watches.clear()  # Each watch refers to this stream, and may have large keys.
 
     def _remove(self, watch: _Watch) -> None:
         self._service.held -= watch.size

@@ -51,17 +51,20 @@ class ReadScheduler:
     async def run(self, stream: ServerStream, read: Read) -> None:
         """Serve a stream as `take` serves a call, wait until `read` has run, and raise what it raised."""
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        errors: list[Exception] = []  # The future would keep an exception, in a cycle with its traceback.
 
         def answer() -> None:
             if not done.cancelled():
                 try:
                     read()
-                    done.set_result(None)
                 except Exception as error:
-                    done.set_exception(error)
+                    errors.append(error)
+                done.set_result(None)
 
         self._schedule(stream, answer)
         await done
+        if errors:
+            raise errors.pop()
 
     def _schedule(self, call: ServerCall, read: Read) -> None:
         if self.has_time(call):
