@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from types import MethodType
 from typing import Any, NamedTuple
 
@@ -11,6 +12,7 @@ import msgspec
 
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
+from oarlock.library.results import Draft, draft_of
 from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_part
 from oarlock.machine.calls import MethodSignature, decode_call, encode_decoded, spec_of
 from oarlock.machine.declare import commands_of, kind_of, queries_of
@@ -29,11 +31,14 @@ class _Method(NamedTuple):
 class PreparedQuery(NamedTuple):
     """A validated query call."""
 
-    run: Callable[[], bytes]
-    """Runs the query on the local state, and returns the encoded result."""
+    run: Callable[..., Draft]
+    """Runs the query on the local state. With `in_slices=False`, it returns no `LongResult`."""
     prefix: str
     name: str
     arguments: Sequence[Any]
+    call: bytes
+    bytes_max: int | None
+    """The limit on the encoded result; None for a caller in the member's own process."""
 
 
 class Methods:
@@ -65,7 +70,7 @@ class Methods:
         method = self._by_name.get(name)
         return msgspec.msgpack.decode if method is None else method.spec.decode_result
 
-    def prepare_query(self, call: bytes) -> PreparedQuery:
+    def prepare_query(self, call: bytes, bytes_max: int | None = None) -> PreparedQuery:
         """Validate an encoded query call. Raises `UsageError` for a wrong name or wrong arguments."""
         try:
             decoded = decode_call(call)
@@ -79,9 +84,12 @@ class Methods:
             )
         prefix, machine, function, spec = method
         arguments = spec.arguments_of(decoded)
-        return PreparedQuery(
-            lambda: spec.encode_for(decoded, function(machine, *arguments)), prefix, spec.name, arguments
-        )
+        encode = partial(spec.encode_for, decoded)
+
+        def run(in_slices: bool = True) -> Draft:
+            return draft_of(function(machine, *arguments), encode, bytes_max, in_slices)
+
+        return PreparedQuery(run, prefix, spec.name, arguments, call, bytes_max)
 
     def call_from_json(
         self, name: str, args: Sequence[bytes], kwargs: Mapping[str, bytes]

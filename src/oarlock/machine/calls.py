@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import inspect
 import operator
-import types
-import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import accumulate
@@ -25,9 +23,10 @@ from oarlock.machine.compatibility import Node, Problem, checksum, mismatches
 from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.details import Details, completed, details_of, with_details
 from oarlock.machine.fingerprints import shape_bits
+from oarlock.machine.flat_results import atoms_in, flat_test_for
 from oarlock.machine.generics import GenericMachine, hints_of
 from oarlock.machine.pydantic_models import encode_value, from_fields
-from oarlock.machine.round_trip import ATOMS, comparison_for, may_lose_zones, with_zones
+from oarlock.machine.round_trip import comparison_for, may_lose_zones, with_zones
 from oarlock.machine.schema import Defaults, Schema
 from oarlock.machine.unordered_checksum import unordered
 
@@ -43,14 +42,6 @@ _ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
 _EXACT = frozenset({type(None), bool, int, float, str, bytes})
 """Types that need no round-trip check: MessagePack either rejects a value or preserves it exactly."""
-
-
-def _atoms_in(annotation: Any) -> frozenset[object]:
-    """Return the immutable types that match the annotation. Immutable values need not be copied."""
-    if annotation is Any:
-        return ATOMS
-    union = typing.get_origin(annotation) in (typing.Union, types.UnionType)
-    return ATOMS.intersection(typing.get_args(annotation) if union else (annotation,))
 
 
 class UnreadableResult(UsageError):
@@ -97,7 +88,8 @@ class MethodSignature:
                 )
         self._names = [parameter.name for parameter in parameters]
         result = hints.get("return", Any)
-        self.immutable_results = _atoms_in(result)
+        self.immutable_results = atoms_in(result)
+        self._is_flat = flat_test_for(result)
         try:
             self.decoders = [
                 msgpack_decoder(hints.get(name, Any), from_fields).decode for name in self._names
@@ -136,7 +128,7 @@ class MethodSignature:
         self._compare_result = comparison_for(result)
         self._counts = tuple(range(len(needed), len(parameters) + 1))
         """The argument counts that the method accepts."""
-        self._exact = [_atoms_in(hints.get(name, Any)) & _EXACT for name in self._names]
+        self._exact = [atoms_in(hints.get(name, Any)) & _EXACT for name in self._names]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
 
     def _versions(self, since: int | Mapping[str, int]) -> list[int]:
@@ -293,6 +285,8 @@ class MethodSignature:
         """Copy a result for the caller. Raises `UsageError` if the result does not match its annotation."""
         if type(result) in self.immutable_results:
             return result
+        if self._is_flat is not None and self._is_flat(result):
+            return result.copy()
         copy = self.decode_result(self.encode_exactly(result))
         return completed(copy, result) if self._result_has_details else copy
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS, OarlockError, ResultTooLarge, UsageError, WireError
 from oarlock.host import keep_connection_from_children
+from oarlock.host.garbage import note_processed
 from oarlock.library.access import Access
 from oarlock.library.long_polls import too_many_waits
 from oarlock.library.member.frontend import Frontend
@@ -46,7 +47,8 @@ from oarlock.library.remote.messages import (
 )
 from oarlock.machine.calls import Call
 from oarlock.machine.commands import decode_command
-from oarlock.wire.framing import Frame, FrameReader
+from oarlock.machine.tracebacks import drop_tracebacks
+from oarlock.wire.framing import FRAME_BYTES_MAX, Frame, FrameReader
 
 _log = logging.getLogger("oarlock.library")
 
@@ -56,9 +58,13 @@ WAITS_MAX = 4096
 """Limit on one connection's long polls. Excess ones fail with `Busy` rather than block lease renewals."""
 _OUTPUT_BYTES = 1 << 14
 """The responses of one iteration share a system call, up to the size of a TLS record."""
+_PIECE_BYTES = 4 << 20
+"""A larger response is written in pieces, because copying and encrypting it blocks the event loop."""
 _TIMEOUT_MAX = 24 * 60 * 60.0
 _FAREWELL_SECONDS = 1.0
 """How long a rejected client may take to read the reason."""
+
+_NoQuery = Submit | WaitForLeader | NextChange | Wait | EncodeCall | GetStatus | GetSchema | AdminRequest
 
 
 class Service(ABC):
@@ -135,7 +141,11 @@ class Connection(asyncio.Protocol):
         self._counts = {False: 0, True: 0}
         self._bytes = {False: 0, True: 0}
         """The total size of the in-flight requests, keyed by whether they are long polls."""
+        self._unsent: memoryview | None = None
+        """The rest of a large response."""
+        self._buffer_full = False
         self._writable = asyncio.Event()
+        """Is set unless the transport's buffer is full or a large response is incomplete."""
         self._writable.set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -168,10 +178,12 @@ class Connection(asyncio.Protocol):
         self._end()
 
     def pause_writing(self) -> None:
+        self._buffer_full = True
         self._writable.clear()
 
     def resume_writing(self) -> None:
-        self._writable.set()
+        self._buffer_full = False
+        self._loop.call_soon(self._write_piece)
 
     def notify(self, message: bytes) -> None:
         """Send an unsolicited message, unless the client has stopped reading."""
@@ -193,6 +205,7 @@ class Connection(asyncio.Protocol):
         if not self._closed:
             self._closed = True
             self._backlog.clear()
+            self._unsent = None
             for task in self._tasks.values():
                 task.cancel()
             self._service.closed(self)
@@ -234,71 +247,85 @@ class Connection(asyncio.Protocol):
         del self._tasks[number]
         self._counts[waits] -= 1
         self._bytes[waits] -= size
+        note_processed(size)
         if self._backlog:
             self._start_requests()
 
     async def _respond(self, number: int, request: Request | OarlockError) -> None:
-        error = None
+        if isinstance(request, OarlockError):
+            return await self._fail(number, request)
         try:
-            if isinstance(request, OarlockError):
-                raise request
-            value = await self._perform(request)
-            frontend = self._service.frontend
-            age = frontend.reads.age if type(request) is Query and request.max_staleness else None
-            result = Result(value, frontend.machine.applied_index, age)  # before the state changes again
+            timeout = min(request.timeout, _TIMEOUT_MAX) if request.timeout > 0 else 0.001  # also for NaN
+            if isinstance(request, Query):
+                result = await self._query(request, timeout)
+            else:
+                value = await self._perform(request, timeout)
+                result = Result(value, self._service.frontend.machine.applied_index)
             if not self._writable.is_set():
                 await self._drain()
-            response = self._result(number, request, result)
-        except Exception as failure:  # including those of a query
-            await self._drain()
-            error, response = (
-                failure,
-                frame(
-                    number, replace(Failure.of(failure), index=self._service.frontend.machine.applied_index)
-                ),
-            )
+            response = _frame_of(number, request, result)
+        except Exception as error:  # including those of a query
+            # No variable may outlive this block with the error, whose traceback refers to this frame.
+            return await self._fail(number, error)
+        if self._service.should_respond(None):
+            self._send(response)
+
+    async def _fail(self, number: int, error: Exception) -> None:
+        failure = Failure.of(error)
+        drop_tracebacks(error)  # They hold the request and its result, while the client may not be reading.
+        await self._drain()
         if self._service.should_respond(error):
-            self._output += response
-            if self._counts[False] <= 1 or len(self._output) >= _OUTPUT_BYTES:
-                self._flush()
-            elif len(self._output) == len(response):
-                self._loop.call_soon(self._flush)
+            self._send(frame(number, replace(failure, index=self._service.frontend.machine.applied_index)))
+
+    def _send(self, response: bytes) -> None:
+        self._output += response
+        if self._counts[False] <= 1 or len(self._output) >= _OUTPUT_BYTES:
+            self._flush()
+        elif len(self._output) == len(response):
+            self._loop.call_soon(self._flush)
+        note_processed(len(response))
 
     def _flush(self) -> None:
         output, self._output = self._output, b""
-        if output and not self.transport.is_closing():
+        if len(output) > _PIECE_BYTES:
+            self._unsent = memoryview(output)
+            self._writable.clear()
+            self._write_piece()
+        elif output and not self.transport.is_closing():
             self.transport.write(output)
 
-    def _result(self, number: int, request: Request, result: Result) -> bytes:
-        try:
-            return frame(number, result)
-        except UsageError:
-            if not isinstance(request, Submit):
-                raise
-            raise ResultTooLarge(
-                f"the command was applied, but its result of {len(result.value):,} bytes is too large: "
-                "let it return less, and read large data in parts with queries"
-            ) from None
+    def _write_piece(self) -> None:
+        """Continue a large response, or let others write once it is complete."""
+        if self._buffer_full or self.transport.is_closing():
+            return
+        if self._unsent is None:
+            return self._writable.set()
+        piece, self._unsent = self._unsent[:_PIECE_BYTES], self._unsent[_PIECE_BYTES:] or None
+        self.transport.write(piece)
+        self._loop.call_soon(self._write_piece)
 
     async def _drain(self) -> None:
         while not self._writable.is_set():
             await self._writable.wait()
 
-    async def _perform(self, request: Request) -> bytes:
+    async def _query(self, request: Query, timeout: float) -> Result:
+        frontend, max_staleness = self._service.frontend, request.max_staleness
+        query = frontend.reads.methods.prepare_query(request.call, FRAME_BYTES_MAX)
+        if not max_staleness > 0 or frontend.machine.applied_index < request.after:
+            max_staleness = 0.0
+        await frontend.reads.barrier(timeout, max_staleness)
+        await self._drain()  # first, so that results do not pile up for a client that does not read
+        return await frontend.waits.queries.result_of(
+            query, timeout, max_staleness, self._writable, with_age=bool(request.max_staleness)
+        )
+
+    async def _perform(self, request: _NoQuery, timeout: float) -> bytes:
         frontend = self._service.frontend
-        timeout = min(request.timeout, _TIMEOUT_MAX) if request.timeout > 0 else 0.001  # NaN is not positive
         match request:
             case Submit(call):
                 return await self._service.submit(self, decode_command(call), call, timeout)
-            case Query(call, max_staleness, _, after):
-                query = frontend.reads.methods.prepare_query(call)
-                if not max_staleness > 0 or frontend.machine.applied_index < after:
-                    max_staleness = 0.0
-                await frontend.reads.barrier(timeout, max_staleness)
-                await self._drain()  # first, so that results do not pile up for a client that does not read
-                return await frontend.reads.read_current(query.run, timeout, max_staleness)
             case Wait(call, known, rationed, after):
-                return await frontend.waits.wait(call, known, rationed, timeout, after, self._drain) or b""
+                return await frontend.waits.wait(call, known, rationed, timeout, after, self._writable) or b""
             case NextChange(after):
                 with suppress(TimeoutError):
                     return encode(await asyncio.wait_for(frontend.reads.next_change(after), timeout))
@@ -342,3 +369,16 @@ class Connection(asyncio.Protocol):
             case TransferLeadership(target):
                 return (await admin.transfer_leadership(target, timeout)).to_bytes(8)
         return encode(await admin.configuration())
+
+
+def _frame_of(number: int, request: Request, result: Result) -> bytes:
+    """Encode a response. Raises `ResultTooLarge` for a command, and `UsageError` for other requests."""
+    if not isinstance(request, Submit):
+        return frame(number, result)
+    if len(result.value) <= FRAME_BYTES_MAX:
+        with suppress(UsageError):
+            return frame(number, result)
+    raise ResultTooLarge(
+        f"the command was applied, but its result of {len(result.value):,} bytes is too large: the limit is "
+        f"{FRAME_BYTES_MAX:,}, so let it return less, and read large data in parts with queries"
+    )

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -23,6 +23,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, RequestError, Stopped
 from oarlock.library.long_polls import EARLY, digest, time_out, too_many_waits
+from oarlock.library.member.queries import Queries
 from oarlock.library.member.reads import Reads
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.peer_messages import send, subscribe
@@ -32,6 +33,7 @@ from oarlock.machine.extensions import BUILT_IN, LOCKS
 from oarlock.machine.topics import TopicsOf, is_claim, scope_of, supplied_with
 from oarlock.raft.types import COMMAND
 from oarlock.runtime.proposals import TAG_BYTES
+from oarlock.wire.framing import FRAME_BYTES_MAX
 
 WAITERS_MAX = 100_000
 """Limit on the callers that wait on one member."""
@@ -70,7 +72,10 @@ class ItemProposed(msgspec.Struct, frozen=True, tag="item"):
 class _Group:
     """The callers that wait on the same query, oldest first, each with the digest of its last result."""
 
-    __slots__ = ("prefix", "query", "queue", "rationed", "retry", "topics", "valid_until", "waiters", "woken")
+    __slots__ = (
+        *("outdated", "prefix", "query", "queue", "rationed", "reading", "retry", "topics"),
+        *("valid_until", "waiters", "woken"),
+    )
 
     def __init__(
         self, query: PreparedQuery, prefix: str, topics: Sequence[Hashable | None], queue: str, rationed: bool
@@ -85,6 +90,14 @@ class _Group:
         self.retry: asyncio.TimerHandle | None = None
         self.woken = 0
         """How many woken workers have yet to claim their item."""
+        self.reading: asyncio.Task[None] | None = None
+        """Encodes a long result."""
+        self.outdated = False
+        """Whether the result may have changed since `reading` began."""
+
+    @property
+    def key(self) -> tuple[bytes, bool, int | None]:
+        return self.query.call, self.rationed, self.query.bytes_max
 
 
 class Waits:
@@ -92,10 +105,12 @@ class Waits:
 
     Attributes:
         workers: The callers that wait for an item, by their queue: see `_queue`.
+        queries: Runs the queries of callers that do not wait, too.
     """
 
     def __init__(self, reads: Reads) -> None:
         self._reads = reads
+        self.queries = Queries(reads)
         self._machine = reads.machine
         self._loop = asyncio.get_running_loop()
         self._machines = reads.methods.machines
@@ -116,7 +131,7 @@ class Waits:
             if is_claim(self._machines.get(prefix), command.spec.name):
                 self._claims[name] = prefix
         self.workers: dict[str, _Group] = {}
-        self._groups: dict[tuple[bytes, bool], _Group] = {}
+        self._groups: dict[tuple[bytes, bool, int | None], _Group] = {}
         self._index: dict[str, dict[Hashable | None, dict[_Group, None]]] = {}
         """The groups of waiting callers, indexed by the queried state machine and then by key."""
         self._count = 0
@@ -146,7 +161,7 @@ class Waits:
         rationed: bool,
         timeout: float,
         after: int = 0,
-        drain: Callable[[], Awaitable[None]] | None = None,
+        writable: asyncio.Event | None = None,
     ) -> bytes | None:
         """Return the encoded result of a query once it differs from a known result, or None at the timeout.
 
@@ -157,24 +172,30 @@ class Waits:
             timeout: The timeout in seconds: see `EARLY`.
             after: A log index that the caller has seen, perhaps on another member. The query never reads a
                 state older than this index.
-            drain: Waits until the caller can receive a result.
+            writable: For a caller in another process: is set while it can receive a result.
         """
         reads = self._reads
-        query = reads.methods.prepare_query(call)
+        # The workers of a queue form one group, wherever they run.
+        query = reads.methods.prepare_query(call, FRAME_BYTES_MAX if writable or rationed else None)
         if not known or self._machine.applied_index < after:
             await reads.barrier(timeout)
-        if drain is not None:
-            await drain()
+        while writable is not None and not writable.is_set():
+            await writable.wait()
         if not known:
-            return await reads.read_current(query.run, timeout)
+            return (await self.queries.result_of(query, timeout, writable=writable)).value
         if self._stopped:
             raise Stopped(_STOPPED)
         result = reads.read(query.run, clock := QueryClock(self._machine.time))
+        read_at = self._machine.changed_at
+        if not isinstance(result, bytes):
+            result = await self._read_large(query, writable)
         if digest(result) != known:
             return result
+        if self._stopped:
+            raise Stopped(_STOPPED)
         if self._count >= WAITERS_MAX:
             raise too_many_waits(f"{WAITERS_MAX:,} callers are already waiting on this member")
-        group = self._groups.get((call, rationed)) or self._add(call, query, rationed)
+        group = self._groups.get((call, rationed, query.bytes_max)) or self._add(query, rationed)
         self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
         future: asyncio.Future[bytes | None] = self._loop.create_future()
         if EARLY * timeout >= _GRID_SECONDS:
@@ -183,14 +204,16 @@ class Waits:
         group.waiters[future] = known
         self._count += 1
         self._expedite()
+        if self._machine.changed_at != read_at:  # A command has run while a long result was encoded.
+            self._mark(group)
         try:
             return await future
         finally:
             timer.cancel()
             self._count -= 1
-            del group.waiters[future]
+            del group.waiters[future], future  # The traceback of the future's exception refers to this frame.
             if not group.waiters:
-                self._remove(call, group)
+                self._remove(group)
 
     def anticipate(self, call: Call) -> bool:
         """Wake a queue worker early if the command about to be proposed enqueues an undelayed item.
@@ -242,7 +265,7 @@ class Waits:
 
     # ---- Groups
 
-    def _add(self, call: bytes, query: PreparedQuery, rationed: bool) -> _Group:
+    def _add(self, query: PreparedQuery, rationed: bool) -> _Group:
         scope = self._scope(query.prefix, query.name)
         topics = None if scope is None else scope(self._machines[query.prefix], query.arguments)
         group = _Group(
@@ -252,7 +275,7 @@ class Waits:
             self._queue(query.prefix, query.arguments),
             rationed,
         )
-        self._groups[call, rationed] = group
+        self._groups[group.key] = group
         for topic in group.topics:
             self._index.setdefault(group.prefix, {}).setdefault(topic, {})[group] = None
         if rationed:
@@ -260,8 +283,10 @@ class Waits:
         self._machine.on_change = self._on_change
         return group
 
-    def _remove(self, call: bytes, group: _Group) -> None:
-        del self._groups[call, group.rationed]
+    def _remove(self, group: _Group) -> None:
+        del self._groups[group.key]
+        if group.reading is not None:
+            group.reading.cancel()
         if self.workers.get(group.queue) is group:
             del self.workers[group.queue]
         if group.retry is not None:
@@ -346,6 +371,9 @@ class Waits:
     def _evaluate(self, group: _Group, overdue: bool = False) -> None:
         if not group.waiters:
             return
+        if group.reading is not None:
+            group.outdated, group.valid_until = True, math.inf
+            return
         try:
             result = self._reads.read(group.query.run, clock := QueryClock(self._machine.time))
         except Exception as error:
@@ -353,12 +381,43 @@ class Waits:
             self._fail([group], error)
             return
         self._set_validity(group, clock.valid_until)
+        if not isinstance(result, bytes):
+            group.reading = self._loop.create_task(self._evaluate_large(group))
+            return
         limit = _available(result) if group.rationed else None
         if limit:
             self._retry_later(group)
             if not overdue:
                 limit = max(limit - max(group.woken, self._unapplied_claims(group.queue)), 0)
         self._wake(group, result, limit)
+
+    def _mark(self, group: _Group) -> None:
+        self._dirty[group] = None
+        self._schedule()
+
+    async def _read_large(self, query: PreparedQuery, writable: asyncio.Event | None = None) -> bytes:
+        """Return a result that has to be encoded in slices, or raise `UsageError` if it is too large."""
+        timeout = self._reads.runtime.limits.request_timeout
+        return (await self.queries.result_of(query, timeout, writable=writable)).value
+
+    async def _evaluate_large(self, group: _Group) -> None:
+        """Finish `_evaluate` for a large result. Callers that arrive meanwhile may know a newer one."""
+        waiters, began = group.waiters.copy(), self._loop.time()
+        try:
+            result = await self._read_large(group.query)
+        except Exception as error:
+            self._fail([group], error)
+        else:
+            current = digest(result)
+            for future, known in waiters.items():
+                if known != current and not future.done():
+                    future.set_result(result)
+        waiters.clear()
+        await asyncio.sleep(min(_SLOW_FACTOR * (self._loop.time() - began), _CHECK_SECONDS))
+        group.reading = None
+        if group.outdated:
+            group.outdated = False
+            self._mark(group)
 
     def _wake(self, group: _Group, result: bytes, limit: int | None) -> int:
         """Send a query result to at most `limit` callers that have not seen it, and return their number."""

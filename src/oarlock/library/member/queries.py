@@ -1,0 +1,104 @@
+"""`Queries`: runs encoded queries, and encodes their long results one at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+
+from oarlock.errors import RequestTimeout
+from oarlock.host.garbage import note_processed
+from oarlock.library.member.reads import Reads
+from oarlock.library.methods import PreparedQuery
+from oarlock.library.remote.messages import Result
+from oarlock.library.results import LongResult, TooLarge, too_large
+
+
+class Queries:
+    """Returns the encoded results of queries on one member: see `oarlock.library.results`.
+
+    Callers of long results take turns, so that the member holds only one unfinished result.
+    """
+
+    def __init__(self, reads: Reads) -> None:
+        self._reads = reads
+        self._turn = asyncio.Lock()
+        self._queued: Counter[bytes] = Counter()
+        """How many callers have their turn or wait for it, by their call."""
+
+    async def result_of(
+        self,
+        query: PreparedQuery,
+        timeout: float,
+        max_staleness: float = 0.0,
+        writable: asyncio.Event | None = None,
+        *,
+        with_age: bool = False,
+    ) -> Result:
+        """Run a query after `Reads.barrier`. Raises `UsageError` if its result is too large.
+
+        Args:
+            writable: Is set while the caller can receive a result.
+            with_age: Whether to report `Result.age`.
+        """
+        reads, run, draft = self._reads, query.run, None
+        if query.call not in self._queued:
+            draft = await reads.read_current(run, timeout, max_staleness)
+            if not isinstance(draft, LongResult):
+                return Result(_encoded(query, draft), *self._position(with_age))
+            if self._queued or not _is_set(writable):
+                draft = None  # It would use memory while this caller waits.
+        async with self._in_turn(query.call, timeout, writable):
+            position = self._position(with_age)
+            while not isinstance(draft, bytes | TooLarge):
+                if draft is None:
+                    draft = await reads.read_current(run, timeout, max_staleness)
+                    position = self._position(with_age)
+                else:
+                    draft, run = await draft.encode(), partial(query.run, in_slices=False)
+        return Result(_encoded(query, draft), *position)
+
+    def _position(self, with_age: bool) -> tuple[int, float | None]:
+        """Return the log index and the age of the state that a query has just read."""
+        return self._reads.machine.applied_index, self._reads.age if with_age else None
+
+    @asynccontextmanager
+    async def _in_turn(
+        self, call: bytes, timeout: float, writable: asyncio.Event | None
+    ) -> AsyncIterator[None]:
+        self._queued[call] += 1
+        try:
+            await self._take_turn(timeout, writable)
+            try:
+                yield
+            finally:
+                self._turn.release()
+        finally:
+            self._queued[call] -= 1
+            if not self._queued[call]:
+                del self._queued[call]
+
+    async def _take_turn(self, timeout: float, writable: asyncio.Event | None) -> None:
+        """Wait for the turn, without keeping it from others while the caller does not read."""
+        try:
+            async with asyncio.timeout(timeout):
+                await self._turn.acquire()
+                while writable is not None and not writable.is_set():
+                    self._turn.release()
+                    await writable.wait()
+                    await self._turn.acquire()
+        except TimeoutError:
+            raise RequestTimeout(timeout, False, "the member is busy with other large results") from None
+
+
+def _is_set(writable: asyncio.Event | None) -> bool:
+    return writable is None or writable.is_set()
+
+
+def _encoded(query: PreparedQuery, draft: bytes | TooLarge) -> bytes:
+    if isinstance(draft, TooLarge):
+        note_processed(draft.size)
+        raise too_large(query.prefix + query.name, draft.size, query.bytes_max)
+    return draft

@@ -1,0 +1,1 @@
+"""Refusals leave nothing behind, however often they are repeated."""
