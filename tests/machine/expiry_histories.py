@@ -26,6 +26,8 @@ from oarlock.machine.clock import QueryClock
 Call = tuple[Any, ...]
 KEYS = [letter * (1 + place % 3) for place, letter in enumerate("abcdefghijklmnop")]
 BATCHES = 120
+_EXTENSIONS = 6
+"""The place of the built-in locks and TTLs among the fields of a snapshot."""
 
 
 class Tricks:
@@ -190,6 +192,14 @@ def _snapshot(capture: Any) -> bytes:
     return data
 
 
+def _digest(snapshot: bytes) -> int:
+    """Return a checksum of a snapshot, apart from the order of the built-in TTLs, which has no meaning."""
+    fields = msgspec.msgpack.decode(snapshot)
+    deadlines = fields[_EXTENSIONS][2]
+    deadlines |= {prefix: sorted(zip(*columns, strict=True)) for prefix, columns in deadlines.items()}
+    return crc32(msgspec.msgpack.encode(fields))
+
+
 def history(kind: str, seed: int, on_start: Callable[[MachineAdapter], None] = id) -> Iterator[str]:
     """Apply random batches, with snapshots and restarts between them, and yield what can be observed."""
     random, adapter = Random(seed), _started(kind, on_start)
@@ -213,7 +223,7 @@ def history(kind: str, seed: int, on_start: Callable[[MachineAdapter], None] = i
         if random.random() < 0.1:
             captures.append(adapter.capture())
         if captures and random.random() < 0.2:
-            yield f"snapshot: {crc32(_snapshot(captures.pop(0)))}"
+            yield f"snapshot: {_digest(_snapshot(captures.pop(0)))}"
         if random.random() < 0.04:
             data = _snapshot(adapter.capture())
             adapter = _started(kind, on_start) if random.random() < 0.5 else adapter
