@@ -5,6 +5,7 @@ The simulator judges the same rules in whole clusters, under faults (`oarlock.si
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.api import unlogged_renewals
 from oarlock.server.api.unlogged_renewals import UnloggedRenewals
 from oarlock.server.kv import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE, KeepAlive, Store
+from oarlock.server.kv.lease_table import Lease
 from tests.server.api.single import LocalReplica
 
 
@@ -92,6 +94,35 @@ async def test_all_deadlines_are_logged_while_a_member_does_not_know_these_rules
     logged = len(leader.replica.proposed)
     await leader.left_at(6_500)
     assert len(leader.replica.proposed) == logged
+
+
+@pytest.mark.parametrize("peers_agree", [True, False])
+async def test_many_leases_are_looked_at_in_steps(
+    leader: Leader, peers_agree: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for lease_id in range(1, 101):
+        await leader.grant(lease_id, 10)
+    await leader.left_at(0)
+    if peers_agree:
+        leader.replica.cluster_time = 5_000
+        leader.renew(*range(1, 101))
+        await leader.left_at(10_000)
+        leader.renew(*range(1, 100))
+    leader.replica.all_renew_unlogged = peers_agree
+    looked_at, deadline = [0], leader.leases._deadline
+
+    def count(lease: Lease) -> int:
+        looked_at[-1] += 1
+        return deadline(lease)
+
+    monkeypatch.setattr(unlogged_renewals, "BATCH_MAX", 10)
+    monkeypatch.setattr(leader.leases, "_deadline", count)
+    polling = asyncio.create_task(leader.left_at(15_000 if peers_agree else 1_000))
+    while not polling.done():
+        await asyncio.sleep(0)
+        looked_at.append(0)
+    assert len(polling.result()) == 100 - peers_agree
+    assert max(looked_at) < 30 < sum(looked_at)
 
 
 async def test_while_a_command_may_end_a_lease_its_renewals_are_logged(leader: Leader) -> None:

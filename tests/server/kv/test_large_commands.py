@@ -95,6 +95,15 @@ async def test_a_large_command_has_the_same_result_as_on_the_event_loop(kv: Feed
     other.store.close()
 
 
+@pytest.mark.parametrize("time", [0, 60_000], ids=["renewed", "expired"])
+def test_leases_without_keys_count_towards_the_key_limit(kv: Feeder, time: int) -> None:
+    for lease_id in range(1, 101):
+        kv.grant(lease_id, 60)
+    kv.store.inline_keys_max, kv.time = 50, time
+    with pytest.raises(TakesLong):
+        kv.expire(*range(1, 101))
+
+
 def test_the_key_limit_applies_to_a_whole_batch(kv: Feeder) -> None:
     fill(kv)
     kv.store.inline_keys_max = 150

@@ -158,7 +158,7 @@ class UnloggedRenewals:
             self._begin(term, await self._now(term))
         if not self._all_logged and not self._replica.all_peers_support("unlogged_renewals"):
             await self._log_deadlines(term)
-        while self._may_have_expired(self._replica.cluster_time):
+        while await self._may_have_expired(self._replica.cluster_time):
             now = await self._now(term)
             # This member's earlier commands have been applied by now, so no other `Expire` is in flight.
             expired = self._expired(now, EXPIRE_MAX)
@@ -183,15 +183,24 @@ class UnloggedRenewals:
         """A lease's deadline on the leader, including renewals in memory."""
         return max(lease.deadline, self._renewed.get(lease.id, self._since) + 1000 * lease.ttl)
 
-    def _may_have_expired(self, time: int) -> bool:
+    async def _may_have_expired(self, time: int) -> bool:
         """Whether any lease may have expired by `time`. An approximate time is sufficient."""
-        return bool(self._expired(time, 1) or self._store.leases.filed(self._filed, time, 1))
+        while self._expiry_heap and self._expiry_heap[0][0] <= time:
+            if self._expired(time, 1):
+                return True
+            await asyncio.sleep(0)
+        return bool(self._store.leases.filed(self._filed, time, 1))
 
     def _expired(self, time: int, at_most: int) -> list[int]:
-        """Return the leases that have expired at `time`, leaving them in the heap until they are revoked."""
+        """Return the leases that have expired at `time`, leaving them in the heap until they are revoked.
+
+        At most `BATCH_MAX` leases are looked at, so the result may be incomplete.
+        """
         leases, timetable = self._store.leases, self._expiry_heap
         expired: list[int] = []
-        while timetable and timetable[0][0] <= time and len(expired) < at_most:
+        for _ in range(BATCH_MAX):
+            if not timetable or timetable[0][0] > time or len(expired) == at_most:
+                break
             _, lease_id = heappop(timetable)
             lease = leases.get(lease_id)
             if lease is None:
@@ -230,6 +239,7 @@ class UnloggedRenewals:
             except RequestError:
                 self._all_logged = False
                 raise
+            await asyncio.sleep(0)
 
     async def _log(self, kind: bytes, request: KeepAlive | Expire, term: int) -> LeaseResult:
         command = kind + msgspec.msgpack.encode(request)

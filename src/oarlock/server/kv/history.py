@@ -15,7 +15,7 @@ ChangeRecords = list[tuple[bytes, bytes]]
 """A list of key changes.
 
 Each is a pair of its key in the `revisions` table and its encoded `KeyValue`. The changes of one revision are
-never split across lists.
+never split across lists, except by `changes_in`.
 """
 
 revision_of = struct.Struct(">Q").unpack_from

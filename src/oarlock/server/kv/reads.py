@@ -106,12 +106,19 @@ class StoreReader(MappedFile):
         """Metrics hook: called when `get` has served a transaction."""
 
     @_reports_damage
-    def history(self, start: int, stop: int, count: int, size: int) -> tuple[ChangeRecords, int]:
+    def history(
+        self, start: int, stop: int, count: int, size: int, large: int = 0
+    ) -> tuple[ChangeRecords, int]:
         """Return the changes from revision `start` to `stop`. `start` must be at least `compact_revision`.
 
         See `Index.history`.
         """
-        return self._current_view().history(start, stop, count, size)
+        return self._current_view().history(start, stop, count, size, large)
+
+    @_reports_damage
+    def changes_in(self, revision: int, sub: int, count: int) -> ChangeRecords:
+        """Return at most `count` changes of one revision, beginning at a sub revision."""
+        return self._current_view().changes_in(revision, sub, count)
 
     @_reports_damage
     def history_of(

@@ -106,12 +106,15 @@ class Index:
             raise StoreDamaged(_LACKS_RECORD)
         return found  # type: ignore[return-value]
 
-    def history(self, start: int, stop: int, count: int, size: int) -> tuple[ChangeRecords, int]:
+    def history(
+        self, start: int, stop: int, count: int, size: int, large: int = 0
+    ) -> tuple[ChangeRecords, int]:
         """Return the changes from revision `start` to `stop`, and the last revision that was included.
 
         Args:
             count: stop after the revision that reaches this number of records.
             size: stop after the revision that reaches this number of bytes.
+            large: unless it is 0, stop before a revision that has more records than this.
         """
         records: ChangeRecords = []
         end = revision_key(stop + 1, 0)
@@ -123,9 +126,18 @@ class Index:
                         break
                     if (len(records) >= count or size <= 0) and revision[:8] != records[-1][0][:8]:
                         return records, revision_of(records[-1][0])[0]
+                    if 0 < large <= len(records) and revision[:8] == records[-large][0][:8]:
+                        return records[:-large], revision_of(revision)[0] - 1
                     records.append(item)
                     size -= len(item[1])
         return records, stop
+
+    def changes_in(self, revision: int, sub: int, count: int) -> ChangeRecords:
+        """Return at most `count` changes of one revision, beginning at a sub revision."""
+        end = revision_key(revision + 1, 0)
+        with self.txn.cursor(self._revisions) as cursor:
+            found = islice(cursor, count) if cursor.set_range(revision_key(revision, sub)) else ()
+            return [item for item in found if item[0] < end]
 
     def history_of(
         self, keys: Iterable[bytes], start: int, stop: int, count: int, size: int

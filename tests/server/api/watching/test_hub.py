@@ -12,12 +12,14 @@ import pytest
 
 from oarlock.machine.ports import Command
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.server.api.watching import watcher_group
 from oarlock.server.api.watching.events import Batch
 from oarlock.server.api.watching.hub import WatchHub
 from oarlock.server.api.watching.internal_watch import Subscription
 from oarlock.server.api.watching.watcher_group import Watcher, WatchFilter
 from oarlock.server.kv import DELETE_RANGE, PUT, Compacted, Store
 from oarlock.server.kv.scan import NO_END
+from tests.polling import PATIENCE
 
 KEYS = [b"a", b"a\0", b"ab", b"abc", b"b", b"ba", b"c", b"\xff\xff", b"k" * 200, b"k" * 600]
 ENDS = [b"", b"", b"b", b"ac", b"ab\0", b"abcd", b"c", b"l", NO_END]
@@ -149,13 +151,15 @@ def a_batch(chance: random.Random) -> list[Any]:
     ]
 
 
+@pytest.mark.parametrize("large", [2, 20_000])
 @pytest.mark.parametrize("seed", range(20))
 async def test_each_watcher_hears_its_part_of_history_once_and_in_order(
-    store: Store, seed: int, monkeypatch: pytest.MonkeyPatch
+    store: Store, seed: int, large: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Watchers come and go, start in the past and in the future, and their clients read irregularly."""
-    monkeypatch.setattr("oarlock.server.api.watching.hub.PIECE_COUNT", 5)
-    monkeypatch.setattr("oarlock.server.api.watching.unsynced_watchers.PIECE_COUNT", 5)
+    for module in ("hub", "unsynced_watchers"):
+        monkeypatch.setattr(f"oarlock.server.api.watching.{module}.PIECE_COUNT", min(large, 5))
+        monkeypatch.setattr(f"oarlock.server.api.watching.{module}.LARGE_COUNT", large)
     monkeypatch.setattr("oarlock.server.api.watching.watcher_group.BATCH_BYTES", 100)
     chance = random.Random(seed)
     hub = WatchHub(store)
@@ -227,6 +231,100 @@ async def test_large_previous_pairs_are_split_over_several_responses(store: Stor
             await asyncio.sleep(0)
         assert len(watcher.heard) == 2 * batches
     assert watcher.heard == expected(history(store), watcher)
+
+
+MANY = 25_000
+DELETE_ALL = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l")
+
+
+def put_many(store: Store) -> int:
+    """Put many keys, and return the next revision."""
+    store.inline_keys_max = 4 * MANY
+    apply(store, *(put(b"key %d" % number) for number in range(MANY)))
+    return store.revision + 1
+
+
+async def until_caught_up(hub: WatchHub, client: Client) -> None:
+    while hub.has_unsynced(client):  # noqa: ASYNC110
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("synced", [True, False])
+async def test_a_large_revision_is_prepared_in_steps_and_sent_whole(
+    store: Store, synced: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub, client, parsed, parse = WatchHub(store), Client(), [0], watcher_group.parse
+    client.read(10**9)
+    watcher = Listener(WatchFilter(b"k", b"l"), put_many(store), client)
+    if synced:
+        hub.add(watcher)
+    apply(store, DELETE_ALL, put(b"k"))
+    if not synced:
+        hub.add(watcher)
+
+    def count(record: bytes) -> tuple[bytes, bool]:
+        parsed[-1] += 1
+        return parse(record)
+
+    monkeypatch.setattr(watcher_group, "parse", count)
+    while hub.has_unsynced(client):
+        await asyncio.sleep(0)
+        parsed.append(0)
+    assert (len(watcher.heard), sum(parsed)) == (MANY + 1, MANY + 1)
+    assert max(parsed) < MANY / 10
+
+
+async def test_a_compaction_during_a_large_revision_cancels_only_unsynced_watchers(store: Store) -> None:
+    hub, client, revision = WatchHub(store), Client(), put_many(store)
+    client.read(10**9)
+    hub.add(watcher := Listener(WatchFilter(b"k", b"l"), revision, client))
+    apply(store, DELETE_ALL, put(b"k"))
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    with Subscription(hub, WatchFilter(b"k", b"m"), revision) as late:
+        store.compact_revision = store.revision
+        with pytest.raises(Compacted):
+            await anext(late)
+    await until_caught_up(hub, client)
+    assert len(watcher.heard) == MANY + 1
+
+
+async def test_a_large_revision_that_is_compacted_while_it_is_read_is_not_sent(store: Store) -> None:
+    hub, revision = WatchHub(store), put_many(store)
+    apply(store, DELETE_ALL, put(b"k"))
+    with Subscription(hub, WatchFilter(b"k", b"l"), revision) as changes:
+        await asyncio.sleep(0)
+        store.compact_revision = store.revision
+        with pytest.raises(Compacted):
+            await anext(changes)
+
+
+async def test_a_watcher_gets_the_error_if_a_large_revision_cannot_be_prepared(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("no such page")
+
+    hub, revision = WatchHub(store), put_many(store)
+    monkeypatch.setattr(store, "before", fail)
+    with Subscription(hub, WatchFilter(b"k", b"l", previous=True), revision) as changes:
+        apply(store, DELETE_ALL)
+        with pytest.raises(OSError, match="page"):
+            await asyncio.wait_for(anext(changes), PATIENCE)
+
+
+async def test_a_snapshot_during_a_large_revision_loses_no_event(store: Store) -> None:
+    hub, client = WatchHub(store), Client()
+    client.hub = hub
+    client.read(10**9)
+    hub.add(watcher := Listener(WatchFilter(b"k", b"l"), put_many(store), client))
+    apply(store, DELETE_ALL)
+    assert hub.has_unsynced(client)
+    await asyncio.sleep(0)
+    hub.replaced()
+    apply(store, put(b"k"))
+    await until_caught_up(hub, client)
+    assert client.progress[-1] == (store.revision, {watcher: MANY + 1})
 
 
 async def test_followers_are_told_about_changes_that_came_with_a_snapshot(

@@ -11,12 +11,17 @@ The Lock and Election services wait for keys with `oarlock.server.api.watching.i
 from __future__ import annotations
 
 import asyncio
+import logging
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
+from oarlock.server.api.watching.large_revision import LARGE_COUNT, LargeRevision
 from oarlock.server.api.watching.unsynced_watchers import PIECE_BYTES, PIECE_COUNT, UnsyncedWatchers
 from oarlock.server.api.watching.watcher_group import Watcher, WatcherGroup, WatchSink
 from oarlock.server.kv import Store
 from oarlock.server.kv.history import ChangeRecords, revision_of
+
+_log = logging.getLogger("oarlock.etcd")
 
 
 class WatchHub:
@@ -29,6 +34,10 @@ class WatchHub:
         self._pending: ChangeRecords = []
         """Changes after `_revision`: applied, but not yet delivered."""
         self._scheduled = False
+        self._delivery: asyncio.Task[None] | None = None
+        """Delivers the changes while they are too many for one iteration of the event loop."""
+        self._asking: dict[WatchSink, None] = {}
+        """The sinks that have asked meanwhile whether they have caught up."""
         self._unsynced = UnsyncedWatchers(store, lambda: self.revision, self.add)
 
     @property
@@ -64,12 +73,17 @@ class WatchHub:
     def has_unsynced(self, sink: WatchSink) -> bool:
         """Whether any watcher of `sink` (a stream or an internal subscriber) is still catching up."""
         self._notify()
+        if self._delivery is not None:
+            self._asking[sink] = None
+            return True
         return sink in self._unsynced
 
     def is_synced(self, watcher: Watcher) -> bool:
         """Whether `watcher` has started, and has received every applied change."""
         self._notify()
-        return watcher in self._synced and watcher.next_revision <= self.revision + 1
+        return (
+            self._delivery is None and watcher in self._synced and watcher.next_revision <= self.revision + 1
+        )
 
     def changed(self, changes: ChangeRecords) -> None:
         """Queue the changes of an applied batch, to be delivered after the writes are acknowledged."""
@@ -87,24 +101,89 @@ class WatchHub:
             if watcher.next_revision <= self._revision:
                 self._leave(watcher)
                 self._unsynced.add(watcher)
+        self._end_delivery()
 
     def _notify_scheduled(self) -> None:
         self._scheduled = False
         self._notify()
 
     def _notify(self) -> None:
+        if self._delivery is not None:
+            return
+        if len(self._pending) > LARGE_COUNT:
+            self._delivery = asyncio.get_running_loop().create_task(self._deliver_in_steps())
+            return
         changes, self._pending = self._pending, []
+        self._deliver(changes)
+
+    def _deliver(self, changes: ChangeRecords) -> None:
         for piece in _pieces(changes):
             for watcher in self._synced.notify(piece):
                 self._leave(watcher)
                 self._unsynced.add(watcher)
-            self._revision = revision_of(piece[-1][0])[0]
+            self._revision = _revision(piece[-1])
+
+    async def _deliver_in_steps(self) -> None:
+        try:
+            while len(self._pending) > LARGE_COUNT:
+                await self._deliver_some()
+                await asyncio.sleep(0)
+        except Exception:
+            _log.exception("cannot deliver a large batch of changes to the watchers")
+            return self.replaced()  # They catch up from history, or are told why they cannot.
+        self._delivery = None
+        self._notify()
+        self._answer()
+
+    async def _deliver_some(self) -> None:
+        """Deliver the whole revisions among the first `LARGE_COUNT` changes, or else one large revision."""
+        pending = self._pending
+        if count := bisect_left(pending, _revision(pending[LARGE_COUNT]), key=_revision):
+            self._pending = pending[count:]
+            self._deliver(pending[:count])
+        else:
+            count = bisect_right(pending, _revision(pending[0]), key=_revision)
+            self._pending = pending[count:]
+            await self._deliver_revision(pending, count)
+
+    async def _deliver_revision(self, changes: ChangeRecords, count: int) -> None:
+        """Deliver the first `count` changes, which are one large revision."""
+        revision = _revision(changes[0])
+        events = LargeRevision(self.store, revision, self._synced)
+        for start in range(0, count, PIECE_COUNT):
+            events.add(changes[start : min(start + PIECE_COUNT, count)])
+            await asyncio.sleep(0)
+        for watcher in tuple(self._synced):
+            if watcher.next_revision <= revision and not events.deliver(watcher):
+                watcher.next_revision = revision
+                self._leave(watcher)
+                self._unsynced.add(watcher)
+        self._revision = revision
+
+    def _end_delivery(self) -> None:
+        """Drop the changes that are being delivered in steps, because no synced watcher needs them."""
+        if self._delivery is not None:
+            self._delivery.cancel()
+            self._delivery, self._pending = None, []
+            asyncio.get_running_loop().call_soon(self._answer)
+
+    def _answer(self) -> None:
+        asking, self._asking = self._asking, {}
+        for sink in asking:
+            if sink not in self._unsynced:
+                sink.caught_up()
 
     def _leave(self, watcher: Watcher) -> None:
         self._synced.remove(watcher)
         if not self._synced:
             self.store.observer = None
             self._pending = []
+            self._end_delivery()
+
+
+def _revision(change: tuple[bytes, bytes]) -> int:
+    main: int = revision_of(change[0])[0]
+    return main
 
 
 def _pieces(changes: ChangeRecords) -> Iterator[ChangeRecords]:

@@ -12,8 +12,10 @@ from collections.abc import Callable, Coroutine
 from itertools import islice
 
 from oarlock.rpc.grpc import RpcError
+from oarlock.server.api.watching.large_revision import LARGE_COUNT, LargeRevision
 from oarlock.server.api.watching.watcher_group import Watcher, WatcherGroup, WatchSink
 from oarlock.server.kv import Store
+from oarlock.server.kv.records import unpack_revision
 
 _log = logging.getLogger("oarlock.etcd")
 
@@ -127,7 +129,7 @@ class UnsyncedWatchers:
         while self._queue:
             first = next(iter(self._queue))
             try:
-                self._send_next_chunk(first)
+                await self._send_next_chunk(first)
             except Exception as error:
                 _log.exception("cannot read the history that a watcher has missed")
                 first.sink.broken(error)
@@ -135,7 +137,7 @@ class UnsyncedWatchers:
             await asyncio.sleep(0)
         self._working = False
 
-    def _send_next_chunk(self, first: Watcher) -> None:
+    async def _send_next_chunk(self, first: Watcher) -> None:
         """Read the next chunk of history for the watcher `first`, and deliver it to all matching watchers."""
         start, stop = first.next_revision, self._synced_revision()
         if start < self._store.compact_revision:
@@ -143,7 +145,9 @@ class UnsyncedWatchers:
             return self.remove(first)
         group = self._group_of(first)
         if group is self._ranges:
-            records, end = self._store.history(start, stop, PIECE_COUNT, PIECE_BYTES)
+            records, end = self._store.history(start, stop, PIECE_COUNT, PIECE_BYTES, LARGE_COUNT)
+            if end < start <= stop:
+                return await self._send_large_revision(start)
             read_for = list(group)
         else:
             # The index finds a key's changes directly, without scanning other records.
@@ -158,6 +162,26 @@ class UnsyncedWatchers:
             if watcher in self._queue and start <= watcher.next_revision <= end:
                 watcher.next_revision = end + 1
                 self._move_on(watcher, caught_up=end == stop)
+
+    async def _send_large_revision(self, revision: int) -> None:
+        """Read one large revision in steps, and deliver it to the watchers of ranges that have reached it."""
+        watchers = [watcher for watcher in self._ranges if watcher.next_revision == revision]
+        events, sub = LargeRevision(self._store, revision, watchers), 0
+        while records := self._store.changes_in(revision, sub, PIECE_COUNT):
+            events.add(records)
+            sub = unpack_revision(records[-1][0])[1] + 1
+            await asyncio.sleep(0)
+        if revision < self._store.compact_revision:
+            return  # Records may be missing, and the next turn of each watcher cancels it.
+        for watcher in watchers:
+            if watcher not in self._queue:
+                continue
+            if events.deliver(watcher):
+                watcher.next_revision = revision + 1
+                self._move_on(watcher, caught_up=revision == self._synced_revision())
+            else:
+                self._dequeue(watcher)
+                self._block(watcher)
 
     def _move_on(self, watcher: Watcher, *, caught_up: bool) -> None:
         """Mark the watcher as synced if it has caught up, or move it to the end of the queue."""

@@ -159,14 +159,8 @@ class WatcherGroup:
                         groups.append(group)
         return groups
 
-    def notify(self, records: ChangeRecords, start: int = 0) -> list[Watcher]:
-        """Deliver `records` to the matching watchers, except those that have not reached revision `start`.
-
-        Returns the watchers that are blocked by backpressure. Each blocked watcher resumes at its
-        `next_revision`.
-        """
-        if not records:
-            return []
+    def match(self, records: ChangeRecords) -> dict[_FilterGroup, list[Change]]:
+        """Return the changes that each group of watchers subscribes to."""
         matched: dict[_FilterGroup, list[Change]] = {}
         for revision, record in records:
             key, deleted = parse(record)
@@ -175,8 +169,18 @@ class WatcherGroup:
                 for group in groups:
                     if group.interest.deletes if deleted else group.interest.puts:
                         matched.setdefault(group, []).append(change)
+        return matched
+
+    def notify(self, records: ChangeRecords, start: int = 0) -> list[Watcher]:
+        """Deliver `records` to the matching watchers, except those that have not reached revision `start`.
+
+        Returns the watchers that are blocked by backpressure. Each blocked watcher resumes at its
+        `next_revision`.
+        """
+        if not records:
+            return []
         blocked: dict[Watcher, None] = {}
-        for group, changes in matched.items():
+        for group, changes in self.match(records).items():
             for batch in self._batches(group, changes, revision_of(records[-1][0])[0]):
                 for watcher in tuple(group.watchers):
                     position = watcher.next_revision

@@ -46,6 +46,7 @@ def _revoke(writer: Writer, request: rpc_pb2.LeaseRevokeRequest) -> DeleteResult
 
 def _expire(writer: Writer, request: Expire) -> None:
     deleted = 0
+    writer.reader.spend(len(request.ids))  # A lease without keys costs as much as a key.
     for lease_id in request.ids:
         if deleted >= EXPIRED_KEYS:
             break
