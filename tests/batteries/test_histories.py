@@ -14,7 +14,7 @@ import oarlock
 from oarlock.batteries import Counter, Locks, Parts, Queue
 from oarlock.linearizability import LOCK, UNKNOWN, Model, Operation, check
 from oarlock.server.processes import HOST, PortReservation
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE, eventually, until_started
 
 CLIENTS = 5
 QUEUE_CLIENTS = 3
@@ -141,7 +141,7 @@ async def members() -> AsyncIterator[list[tuple[Shop, oarlock.Replica[Shop]]]]:
                 shop, name=name, data_dir=None, initial_cluster=peers, request_timeout=PATIENCE
             )
             found.append((shop, await stack.enter_async_context(replica)))
-        await found[0][1].wait_for_leader()
+        await until_started(replica for _, replica in found)
         yield found
 
 
@@ -150,7 +150,7 @@ async def history(
 ) -> list[Operation]:
     """Return what the clients of two members saw while the leadership moved and the third member stopped."""
     async with members() as found:
-        await found[0][1].wait_for_leader()
+        await until_started(replica for _, replica in found)
         clients = []
         for number in range(number_of_clients):
             shop, replica = found[number % 2]

@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.engine.event_log import LEGEND
 from oarlock.sim.plan import Plan, draw
 from tests.cli.conftest import Oarlock
+from tests.polling import insist
 from tests.sim.sample_plans import HOPELESS, QUIET
 
 SHORT = next(seed for seed in range(1000) if draw(seed).parameters.safety_seconds <= 4)
@@ -106,10 +106,13 @@ def test_ctrl_c_ends_a_campaign_and_prints_its_progress(tmp_path: Path) -> None:
         cwd=tmp_path,
         env={**os.environ, "TMPDIR": str(tmp_path)},
     )
+
+    def has_workers() -> None:
+        assert list(tmp_path.glob("oarlock-sim-*/worker-*")) or process.poll() is not None
+
     with process:
-        while not list(tmp_path.glob("oarlock-sim-*/worker-*")):
-            assert process.poll() is None
-            time.sleep(0.02)
+        insist(has_workers)
+        assert process.poll() is None
         process.send_signal(signal.SIGINT)
         out, err = process.communicate(timeout=200)
     assert process.returncode == 130

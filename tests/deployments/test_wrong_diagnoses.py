@@ -13,7 +13,7 @@ import oarlock
 from oarlock.batteries import Counter, Dict, Parts
 from oarlock.library.consistency import replica_check
 from oarlock.server.processes import HOST, PortReservation
-from tests.polling import PATIENCE, until
+from tests.polling import PATIENCE, until, until_started
 
 
 @pytest.fixture
@@ -147,8 +147,7 @@ async def test_members_that_are_all_contradicted_continue(
                 machine, name=name, data_dir=None, initial_cluster=urls, request_timeout=PATIENCE
             )
             replicas.append(await stack.enter_async_context(replica))
-        for replica in replicas:
-            await replica.wait_for_leader()
+        await until_started(replicas)
         await replicas[0].submit(Erratic.count)
         await until(lambda: all(each.status().difference for each in replicas))
         for replica in replicas:

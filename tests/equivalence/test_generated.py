@@ -31,7 +31,7 @@ from oarlock.batteries import Dict, List, Parts
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import space
 from tests.equivalence.programs import CHANGES, IDIOMS, is_battery, source
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, eventually
 
 _numbers = itertools.count()
 _said: ContextVar[list[str]] = ContextVar("said")
@@ -271,9 +271,7 @@ class Run:
             await replica.close()
             with suppress(oarlock.Busy):
                 await self.start("c", 0)
-        async with asyncio.timeout(PATIENCE):
-            while not await self.agrees("c"):  # noqa: ASYNC110 - other logic may have to be repaired
-                await asyncio.sleep(0.1)
+        await eventually(lambda: self.agrees("c"))  # other logic may have to be repaired
         await self.compare("abc")
 
     async def agrees(self, name: str) -> bool:

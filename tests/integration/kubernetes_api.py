@@ -130,7 +130,7 @@ async def api_server(directory: Path, endpoints: Sequence[str], *flags: str) -> 
     process = MemberProcess("apiserver", command, directory, port, "", ssl)
     process.start()
     try:
-        await process.wait_ready(2 * PATIENCE, "/readyz")
+        await process.wait_serving(2 * PATIENCE, "/readyz")
         with closing(Api(port, ssl)) as api:
             yield api
     finally:

@@ -9,7 +9,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from oarlock.lab.site import Site
+from tests.polling import insist
 
 RUN = json.dumps({"until": 1, "commands": [[0, "cluster 3"]]})
 
@@ -138,8 +138,11 @@ def test_a_run_without_a_rule_ends_with_the_lab() -> None:
         connection = http.client.HTTPConnection(urlsplit(address).netloc)
         connection.request("POST", "/advance", long, {"content-type": "application/json"})
         tasks = Path(f"/proc/{lab.pid}/task")
-        while not any(task.read_text() for task in tasks.glob("*/children")):
-            time.sleep(0.01)
+
+        def has_child() -> None:
+            assert any(task.read_text() for task in tasks.glob("*/children"))
+
+        insist(has_child)
         lab.terminate()
         _, errors = lab.communicate()  # returns when nobody can write any more
         connection.close()

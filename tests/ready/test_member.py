@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import oarlock.sync
@@ -19,8 +20,9 @@ from oarlock.cli import run
 from oarlock.client.status_pages import open_page
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS
+from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
-from tests.polling import PATIENCE, insist
+from tests.polling import PATIENCE, have_started, insist
 from tests.server.test_unit_files import our_unit, start
 from tests.test_docs import ROOT
 
@@ -46,6 +48,10 @@ class Host:
         assert result == code, output
         return output
 
+    def status(self) -> Status:
+        with open_page(f"http://{HOST}:{self.ports[7201]}/status", PATIENCE, None) as page:
+            return msgspec.json.decode(page.read(), type=Status)
+
     @contextmanager
     def serving(self, until: bytes = b"READY=1") -> Iterator[subprocess.Popen[str]]:
         notify = Path("notify").absolute()
@@ -57,6 +63,8 @@ class Host:
                 try:
                     while not systemd.recv(100).startswith(until):
                         pass
+                    if until == b"READY=1":
+                        insist(lambda: have_started([self.status()]))
                     yield process
                     if process.returncode is None:
                         process.terminate()
