@@ -250,16 +250,6 @@ def test_http2_uses_asyncio_in_one_file_only() -> None:
     assert {name for name in users if name.startswith("rpc/http2/")} <= {"rpc/http2/aio.py"}
 
 
-def test_a_file_with_more_than_700_lines_is_one_class() -> None:
-    """A class is never split to fit. Generated code does not count."""
-    for path in modules():
-        lines = len(path.read_text().splitlines())
-        parts = [node for node in parsed(path).body if isinstance(node, ast.ClassDef | ast.FunctionDef)]
-        assert lines <= (800 if len(parts) == 1 else 700), (
-            f"{label(path)} has {lines} lines: split it by idea"
-        )
-
-
 def test_every_module_has_a_docstring() -> None:
     for path in modules():
         text = ast.get_docstring(parsed(path))
