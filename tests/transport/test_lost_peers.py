@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from oarlock.host.connecting import connect_to_first
 from oarlock.raft.messages import Propose
 from oarlock.raft.types import Member
 from oarlock.testing.transport_suite import GROUP, CallRecorder, Inbox, probe
-from oarlock.transport import Address, TcpTransport, dialing, outbound
+from oarlock.transport import TcpTransport, dialing, outbound
 from oarlock.wire import Hello, HelloAccepted, HelloRejected, encode_handshake
 from tests.transport.test_tcp import closing, member_of, started, status_with, until
 
@@ -328,7 +329,7 @@ REFUSES, SILENT, UNUSABLE = "refuses", "silent", "unusable"
     ],
 )
 async def test_a_name_is_refused_if_all_its_usable_addresses_refuse(
-    addresses: list[str], refused: bool, refusing_port: int, monkeypatch: pytest.MonkeyPatch
+    addresses: list[str], refused: bool, refusing_port: int
 ) -> None:
     """The network to a silent address may be cut. Without IPv6, a machine cannot use some addresses."""
     with socket.socket() as silent, socket.socket() as first:
@@ -340,8 +341,7 @@ async def test_a_name_is_refused_if_all_its_usable_addresses_refuse(
             SILENT: (socket.AF_INET, socket.SOCK_STREAM, 0, "", silent.getsockname()),
             UNUSABLE: (NO_FAMILY, socket.SOCK_STREAM, 0, "", ()),
         }
-        monkeypatch.setattr(socket, "getaddrinfo", lambda *_: [known[each] for each in addresses])
         with pytest.raises(OSError, match=r"\[Errno") as raised:
-            await dialing.connected(Address("some-places", 2380, tls=False), 0.2)
+            await connect_to_first([known[each] for each in addresses], 0.2)
     assert isinstance(raised.value, ConnectionRefusedError) == refused
     assert ("no answer within 0.2 s" in str(raised.value)) == (SILENT in addresses)

@@ -111,11 +111,17 @@ async def gather(
     """
     from oarlock.client.endpoints import Address
     from oarlock.client.status_pages import fetch_page
+    from oarlock.host.lookups import SECOND_SERVER_SECONDS, look_up
     from oarlock.runtime.status import Status
 
-    def fetch(endpoint: str) -> asyncio.Future[Status | str]:
-        url = f"{Address(endpoint, ssl is not None).url}/status"
-        return asyncio.ensure_future(asyncio.to_thread(fetch_page, url, Status, timeout, ssl))
+    async def fetch(endpoint: str) -> Status | str:
+        address = Address(endpoint, ssl is not None)
+        try:
+            if address.port:  # a Unix socket has none
+                await look_up(address.host, address.port, max(timeout, SECOND_SERVER_SECONDS))
+        except OSError as error:
+            return error.strerror or str(error)
+        return await asyncio.to_thread(fetch_page, f"{address.url}/status", Status, timeout, ssl)
 
     async def fetch_all(wanted: list[str]) -> dict[str, Status | str]:
         return dict(zip(wanted, await asyncio.gather(*map(fetch, wanted)), strict=True))

@@ -13,6 +13,7 @@ from functools import cached_property, partial
 
 import msgspec
 
+from oarlock.host.lookups import HANGS
 from oarlock.raft.reasons import Reason
 from oarlock.runtime.status import (
     HISTORY_CONFLICT_ADVICE,
@@ -86,6 +87,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _disks,
         _membership,
         _lagging,
+        _lookups,
         _connections,
         _certificates,
     )
@@ -562,13 +564,28 @@ def _share(progress: PeerProgress) -> str:
     return f"{progress.snapshot_received} of {progress.snapshot_size} bytes"
 
 
+def _lookups(view: _ClusterView) -> Iterator[Finding]:
+    """Find the names whose lookups hang on a member, even those of peers that are down."""
+    for status in view.by_id.values():
+        for peer in status.peers:
+            if peer.connection is not None and peer.connection.last_error.endswith(HANGS):
+                yield warning(
+                    f"on {view.name(status.id)}, {peer.connection.last_error}",
+                    "check that host's name servers, or add the name to its /etc/hosts. If "
+                    f"{view.name(peer.id)} is gone for good, remove it from the cluster",
+                    status.id,
+                )
+
+
 def _connections(view: _ClusterView) -> Iterator[Finding]:
     """Find missing connections between members, ignoring members already reported as unreachable."""
     dead = {finding.member for finding in _unreachable(view)}
     for status in view.participating:
         for peer in status.peers:
             link = peer.connection
-            if link is not None and not link.connected and peer.id in view.members and peer.id not in dead:
+            if link is None or link.connected or link.last_error.endswith(HANGS):
+                continue
+            if peer.id in view.members and peer.id not in dead:
                 yield warning(
                     f"{view.name(status.id)} has no connection to {view.name(peer.id)} at "
                     f"{link.address or 'no address'}: {link.last_error or 'not tried yet'}",

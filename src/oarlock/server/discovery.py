@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
 from oarlock.errors import NotAvailable, UsageError
 from oarlock.host import find_servers
+from oarlock.host.lookups import look_up
 from oarlock.node.suspect_data import remembered_peers, stored_suspicion
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.server.settings import Settings
@@ -101,7 +101,7 @@ async def _is_one_of(url: str, others: tuple[str, ...]) -> bool:
 
 async def _addresses(host: str) -> set[str]:
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        found = await look_up(host, 0, None)
     except OSError:
         return set()
     return {str(place[0]) for *_, place in found}

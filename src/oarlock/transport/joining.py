@@ -17,6 +17,8 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from oarlock.errors import UsageError, WireError
 from oarlock.host.addresses import Address, parse_peer_url
+from oarlock.host.connecting import connect_to_first
+from oarlock.host.lookups import look_up
 from oarlock.raft.types import Configuration, Member, NodeId
 from oarlock.transport.dialing import explained
 from oarlock.wire.framing import FRAME_HEADER_BYTES, PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, FrameReader
@@ -150,9 +152,8 @@ async def ask_member(
     address: Address, join: Join, ssl_client: ssl.SSLContext | None
 ) -> JoinResponse | HelloRejected:
     """Send a join request to an address, and return the reply. Raises `OSError` or `WireError`."""
-    stream, writer = await asyncio.open_connection(
-        address.host, address.port, **address.tls_options(ssl_client)
-    )
+    raw = await connect_to_first(await look_up(address.host, address.port))
+    stream, writer = await asyncio.open_connection(sock=raw, **address.tls_options(ssl_client))
     try:
         writer.write(encode_handshake(join))
         reader = FrameReader(JOIN_RESPONSE_BYTES_MAX)

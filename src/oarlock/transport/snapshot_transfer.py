@@ -20,6 +20,8 @@ from typing import Protocol
 from oarlock.errors import SnapshotUnavailable, StorageError, WireError
 from oarlock.host import keep_connection_from_children
 from oarlock.host.addresses import Address
+from oarlock.host.connecting import connect_to_first
+from oarlock.host.lookups import look_up
 from oarlock.wire.framing import PROTOCOL_VERSION, Frame, FrameKind, FrameReader, encode_frame
 from oarlock.wire.handshake import (
     REASON_CHARACTERS_MAX,
@@ -152,10 +154,12 @@ async def fetch(
     The callback `opened` receives the connection, so that the caller can abort the transfer. If the transfer
     is aborted, the generator raises an exception.
     """
+    found = await look_up(address.host, address.port)
     try:
         async with asyncio.timeout(CONNECT_SECONDS_MAX):
+            raw = await connect_to_first(found, CONNECT_SECONDS_MAX / len(found))
             stream, writer = await asyncio.open_connection(
-                address.host, address.port, limit=CHUNK_BYTES, **address.tls_options(ssl_client)
+                sock=raw, limit=CHUNK_BYTES, **address.tls_options(ssl_client)
             )
     except TimeoutError:
         raise TimeoutError(f"{address} did not answer within {CONNECT_SECONDS_MAX:g} s") from None

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, OarlockError
 from oarlock.host.addresses import Address
+from oarlock.host.lookups import SECOND_SERVER_SECONDS, look_up
 from oarlock.library.ready.files import serve_url_of
 from oarlock.library.remote.failover import Endpoints, describe_problem
 from oarlock.library.remote.failures import Failure
@@ -51,6 +52,7 @@ async def _fetch(endpoints: Endpoints, address: Address, timeout: float) -> Stat
 
     channel = Channel(endpoints.greeting(), on_notice)
     try:
+        await look_up(address.host, address.port, max(timeout, SECOND_SERVER_SECONDS))
         await asyncio.wait_for(endpoints.dial(address, channel), timeout)
         response = await channel.exchange(GetStatus(timeout), timeout, REQUEST_BYTES_MAX)
         if isinstance(response, Result):

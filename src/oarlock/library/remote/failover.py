@@ -17,6 +17,8 @@ from random import Random, SystemRandom
 
 from oarlock.errors import RequestError, Stopped, UsageError, WireError
 from oarlock.host.addresses import Address, is_loopback, parse_peer_url
+from oarlock.host.connecting import connect_to_first
+from oarlock.host.lookups import LookupHangs, look_up
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.link import Channel, Link, Seen
 from oarlock.library.remote.messages import (
@@ -117,10 +119,9 @@ class Endpoints:
                     self.learned.append(address)
 
     async def _dial(self, address: Address, channel: Channel) -> None:
+        raw = await connect_to_first(await look_up(address.host, address.port))
         options = address.tls_options(self._context)
-        await asyncio.get_running_loop().create_connection(
-            lambda: channel, address.host, address.port, **options
-        )
+        await asyncio.get_running_loop().create_connection(lambda: channel, sock=raw, **options)
 
 
 class FailoverLink(Link):
@@ -317,4 +318,6 @@ def describe_problem(error: Exception) -> str:
         return reason(error)
     if isinstance(error, ConnectionRefusedError):
         return "connection refused"
+    if isinstance(error, LookupHangs):
+        return str(error)
     return "no response" if isinstance(error, TimeoutError) else str(error) or type(error).__name__

@@ -19,6 +19,8 @@ from functools import partial
 from typing import Final
 
 from oarlock.host import server_name
+from oarlock.host.connecting import connect_to_first
+from oarlock.host.lookups import AddressInfo, LookupHangs, look_up
 from oarlock.rpc.grpc.client_calls import ClientCall, ClientStream, OnDone, OutgoingCall
 from oarlock.rpc.grpc.deadlines import TimerWheel
 from oarlock.rpc.grpc.metadata import Metadata, encode_metadata
@@ -107,10 +109,14 @@ class Channel:
         connection.going_away = self._going_away
         self._gone = asyncio.Event()
         self._goaway_reason = ""
+        deadline = loop.time() + timeout
         try:
-            async with asyncio.timeout(timeout):
-                await self._open_socket(protocol)
+            addresses = [] if self._path else await look_up(self._host, self._port, timeout)
+            async with asyncio.timeout_at(deadline):
+                await self._open_socket(protocol, addresses)
                 problem = await settled
+        except LookupHangs as error:
+            problem = str(error)
         except TimeoutError:
             problem = f"no HTTP/2 response within {timeout:g} s"
         except OSError as error:
@@ -127,13 +133,14 @@ class Channel:
         scheme = b"https" if self._ssl else b"http"
         self._headers = RequestHeaders(connection.encoder, scheme, self._authority)
 
-    async def _open_socket(self, protocol: ClientProtocol) -> None:
+    async def _open_socket(self, protocol: ClientProtocol, addresses: list[AddressInfo]) -> None:
         loop, ssl = asyncio.get_running_loop(), self._ssl
         if self._path:
             name = server_name(self._path) if ssl else None
             await loop.create_unix_connection(lambda: protocol, self._path, ssl=ssl, server_hostname=name)
-        else:  # with TLS, asyncio verifies the host name by default
-            await loop.create_connection(lambda: protocol, self._host, self._port, ssl=ssl)
+        else:
+            raw, name = await connect_to_first(addresses), self._host if ssl else None
+            await loop.create_connection(lambda: protocol, sock=raw, ssl=ssl, server_hostname=name)
 
     def _lost(self, connection: ClientConnection, reason: str, settled: asyncio.Future[str | None]) -> None:
         _settle(settled, reason)
