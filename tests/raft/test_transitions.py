@@ -23,6 +23,8 @@ from oarlock.raft.messages import (
     AppendEntriesReply,
     ChangeMembership,
     ChangeMembershipReply,
+    Heartbeat,
+    HeartbeatReply,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
@@ -232,6 +234,9 @@ MESSAGES: dict[str, Callable[[int], Message]] = {
     "SnapshotPermitReply, granted": lambda term: SnapshotPermitReply(term, OTHER, ME, True),
     "SnapshotPermitReply, not now": lambda term: SnapshotPermitReply(term, OTHER, ME, False),
     "SnapshotPermitReply, needed": lambda term: SnapshotPermitReply(term, LEADER, ME, False, 1),
+    "Heartbeat": lambda term: Heartbeat(term, OTHER, ME, 2, 7),
+    "Heartbeat, of leader 2": lambda term: Heartbeat(term, LEADER, ME, 2, 7),
+    "HeartbeatReply": lambda term: HeartbeatReply(term, OTHER, ME, 1),
 }
 TERMS = {"lower": TERM - 1, "equal": TERM, "higher": TERM + 1}
 CASES = [(state, message, relation) for state in STATES for message in MESSAGES for relation in TERMS]

@@ -549,3 +549,21 @@ async def test_a_refused_batch_is_sent_again_only_in_a_later_term() -> None:
     world.elect(OTHER, 0)
     world.settle()
     assert world.applied_data() == [data]
+
+
+@pytest.mark.parametrize("is_sent", [True, False])
+async def test_only_a_command_that_was_sent_outlasts_its_timeout_and_only_during_its_grace(
+    is_sent: bool,
+) -> None:
+    world, outcomes, grace = World(), [], 30.0
+    proposals = Proposals(ORIGIN, 500, count_max=9, bytes_max=999, batch_bytes_max=99, grace=lambda: grace)
+    began = asyncio.get_running_loop().time()
+    proposals.add(b"large", lambda _, error: outcomes.append(error), None, 5.0, began)
+    if is_sent:
+        proposals.send(cast(Raft, world), began)
+    proposals._expire(began + 34.0)
+    assert len(outcomes) == (not is_sent)
+    grace = 0.0
+    proposals._expire(began + 34.0)
+    assert [(type(each), each.outcome_unknown) for each in outcomes] == [(RequestTimeout, is_sent)]
+    proposals.close()

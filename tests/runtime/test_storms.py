@@ -268,6 +268,7 @@ class Storm:
                 if node.id not in self.down:
                     await node.stop()
             first = next(iter(cluster.nodes.values()))
+            await first.runtime.barrier(30)  # a snapshot that it still needs could hide the outcome
             await first.runtime.submit(b"the end", timeout=30)
             for node in cluster.nodes.values():
                 await node.runtime.barrier(30)

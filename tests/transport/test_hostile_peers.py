@@ -290,12 +290,12 @@ async def test_many_unfinished_frames_use_little_memory(victim: Victim) -> None:
         encode_handshake(HELLO),
         encode_handshake(HelloAccepted(99)),
         encode_handshake(HelloAccepted(1)) * 2,
-        encode_handshake(HelloAccepted(1)) + messages_frame(probe(2, 1, 1)),
+        encode_handshake(HelloAccepted(1)) + messages_frame(probe(3, 1, 1)),
         messages_frame(probe(2, 1, 1)),
         (1 << 30).to_bytes(4, "little") + bytes(16),
         encode_handshake(HelloRejected("x" * 4000)),
     ],
-    ids=["nothing", "http", "hello", "version", "twice", "messages", "early", "oversized", "long-refusal"],
+    ids=["nothing", "http", "hello", "version", "twice", "stranger", "early", "oversized", "long-refusal"],
 )
 async def test_listener_that_is_not_a_member_is_disconnected_and_tried_again(
     reply: bytes, monkeypatch: pytest.MonkeyPatch

@@ -177,6 +177,19 @@ class MachineAdapter:
     def has_session(self, id_: int) -> bool:
         return id_ in self._sessions
 
+    def has_outcome(self, session: int, serial: int) -> bool:
+        """Whether a session's command has been applied, and its outcome is still cached."""
+        return self._sessions.outcome(session, serial) is not None
+
+    def cached_result(self, call: Call) -> bytes | None:
+        """Return or raise what a logged retry of a command would; None if no outcome is cached for it."""
+        known = self._sessions.outcome(call.session, call.serial)
+        if known is None or known.call not in (0, call.original or checksum_of(call)):
+            return None
+        if known.kind != VALUE and (error := known.error()):
+            raise error
+        return known.exact or known.data
+
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query, treating all deadlines up to the time of `clock` as expired."""
         before, version = query_clock.set(clock), current_version.set(self._version)

@@ -350,6 +350,11 @@ class Sessions:
         session.size += size
         self.size += size
 
+    def outcome(self, id_: int, serial: int) -> Outcome | None:
+        """Return the cached outcome of a command, if there is one. This changes nothing."""
+        session = self._sessions.get(id_)
+        return None if session is None else session.outcomes.get(serial)
+
     def _find(self, id_: int) -> _Session:
         session = self._sessions.get(id_)
         if session is None:

@@ -169,6 +169,7 @@ class MemberInstance:
             limits=settings.limits,
             founding=self.admission,
             refuse_when_full=settings.refuse_when_full,
+            backlog_seconds=settings.backlog_seconds,
         )
         runtime.cluster_id = cluster_id
         self.admission.has_writes = lambda: runtime.has_requests or not is_new

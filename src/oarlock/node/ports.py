@@ -58,6 +58,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     policy: SnapshotPolicy | None = None
     limits: RuntimeLimits = RuntimeLimits()
     refuse_when_full: bool = False
+    backlog_seconds: float = 0.0
     """See `Runtime`."""
     skip_bootstrap_check: bool = False
     auto_replace: bool = True

@@ -9,6 +9,7 @@ from oarlock.raft import follower
 from oarlock.raft.messages import (
     AppendEntries,
     ChangeMembership,
+    Heartbeat,
     InstallSnapshot,
     Message,
     Propose,
@@ -67,7 +68,7 @@ def count_vote(raft: Raft, voter: NodeId, granted: bool) -> VoteResult:
 def step(raft: Raft, message: Message) -> None:
     """Dispatch a message to a candidate or pre-candidate, after its term has been checked."""
     match message:
-        case AppendEntries() | InstallSnapshot():
+        case AppendEntries() | Heartbeat() | InstallSnapshot():
             follower.step(raft, message)  # another member was elected
         case RequestVoteReply() if raft.role is Role.CANDIDATE:
             if message.time > raft.clock.last_led:

@@ -37,6 +37,8 @@ class ElectionTimer:
         """The time at which this member will campaign, or infinity if it is not eligible."""
         self.heard_leader_at = -math.inf
         """When this member last heard from the current leader."""
+        self.leader_active_at = -math.inf
+        """When part of a message from the leader last arrived: see `oarlock.raft.backlog`."""
         self._leader_lost_at = -math.inf
         """When the driver reported the leader as down."""
         self._retry_soon_until = -math.inf
@@ -46,6 +48,11 @@ class ElectionTimer:
         self.lease_granted_until = now + config.election_timeout if config.lease_reads else -math.inf
         """Until this time, a leader may rely on this member to reject other candidates (6.4.1). After a
         restart, the member must assume that it granted a lease just before it stopped."""
+
+    @property
+    def contact_at(self) -> float:
+        """When the leader last showed a sign of life."""
+        return max(self.heard_leader_at, self.leader_active_at)
 
     def begin(self, now: float, may_stand: bool) -> None:
         """Start the first election timeout.
@@ -66,7 +73,7 @@ class ElectionTimer:
 
     def lost_leader(self, now: float, may_stand: bool) -> None:
         """Record that the leader appears to be down, and shorten the timeout."""
-        self.heard_leader_at = -math.inf
+        self.heard_leader_at = self.leader_active_at = -math.inf
         self._leader_lost_at = now
         self._retry_soon_until = now + self._config.election_timeout
         if may_stand:

@@ -12,6 +12,8 @@ from oarlock.raft.messages import (
     AppendEntriesReply,
     ChangeMembership,
     ChangeMembershipReply,
+    Heartbeat,
+    HeartbeatReply,
     InstallSnapshot,
     Message,
     Propose,
@@ -88,6 +90,8 @@ def step(raft: Raft, message: Message) -> None:
             raft.log.check_committed(message.snapshot.index, message.snapshot.term)
             _on_leader_contact(raft, message.sender)
             snapshots.install_snapshot(raft, message)
+        case Heartbeat():
+            _handle_heartbeat(raft, message)
         case TimeoutNow():
             transfer.take_over(raft, message)
         case ReadIndexReply():
@@ -110,6 +114,16 @@ def _handle_append_entries(raft: Raft, message: AppendEntries) -> None:
         raft.send(raft.snapshots.buffer.hold(message, _rejection(raft, message)))
     else:
         append_entries(raft, message)
+
+
+def _handle_heartbeat(raft: Raft, message: Heartbeat) -> None:
+    """Confirm a heartbeat round that has overtaken the leader's entries, and commit what is already here."""
+    _on_leader_contact(raft, message.sender)
+    raft.backlog_at = raft.now
+    # Only this leader creates entries of its term, so a log that ends with one is a prefix of its log (3.5).
+    if raft.log.last_term == message.term:
+        log_changes.commit(raft, min(message.commit_index, raft.log.last_index))
+    raft.send(HeartbeatReply(term=raft.term, sender=raft.id, to=message.sender, round=message.round))
 
 
 def _on_leader_contact(raft: Raft, leader_id: NodeId) -> None:

@@ -26,6 +26,8 @@ from oarlock.raft.messages import (
     AppendEntriesReply,
     ChangeMembership,
     ChangeMembershipReply,
+    Heartbeat,
+    HeartbeatReply,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
@@ -92,6 +94,8 @@ def step(raft: Raft, message: Message) -> None:
     match message:
         case AppendEntriesReply() | InstallSnapshotReply():
             _handle_reply(raft, message)
+        case HeartbeatReply():
+            _handle_heartbeat_reply(raft, message)
         case Propose():
             _handle_forwarded_commands(raft, message)
         case ReadIndex():
@@ -103,7 +107,7 @@ def step(raft: Raft, message: Message) -> None:
             _handle_forwarded_change(raft, message)
         case SnapshotPermit():
             snapshot_permits.step(raft, message)
-        case AppendEntries() | InstallSnapshot():
+        case AppendEntries() | Heartbeat() | InstallSnapshot():
             raise WireError(f"{message.sender:x} claims to lead term {raft.term}, in which {raft.id:x} leads")
 
 
@@ -135,7 +139,7 @@ def timeout(raft: Raft) -> None:
         raft.become_follower(raft.term, NOBODY, Reason.QUORUM_LOST)
         return
     stamp(raft)
-    raft.clock.led_at = _quorum_heard_at(raft)
+    raft.clock.led_at = _quorum_active_at(raft)
     if tick_heartbeat(raft):
         snapshot_sources.seek(raft)
         _tick_clock(raft)
@@ -159,7 +163,7 @@ def _handle_reply(raft: Raft, message: AppendEntriesReply | InstallSnapshotReply
             f"{type(message).__name__} from {message.sender:x}: index {message.match_index}, "
             f"round {message.round}, but the leader has only sent {raft.log.last_index} and {leading.round}"
         )
-    progress.heard_at = raft.now
+    progress.heard_at = progress.active_at = raft.now
     progress.round = max(progress.round, message.round)
     if isinstance(message, AppendEntriesReply):
         progress.unwatched = message.unwatched
@@ -175,6 +179,21 @@ def _handle_reply(raft: Raft, message: AppendEntriesReply | InstallSnapshotReply
         progress.snapshot_transfer.record_reply(message)
     if raft.leading is not None:  # a leader steps down when its own removal commits
         reads.confirm(raft)
+
+
+def _handle_heartbeat_reply(raft: Raft, message: HeartbeatReply) -> None:
+    leading = leading_of(raft)
+    progress = leading.progress.get(message.sender)
+    if progress is None:
+        return  # a removed member
+    if message.round > leading.round:
+        raise WireError(
+            f"HeartbeatReply from {message.sender:x}: round {message.round}, but the leader has only sent "
+            f"{leading.round}"
+        )
+    progress.heard_at = progress.active_at = raft.backlog_at = raft.now
+    progress.round = max(progress.round, message.round)
+    reads.confirm(raft)
 
 
 def _on_match(raft: Raft, peer: NodeId, progress: Progress, match_index: Index) -> None:
@@ -301,12 +320,21 @@ def _new_entries(raft: Raft, first: Index, term: Term, commands: Sequence[bytes]
 
 
 def has_quorum(raft: Raft) -> bool:
-    """Whether a quorum has responded to the leader within the last election timeout."""
-    return raft.now - _quorum_heard_at(raft) < raft.config.election_timeout
+    """Whether a quorum has shown a sign of life within the last election timeout."""
+    return raft.now - _quorum_active_at(raft) < raft.config.election_timeout
 
 
-def _quorum_heard_at(raft: Raft) -> float:
-    """Return when a quorum last responded, counting the leader itself as responding now."""
+def quorum_has_replied(raft: Raft) -> bool:
+    """Whether a quorum has confirmed this term within the last election timeout, in complete messages."""
     heard = {peer: progress.heard_at for peer, progress in leading_of(raft).progress.items()}
-    heard[raft.id] = raft.now
-    return agreed(raft.configuration, heard, float("-inf"))
+    return raft.now - _latest_of_quorum(raft, heard) < raft.config.election_timeout
+
+
+def _quorum_active_at(raft: Raft) -> float:
+    active = {peer: progress.active_at for peer, progress in leading_of(raft).progress.items()}
+    return _latest_of_quorum(raft, active)
+
+
+def _latest_of_quorum(raft: Raft, times: dict[NodeId, float]) -> float:
+    """Return the latest time that a quorum has reached, counting the leader itself as present now."""
+    return agreed(raft.configuration, {**times, raft.id: raft.now}, float("-inf"))

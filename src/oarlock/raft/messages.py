@@ -263,6 +263,24 @@ class SnapshotPermitReply(_Message, frozen=True, tag=17):
     existing snapshot, or request permission to write a new one."""
 
 
+class Heartbeat(_Message, frozen=True, tag=18):
+    """Overtakes the `AppendEntries` that are backlogged on a slow link: see `oarlock.raft.backlog`.
+
+    It names no preceding entry, so the follower never rejects it.
+    """
+
+    commit_index: Index
+    round: int
+    """As in `AppendEntries`; 0 if this message only reports that the follower's message is arriving."""
+
+
+class HeartbeatReply(_Message, frozen=True, tag=19):
+    """Confirms the leader's term, and says nothing about the follower's log."""
+
+    round: int
+    """Copied from the request; 0 if this message only reports that the leader's message is arriving."""
+
+
 Message = (
     PreVote
     | PreVoteReply
@@ -281,4 +299,6 @@ Message = (
     | ChangeMembershipReply
     | SnapshotPermit
     | SnapshotPermitReply
+    | Heartbeat
+    | HeartbeatReply
 )

@@ -73,11 +73,12 @@ def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason 
 
     With lease reads, a previous leader's lease may still depend on this member not voting (6.4.1). A read
     lease can still be valid after the leader was deposed, or after this member restarted. Leader stickiness
-    does not apply to the target of a leadership transfer.
+    does not apply to the target of a leadership transfer. Nor does it protect a leader from itself: a leader
+    that campaigns has stepped down, although its entries may go on arriving over a slow link.
     """
     if isinstance(message, RequestVote) and message.transfer:
         return None
-    if has_live_leader(raft):
+    if has_live_leader(raft) and message.sender != raft.leader_id:
         return Reason.LEADER_ALIVE
     return Reason.LEASE_HELD if raft.now < raft.timer.lease_granted_until else None
 
@@ -86,7 +87,7 @@ def has_live_leader(raft: Raft) -> bool:
     """Whether this member heard from a leader within an election timeout, or is a leader with a quorum."""
     if raft.role is Role.LEADER:
         return leader.has_quorum(raft)
-    return raft.now - raft.timer.heard_leader_at < raft.config.election_timeout
+    return raft.now - raft.timer.contact_at < raft.config.election_timeout
 
 
 def lease_forbids_vote(raft: Raft, message: RequestVote) -> bool:

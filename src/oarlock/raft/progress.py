@@ -97,6 +97,8 @@ class Progress:
         self.entries_sent_at = -math.inf
         self.heard_at = now
         """When the follower last replied in this term."""
+        self.active_at = now
+        """When the follower last replied, or part of a message from it arrived: see `backlog`."""
         self.awaited_index: Index = 0
         """The last index that the follower's own clients are waiting for: see `send_policy`."""
         self.off_quorum = False

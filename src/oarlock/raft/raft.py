@@ -17,6 +17,7 @@ from functools import partial
 
 from oarlock.errors import InvariantViolated, NotLeader, invariant
 from oarlock.raft import (
+    backlog,
     buffered_entries,
     candidate,
     follower,
@@ -152,6 +153,10 @@ class Raft:
         self.leader_silence = 0.0
         """Seconds for which the previous leader had been silent when it was lost. The value is 0 if this
         member was the previous leader, and infinity if the leader was reported down."""
+        self._last_leader: tuple[Term, NodeId] = (0, NOBODY)
+        """The last leader that this member has known, with its term."""
+        self.backlog_at = -math.inf
+        """When this member last saw that entries or commands are backlogged on a slow link."""
         self.answered_round = 0
         """The current leader's latest heartbeat round that this member has acknowledged."""
         self.forwarded_reads: dict[int, float] = {}
@@ -190,6 +195,12 @@ class Raft:
         """The target of the leadership transfer in progress, or `NOBODY`."""
         leading = self.leading
         return NOBODY if leading is None or leading.transfer is None else leading.transfer.target
+
+    @property
+    def presumed_leader(self) -> NodeId:
+        """The leader of this term, even if it has been silent, or else whom this member voted for."""
+        term, leader_id = self._last_leader
+        return leader_id if term == self.term else self.voted_for
 
     @property
     def unverified(self) -> bool:
@@ -315,7 +326,7 @@ class Raft:
     def leads(self, now: float) -> bool:
         """Whether this member is the leader, is in contact with a quorum, and has no transfer in progress."""
         self.now = now
-        return self.leading is not None and self.leading.transfer is None and leader.has_quorum(self)
+        return self.leading is not None and self.leading.transfer is None and leader.quorum_has_replied(self)
 
     def log_time(self, now: float) -> bool:
         """Before a shutdown, log the cluster time if this is an idle leader. Return whether it was logged."""
@@ -441,6 +452,15 @@ class Raft:
             transfer.peer_lost(self, peer)
         if peer == self.leader_id and self.role is Role.FOLLOWER and not self.config.lease_reads:
             self.timer.lost_leader(now, self.may_stand())
+
+    def peer_active(self, peer: NodeId, now: float) -> None:
+        """Report that more of a peer's message has arrived, but not all: see `oarlock.raft.backlog`."""
+        self.now = now
+        backlog.receiving(self, peer)
+
+    def has_backlog(self, now: float) -> bool:
+        """Whether commits may be waiting for a slow link that is making progress."""
+        return now - self.backlog_at < self.config.election_timeout
 
     def set_disk_full(self, full: bool) -> None:
         """Report whether the disk is full. While the disk is full, the member accepts no new entries."""
@@ -587,10 +607,12 @@ class Raft:
             return
         if leader_id == NOBODY:
             self.leaderless_because = ""
-            self.leader_silence = 0.0 if self.leader_id == self.id else self.now - self.timer.heard_leader_at
+            self.leader_silence = 0.0 if self.leader_id == self.id else self.now - self.timer.contact_at
+        else:
+            self._last_leader = self.term, leader_id
         self.leader_id = leader_id
         self.answered_round = 0
-        self.timer.heard_leader_at = -math.inf
+        self.timer.heard_leader_at = self.timer.leader_active_at = -math.inf
         reads.reject_forwarded(self)
 
     # ---- Helpers for the roles

@@ -14,6 +14,8 @@ from oarlock.raft.messages import (
     AppendEntriesReply,
     ChangeMembership,
     ChangeMembershipReply,
+    Heartbeat,
+    HeartbeatReply,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
@@ -33,7 +35,7 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 
-_FROM_LEADER = (AppendEntries, InstallSnapshot, TimeoutNow)
+_FROM_LEADER = (AppendEntries, Heartbeat, InstallSnapshot, TimeoutNow)
 _VALID_IN_ANY_TERM = (ProposeReply, ReadIndex, ChangeMembership, ChangeMembershipReply, SnapshotPermit)
 
 
@@ -79,6 +81,8 @@ def handle_earlier_term(raft: Raft, message: Message) -> bool:
         votes.reject(raft, message, Reason.STALE_TERM)
     elif isinstance(message, InstallSnapshot):
         raft.send(InstallSnapshotReply(term=raft.term, sender=raft.id, to=message.sender, match_index=0))
+    elif isinstance(message, Heartbeat):
+        raft.send(HeartbeatReply(term=raft.term, sender=raft.id, to=message.sender, round=0))
     elif isinstance(message, Propose):
         # Commands are appended in the term in which they were sent, or never. So once the sender applies an
         # entry of a later term, it knows that they are lost and can retry them.

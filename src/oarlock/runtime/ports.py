@@ -224,6 +224,9 @@ class Transport(Protocol):
     addressee, and only if it comes from the member named as its sender. Messages usually arrive in the order
     in which they were sent, but this is not guaranteed. `send` never blocks, and does not raise if a peer
     cannot be reached. All queues are bounded.
+
+    A transport over slow links may also have a list `progress_observers`, and call these with a peer's ID
+    while a message from that peer is arriving: see `oarlock.raft.backlog`.
     """
 
     connection_observers: list[Callable[[NodeId, bool, str], None]]

@@ -65,6 +65,8 @@ _BATCHES_MAX = 1024
 
 If the leader rejects a batch that is no longer tracked, the callers time out.
 """
+_GRACE_CHECK_SECONDS = 0.25
+"""Interval at which overdue proposals are checked again, because their grace may end at any time."""
 
 
 def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
@@ -118,11 +120,20 @@ class Proposals:
         count_max: maximum number of pending proposals, above which `add` raises `Busy`.
         bytes_max: maximum total size of pending proposals.
         batch_bytes_max: maximum size of the commands that are sent to the leader in one message.
+        grace: returns for how many seconds a proposal that was sent may currently outlast its timeout.
     """
 
     def __init__(
-        self, origin: int, first_batch: int, *, count_max: int, bytes_max: int, batch_bytes_max: int
+        self,
+        origin: int,
+        first_batch: int,
+        *,
+        count_max: int,
+        bytes_max: int,
+        batch_bytes_max: int,
+        grace: Callable[[], float] = lambda: 0.0,
     ) -> None:
+        self._grace = grace
         self._origin = origin
         self._count_max = count_max
         self._bytes_max = bytes_max
@@ -379,13 +390,15 @@ class Proposals:
 
     def _expire(self, now: float) -> float:
         self._seal()
-        earliest = math.inf
+        earliest, grace = math.inf, self._grace()
         for tag, bundle in list(self._waiting.items()):
-            if bundle.deadline <= now:
-                sent = bundle.sent_in != _QUEUED
-                self._fail(tag, partial(RequestTimeout, bundle.timeout, outcome_unknown=sent))
-            else:
+            sent = bundle.sent_in != _QUEUED
+            if now < bundle.deadline:
                 earliest = min(earliest, bundle.deadline)
+            elif sent and now < bundle.deadline + grace:
+                earliest = min(earliest, now + _GRACE_CHECK_SECONDS)
+            else:
+                self._fail(tag, partial(RequestTimeout, bundle.timeout, outcome_unknown=sent))
         # Without a leader, `send` does not remove them.
         self._queue = deque(tag for tag in self._queue if tag in self._waiting)
         return earliest

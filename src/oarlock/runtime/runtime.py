@@ -67,6 +67,8 @@ class Runtime:
         founding: the admission check, which decides when this member may participate. If `founding` is None,
             the member participates immediately.
         refuse_when_full: whether commands fail with `NoRoom` while the disk is full. Otherwise, they wait.
+        backlog_seconds: how long a command may outlast its timeout while a slow link is making progress. This
+            is for timeouts that the caller cannot choose.
 
     Attributes:
         cluster_id: the ID of the cluster, for the status; 0 if it is not known.
@@ -98,6 +100,7 @@ class Runtime:
         limits: RuntimeLimits | None = None,
         founding: AdmissionCheck | None = None,
         refuse_when_full: bool = False,
+        backlog_seconds: float = 0.0,
     ) -> None:
         self.cluster_id = 0
         self.difference: Difference | None = None
@@ -119,6 +122,10 @@ class Runtime:
         self._storage = storage
         self._snapshot_storage = snapshots
         self._transport = transport
+        # A custom transport need not report progress.
+        self._progress_observers: list[Callable[[NodeId], None]] = getattr(
+            transport, "progress_observers", []
+        )
         self._peers, self._settled = peers, settled
         self._own = own
         self._policy = policy or SnapshotPolicy()
@@ -149,6 +156,7 @@ class Runtime:
             count_max=self.limits.proposals_max,
             bytes_max=self.limits.proposal_bytes_max,
             batch_bytes_max=self.limits.batch_bytes_max,
+            grace=lambda: backlog_seconds if self.has_backlog else 0.0,
         )
         self._reads = Reads(
             random.getrandbits(48), count_max=self.limits.reads_max, retry_after=config.election_timeout
@@ -225,6 +233,7 @@ class Runtime:
     def _participate(self) -> None:
         self.raft.begin(self._clock())
         self._register(self._running().receive, self._on_lost)
+        self._progress_observers.append(self._on_progress)
         self.out_of_band.open()
         self._wake()
 
@@ -328,6 +337,8 @@ class Runtime:
             self._transport.connection_observers.remove(self._events.connection)
             if self._admission is not None:
                 await self._admission.close()
+            if self._on_progress in self._progress_observers:
+                self._progress_observers.remove(self._on_progress)
             await self._ready_loop.close()
             self._addresses.close()
             for task in (self._replacing, self._moving, self._publishing):
@@ -632,6 +643,10 @@ class Runtime:
         self.raft.peer_lost(peer, self._clock())
         self._wake()
 
+    def _on_progress(self, peer: NodeId) -> None:
+        self.raft.peer_active(peer, self._clock())
+        self._wake()
+
     def _on_commit(self) -> None:
         if self._admission is not None:
             self._admission.committed()
@@ -714,6 +729,11 @@ class Runtime:
     def leads(self, term: Term) -> bool:
         """Whether this member is the leader of `term`, has a quorum, and has no transfer in progress."""
         return self.raft.term == term and self.raft.leads(self._clock())
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether commits may be waiting for a slow link that is making progress."""
+        return self.raft.has_backlog(self._clock())
 
     def _disconnected(self) -> list[NodeId]:
         """Return the disconnected members.

@@ -73,6 +73,8 @@ OPENING_NS = 60_000_000_000
 """Upper bound on the time to open a store, which may include shrinking a large one."""
 REQUEST_SECONDS = 5.0
 """Base request timeout, to which two election timeouts are added, as in etcd."""
+BACKLOG_SECONDS = 30.0
+"""How much longer a write may take while a slow link between the members is making progress."""
 VERSION = {
     "etcdserver": api.ETCD_VERSION,
     "etcdcluster": api.CLUSTER_VERSION,
@@ -347,6 +349,7 @@ def node_settings(settings: Settings) -> NodeSettings:
         policy=snapshot_policy(settings.snapshot_count),
         limits=replace(limits, batch_bytes_max=batch_bytes_max),
         refuse_when_full=True,
+        backlog_seconds=BACKLOG_SECONDS,
         skip_bootstrap_check=settings.unsafe_skip_bootstrap_check,
         auto_replace=settings.auto_replace,
         force_new_cluster=settings.force_new_cluster,

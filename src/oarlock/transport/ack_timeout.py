@@ -43,6 +43,10 @@ class AckTimeout:
         if self._timer is not None:
             self._timer.cancel()
 
+    def postpone(self) -> None:
+        """Start the timeout again, because acknowledgements may be waiting behind the peer's own data."""
+        self._since = None
+
     def _check_later(self) -> None:
         self._timer = self._loop.call_later(self._seconds / _CHECKS, self._check)
 

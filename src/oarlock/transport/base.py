@@ -27,6 +27,8 @@ class BaseTransport(Generic[Route]):
     def __init__(self) -> None:
         self.connection_observers: list[Callable[[NodeId, bool, str], None]] = []
         """Called with the peer, whether it is connected, and the reason for a disconnect."""
+        self.progress_observers: list[Callable[[NodeId], None]] = []
+        """Called with a peer while a message from it is arriving slowly."""
         self._members: dict[int, dict[NodeId, Route]] = {}
         """The other members of each group, with whatever the transport needs to reach them."""
         self._callbacks: dict[int, _Callbacks] = {}
@@ -75,6 +77,10 @@ class BaseTransport(Generic[Route]):
         """Notify a peer's Raft groups, in the next loop iteration, that the peer's process has exited."""
         for group in self._groups_of(peer):
             asyncio.get_running_loop().call_soon(self._run_callback, group, "on_lost", peer)
+
+    def _report_progress(self, peer: NodeId) -> None:
+        for observer in self.progress_observers:
+            observer(peer)
 
     def was_removed(self, sender: NodeId) -> bool:
         """Return whether the sender was removed from a Raft group, and belongs to no other group."""

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import socket
 import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, cast
+from typing import cast
 
 from oarlock.errors import WireError
 from oarlock.host import keep_from_children
 from oarlock.host.addresses import Address
+from oarlock.host.connecting import connect_to_first
+from oarlock.host.lookups import look_up
 from oarlock.tls import reason
 from oarlock.transport.ack_timeout import AckTimeout
 from oarlock.transport.rtt_probe import OnRoundTrip, RttProbe
-from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, FrameKind, FrameReader
+from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, Frame, FrameKind, FrameReader
 from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
     REASON_CHARACTERS_MAX,
@@ -32,6 +33,10 @@ HANDSHAKE_SECONDS_MAX = 5.0
 """How long each side of a connection waits for the other side's handshake message."""
 SOCKET_BUFFER_BYTES = 1 << 20
 """High-water mark of the write buffer. Sending pauses while the buffer is above this mark."""
+BACKLOG_SHARE = 0.2
+"""A connection has a backlog if its messages are delayed by this share of the election timeout."""
+REVERSE_BYTES_MAX = 256 << 10
+"""Limit on a frame, and on the write buffer, in the reverse direction of a connection."""
 UNACKNOWLEDGED_SECONDS_MAX = 10
 """A connection is closed if sent data stays unacknowledged for this long: the peer lost power or network."""
 
@@ -47,15 +52,22 @@ class HandshakeRejected(Exception):
 class OutboundConnection(asyncio.Protocol):
     """A connection on which this member sends messages to a peer.
 
-    The peer sends back only its handshake reply and the echoes that measure the round-trip time.
+    The peer sends back its handshake reply, the echoes that measure the round-trip time, and the messages
+    that overtake a backlog on its own connection.
 
     Args:
         silence_max: timeout in seconds for the TCP connect, and for the acknowledgement of sent data.
         on_writable: called when a full write buffer has drained.
+        on_frame: called with each frame of messages from the peer. It may raise `WireError`.
     """
 
     def __init__(
-        self, hello: Hello, silence_max: float, on_writable: Callable[[], None], on_round_trip: OnRoundTrip
+        self,
+        hello: Hello,
+        silence_max: float,
+        on_writable: Callable[[], None],
+        on_round_trip: OnRoundTrip,
+        on_frame: Callable[[Frame], None],
     ) -> None:
         loop = asyncio.get_running_loop()
         self.paused = False
@@ -68,6 +80,7 @@ class OutboundConnection(asyncio.Protocol):
         self._hello = hello
         self._on_writable = on_writable
         self._on_round_trip = on_round_trip
+        self._on_frame = on_frame
         self._rtt_probe: RttProbe | None = None
         """None until the handshake has been accepted."""
         self._ack_timeout: AckTimeout | None = None
@@ -83,8 +96,11 @@ class OutboundConnection(asyncio.Protocol):
             OSError, WireError: the connection failed.
         """
         loop = asyncio.get_running_loop()
+        found = await look_up(address.host, address.port)
         async with asyncio.timeout(HANDSHAKE_SECONDS_MAX):
-            raw = await connected(address, self._silence_max)
+            # The timeout is short, because the kernel retransmits a lost SYN with exponential backoff, and
+            # the network may recover in between.
+            raw = await connect_to_first(found, self._silence_max)
             await loop.create_connection(lambda: self, sock=raw, **address.tls_options(ssl_client))
             try:
                 await self.accepted
@@ -101,12 +117,23 @@ class OutboundConnection(asyncio.Protocol):
         """Whether the connection is closed or closing. Tasks that await `lost` may not have woken yet."""
         return self._transport.is_closing()
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a message that is written now would be late, because it would wait behind others."""
+        return self._rtt_probe is not None and self._rtt_probe.delay > BACKLOG_SHARE * self._silence_max
+
     def write(self, data: bytes) -> None:
         """Send bytes.
 
         Do not call this method while `closing` is true, because uvloop would raise an exception.
         """
         self._transport.write(data)
+        if self._rtt_probe is not None:
+            self._rtt_probe.written(len(data))
+
+    def expect_late_acknowledgements(self) -> None:
+        if self._ack_timeout is not None:
+            self._ack_timeout.postpone()
 
     def close(self) -> None:
         """Close the connection after the buffered bytes are sent."""
@@ -126,10 +153,12 @@ class OutboundConnection(asyncio.Protocol):
             for frame in self._reader.feed(data):
                 if self._rtt_probe is not None and frame.kind == FrameKind.ECHO:
                     self._rtt_probe.answered()
-                    continue
-                if self.accepted.done() or frame.kind != FrameKind.HANDSHAKE:
+                elif self._rtt_probe is not None and frame.kind == FrameKind.MESSAGES:
+                    self._on_frame(frame)
+                elif frame.kind == FrameKind.HANDSHAKE and not self.accepted.done():
+                    self._answer(decode_handshake(frame.payload))
+                else:
                     raise WireError("the peer sent an unexpected frame on our outbound connection")
-                self._answer(decode_handshake(frame.payload))
         except WireError as error:
             self._fail(error)
 
@@ -142,6 +171,7 @@ class OutboundConnection(asyncio.Protocol):
             raise WireError(f"the peer chose protocol version {answer.version}, which we did not offer")
         else:
             self.accepted.set_result(answer)
+            self._reader.payload_bytes_max = REVERSE_BYTES_MAX
             self._rtt_probe = RttProbe(self._send_echo, self._on_round_trip)
             raw = self._transport.get_extra_info("socket")
             self._ack_timeout = AckTimeout(raw, self._silence_max, self._ack_timed_out)
@@ -151,7 +181,7 @@ class OutboundConnection(asyncio.Protocol):
 
     def _send_echo(self, echo: bytes) -> None:
         if not self.closing:
-            self.write(echo)
+            self._transport.write(echo)
 
     def _fail(self, error: Exception) -> None:
         if not self.accepted.done():
@@ -178,48 +208,6 @@ class OutboundConnection(asyncio.Protocol):
         if not self.lost.done():
             self.lost.set_result(why)
         self.gone.set()
-
-
-async def connected(address: Address, seconds: float) -> socket.socket:
-    """Connect to the first reachable address of a host, with a timeout for each.
-
-    The timeout is short, because the kernel retransmits a lost SYN with exponential backoff, and the network
-    may recover in between.
-
-    Raises:
-        ConnectionRefusedError: every address refused the connection.
-        OSError: no address could be reached. The error message gives the reason for each address.
-    """
-    loop = asyncio.get_running_loop()
-    problems: list[OSError] = []
-    found = await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    for family, kind, protocol, _, place in found:
-        try:
-            return await _connected(socket.socket(family, kind, protocol), place, seconds)
-        except OSError as error:
-            silence = TimeoutError(errno.ETIMEDOUT, f"no answer within {seconds:g} s")
-            problems.append(error if str(error) else silence)
-    if len(problems) == 1:
-        raise problems[0]
-    refused = {problem.errno for problem in problems} - _LOCAL_ERRORS == {errno.ECONNREFUSED}
-    text = f"Multiple exceptions: {', '.join(map(str, problems))}"
-    raise ConnectionRefusedError(text) if refused else OSError(text)
-
-
-async def _connected(raw: socket.socket, place: Any, seconds: float) -> socket.socket:
-    """Return the socket once it is connected. Close the socket if the connection attempt fails."""
-    try:
-        raw.setblocking(False)
-        async with asyncio.timeout(seconds):
-            await asyncio.get_running_loop().sock_connect(raw, place)
-    except BaseException:
-        raw.close()
-        raise
-    return raw
-
-
-_LOCAL_ERRORS = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENETUNREACH}
-"""Local errors, such as a missing IPv6 route, which say nothing about the peer."""
 
 
 def explained(error: BaseException, address: Address) -> str:

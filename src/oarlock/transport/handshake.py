@@ -74,8 +74,9 @@ class Handshaker:
     def hello(self, to: NodeId, urls: tuple[str, ...] = ()) -> Hello:
         """Return the `Hello` to send to a peer."""
         versions = PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION
+        ids = self.cluster_id, self._node_id, to
         return self.guard.introduce(
-            Hello(*versions, self.cluster_id, self._node_id, to, urls, self.incarnation, process=self.process)
+            Hello(*versions, *ids, urls, self.incarnation, process=self.process, overtaking=True)
         )
 
     def answer(self, hello: Hello) -> HelloAccepted | HelloRejected:

@@ -9,17 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import Counter
 from typing import TYPE_CHECKING, cast
 
 from oarlock.errors import SnapshotUnavailable, StorageError, WireError
 from oarlock.raft.messages import Message
 from oarlock.tls.acceptor import FIRST_BYTES
-from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, set_socket_options
+from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, REVERSE_BYTES_MAX, set_socket_options
 from oarlock.transport.handshake import version_rejection
 from oarlock.transport.rtt_probe import ECHO
 from oarlock.transport.snapshot_transfer import TRANSFERS_MAX, SnapshotReader, SnapshotSender
-from oarlock.wire.framing import FRAME_BYTES_MAX, Frame, FrameKind, FrameReader
+from oarlock.wire.framing import FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, encode_frame
 from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
     Fetch,
@@ -32,7 +33,7 @@ from oarlock.wire.handshake import (
     decode_handshake,
     encode_handshake,
 )
-from oarlock.wire.messages import decode_messages
+from oarlock.wire.messages import decode_messages, encode_messages
 
 if TYPE_CHECKING:
     from oarlock.transport.tcp import TcpTransport
@@ -46,13 +47,17 @@ CLOSE_SECONDS_MAX = 2.0
 """How long `wait_closed` waits for disk reads, which may hang."""
 PEERS_MAX = 256
 """Maximum connections from identified peers: far more than a Raft group has members."""
+PROGRESS_SHARE = 0.1
+"""A frame that is still arriving is reported at intervals of this share of the election timeout."""
 
 
 class InboundHandler:
     """All inbound peer connections of this member."""
 
-    def __init__(self, owner: TcpTransport) -> None:
+    def __init__(self, owner: TcpTransport, silence_max: float) -> None:
         self.owner = owner
+        self.progress_seconds = PROGRESS_SHARE * silence_max
+        """Interval between the reports of a frame that is still arriving."""
         self._unidentified: dict[InboundConnection, None] = {}
         self._peers: dict[int, InboundConnection] = {}
         self._transfers: dict[tuple[int, int], InboundConnection] = {}
@@ -80,6 +85,11 @@ class InboundHandler:
     def sending_to(self, peer: int) -> SnapshotSender | None:
         """Return the snapshot transfer to a peer, if there is one."""
         return next((each.sending for (to, _), each in self._transfers.items() if to == peer), None)
+
+    def reverse_path(self, peer: int, process: int) -> InboundConnection | None:
+        """Return the connection from this process of a peer, if messages may travel back on it."""
+        connection = self._peers.get(peer)
+        return connection if connection is not None and connection.leads_back_to(process) else None
 
     def close(self) -> None:
         self._closed = True
@@ -186,6 +196,12 @@ class InboundConnection(asyncio.Protocol):
         self._closing = False
         self._transport: asyncio.Transport
         self._deadline: asyncio.TimerHandle | None = None
+        self._hello: Hello | None = None
+        self._loop = asyncio.get_running_loop()
+        self.received_at = self._loop.time()
+        """When the last bytes arrived."""
+        self._report_at = math.inf
+        """When to report progress if a frame is still incomplete; infinity between frames."""
 
     @property
     def _address(self) -> str:
@@ -196,17 +212,37 @@ class InboundConnection(asyncio.Protocol):
         self.aborted = self._closing = True
         self._transport.abort()
 
+    def leads_back_to(self, process: int) -> bool:
+        """Whether this process has opened the connection, and accepts messages on it."""
+        hello = self._hello
+        return hello is not None and hello.overtaking and hello.process == process and not self._closing
+
+    def send(self, group: int, messages: list[Message]) -> bool:
+        """Send small messages back to the peer. Return False if they are dropped."""
+        payload = encode_messages(messages)
+        if len(payload) > REVERSE_BYTES_MAX or not self._is_writable():
+            return False
+        self._transport.write(encode_frame(FrameKind.MESSAGES, group, payload))
+        return True
+
+    def _is_writable(self) -> bool:
+        """Whether the peer is reading what it is sent."""
+        return (
+            not self._transport.is_closing() and self._transport.get_write_buffer_size() < REVERSE_BYTES_MAX
+        )
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         if not self._inbound.opened(self):
             self.abort()
             return
         set_socket_options(transport)
-        self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS_MAX, self.abort)
+        self._deadline = self._loop.call_later(HANDSHAKE_SECONDS_MAX, self.abort)
 
     def data_received(self, data: bytes) -> None:
         if self._closing:
             return
+        self.received_at = self._loop.time()
         by_group: dict[int, list[Message]] = {}
         try:
             for frame in self._reader.feed(data):
@@ -225,6 +261,24 @@ class InboundConnection(asyncio.Protocol):
         # Messages that arrived intact before an invalid frame are valid.
         for group, messages in by_group.items():
             self._inbound.owner.deliver(group, messages)
+        if self.sender and not self._closing:
+            self._note_progress()
+
+    def _note_progress(self) -> None:
+        """Report the peer as alive if its frames keep arriving in pieces.
+
+        A small frame that happens to be split does not count: a member that is no longer the leader, or that
+        cannot hear its leader, still sends such frames.
+        """
+        if not self._reader.buffered_bytes:
+            self._report_at = math.inf
+            return
+        now = self.received_at
+        is_due = now >= self._report_at
+        if is_due or self._report_at == math.inf:
+            self._report_at = now + self._inbound.progress_seconds
+        if is_due:
+            self._inbound.owner.receiving_from(self.sender)
 
     def pause_writing(self) -> None:
         if self.sending is not None:
@@ -263,7 +317,7 @@ class InboundConnection(asyncio.Protocol):
             self._answer(answer)
             return False
         self._accept(answer)
-        self.sender = hello.sender
+        self.sender, self._hello = hello.sender, hello
         self._reader.payload_bytes_max = FRAME_BYTES_MAX
         self._inbound.owner.heard_from(hello.sender, hello.urls)
         return True
@@ -299,19 +353,22 @@ class InboundConnection(asyncio.Protocol):
 
     def _receive(self, frame: Frame, by_group: dict[int, list[Message]]) -> None:
         if frame.kind == FrameKind.ECHO:
-            if not self._transport.get_write_buffer_size():  # otherwise the peer is not reading our replies
+            if self._is_writable():
                 self._transport.write(ECHO)
             return
-        if frame.kind != FrameKind.MESSAGES:
-            raise WireError(f"a frame of kind {frame.kind} where messages were expected")
-        messages = decode_messages(frame.payload)
-        owner = self._inbound.owner
-        for message in messages:
-            if message.sender != self.sender or message.to != owner.node_id:
-                raise WireError(
-                    f"member {self.sender:x} sent a message from {message.sender:x} to {message.to:x}"
-                )
+        messages = messages_in(frame, self.sender, self._inbound.owner.node_id)
         if frame.group in by_group:
             by_group[frame.group] += messages
         else:
             by_group[frame.group] = messages
+
+
+def messages_in(frame: Frame, sender: int, to: int) -> list[Message]:
+    """Decode a frame, and check that its messages name the two ends of its connection. Raises `WireError`."""
+    if frame.kind != FrameKind.MESSAGES:
+        raise WireError(f"a frame of kind {frame.kind} where messages were expected")
+    messages = decode_messages(frame.payload)
+    for message in messages:
+        if message.sender != sender or message.to != to:
+            raise WireError(f"member {sender:x} sent a message from {message.sender:x} to {message.to:x}")
+    return messages

@@ -8,8 +8,8 @@ States of a link::
 
 Messages go into a bounded queue while the link is *connecting* or *connected*. While the link is
 *disconnected*, it backs off and drops messages, which would be stale by the time the peer is reachable again.
-Raft retransmits what is needed. A link carries messages in one direction only; the peer dials its own
-connection for replies.
+Raft retransmits what is needed. The peer dials its own connection for replies, and only
+sends on this one to overtake a backlog.
 
 **Detecting that a peer's process has exited.** A closed connection proves little, because the network may
 have dropped it. Once a process has exited, however, its host refuses new connections immediately. After
@@ -31,9 +31,11 @@ from typing import NamedTuple
 
 from oarlock.errors import WireError
 from oarlock.host.addresses import Address
+from oarlock.host.lookups import LookupHangs
 from oarlock.transport.dialing import SOCKET_BUFFER_BYTES, HandshakeRejected, OutboundConnection, explained
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.status import PeerStatus
+from oarlock.wire.framing import Frame
 from oarlock.wire.handshake import HelloRejected, RejectionCode
 
 _log = logging.getLogger(__name__)
@@ -75,6 +77,7 @@ class Link:
         on_removed: called when the peer rejects this member as removed from the cluster.
         on_connection: called with True and "" on connect, and with False and the reason on disconnect.
         on_round_trip: called every few seconds with the round-trip time in seconds.
+        on_frame: called with each frame of messages that the peer sends back. It may raise `WireError`.
 
     Attributes:
         name: the peer's name in log messages, or its ID until the name is known.
@@ -89,6 +92,7 @@ class Link:
         on_removed: Callable[[], None],
         on_connection: Callable[[bool, str], None],
         on_round_trip: Callable[[float], None],
+        on_frame: Callable[[Frame], None],
     ) -> None:
         self._peer = peer
         self._settings = settings
@@ -106,7 +110,8 @@ class Link:
         self._on_removed = on_removed
         self._on_connection = on_connection
         self._on_round_trip = on_round_trip
-        self._present = False
+        self._on_frame = on_frame
+        self.present = False
         """Whether the peer is presumed to be running: it has been connected, and no exit was detected."""
         self._probes = 0
         """Remaining immediate redials that probe whether the peer's process has exited."""
@@ -123,6 +128,11 @@ class Link:
     def accepts(self) -> bool:
         """Whether messages can be queued. Callers can drop messages early, without encoding them."""
         return self._connection is not None or self._connecting
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a message that is sent now would be late, because it would wait behind others."""
+        return self._connection is not None and self._connection.has_backlog
 
     @property
     def process(self) -> int:
@@ -152,7 +162,7 @@ class Link:
         if self._task is not None and self._address not in addresses:
             self._task.cancel()
             self._task = None
-            self._present = False
+            self.present = False
             self._probes = 0
             self._disconnected("its address changed")
         if self._task is None and addresses:
@@ -174,8 +184,13 @@ class Link:
 
     def heard_from(self) -> None:
         """Handle an inbound connection from the peer: if the link is backing off, redial immediately."""
-        self._present = True
+        self.present = True
         self._wake.set()
+
+    def receiving(self) -> None:
+        """Handle a large frame from the peer, which fills the link that carries its acknowledgements."""
+        if self._connection is not None:
+            self._connection.expect_late_acknowledgements()
 
     def inbound_lost(self) -> None:
         """Handle the loss of the peer's inbound connection.
@@ -186,7 +201,7 @@ class Link:
             self._probe()
 
     def _probe(self) -> None:
-        if self._present and not self._probes:
+        if self.present and not self._probes:
             self._probes = PROBES_MAX
             self._wake.set()
 
@@ -273,7 +288,9 @@ class Link:
         """Connect to the peer. Raises `HandshakeRejected` if either side rejects the other."""
         settings, guard = self._settings, self._settings.handshaker.guard
         hello = settings.handshaker.hello(self._peer, settings.own_urls())
-        connection = OutboundConnection(hello, settings.silence_max, self._flush, self._on_round_trip)
+        connection = OutboundConnection(
+            hello, settings.silence_max, self._flush, self._on_round_trip, self._on_frame
+        )
         try:
             await connection.dial(address, settings.ssl_client)
         except HandshakeRejected as error:
@@ -296,12 +313,13 @@ class Link:
             if error.rejection.code == RejectionCode.REMOVED:
                 self._on_removed()
         elif why != self._last_error:
-            _log.info("peer %s at %s is unreachable: %s", self.name, self._address, why)
+            level = logging.WARNING if isinstance(error, LookupHangs) else logging.INFO
+            _log.log(level, "peer %s at %s is unreachable: %s", self.name, self._address, why)
         if not self._probes:
             return
         if refusals >= len(self._addresses):
             self._probes = 0
-            self._present = False
+            self.present = False
             _log.info("peer %s: its process has exited", self.name)
             self._on_lost()
         elif refusals:
@@ -323,7 +341,7 @@ class Link:
     def _connected(self, connection: OutboundConnection) -> None:
         self._connection = connection
         self._connected_at = self._loop.time()
-        self._present = True
+        self.present = True
         self._probes = 0
         self._connecting = False
         self._last_error = ""

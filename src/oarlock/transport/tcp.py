@@ -1,8 +1,9 @@
 """Implement `Transport` over TCP, with or without TLS.
 
 Every member listens, and dials every other member: A's messages to B travel on the connection that A dialed.
-`outbound` sends messages to one peer on a connection from `dialing`, `inbound` handles all accepted
-connections, and `snapshot_transfer` transfers snapshots.
+While that connection has a backlog, small messages overtake it on the connection that B dialed. `outbound`
+sends messages to one peer on a connection from `dialing`, `inbound` handles all accepted connections, and
+`snapshot_transfer` transfers snapshots.
 """
 
 from __future__ import annotations
@@ -19,18 +20,19 @@ from random import Random
 from oarlock.errors import UsageError
 from oarlock.host import keep_from_children
 from oarlock.host.addresses import Address, format_host, parse_peer_url
+from oarlock.raft.backlog import HEARTBEATS, overtake
 from oarlock.raft.messages import AppendEntries, Message
 from oarlock.raft.types import Member, NodeId
 from oarlock.tls import Acceptor, stop_listening
 from oarlock.transport.base import BaseTransport
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX
 from oarlock.transport.handshake import Handshaker
-from oarlock.transport.inbound import InboundHandler
+from oarlock.transport.inbound import InboundHandler, messages_in
 from oarlock.transport.joining import STARTING
 from oarlock.transport.outbound import Link, LinkSettings
 from oarlock.transport.snapshot_transfer import fetch
 from oarlock.transport.status import PeerStatus
-from oarlock.wire.framing import FRAME_BYTES_MAX, FrameKind, encode_frame
+from oarlock.wire.framing import FRAME_BYTES_MAX, Frame, FrameKind, encode_frame
 from oarlock.wire.handshake import (
     HELLO_URL_BYTES_MAX,
     Fetch,
@@ -46,6 +48,8 @@ QUEUE_BYTES_MAX = 64 << 20
 frame."""
 PEER_URLS_MAX = 8
 """Maximum number of URLs accepted from a peer that is not a known member, and so is untrusted."""
+_STUCK_TIMEOUTS = 4
+"""Messages only overtake a backlog that has moved within this many election timeouts."""
 
 
 _Addresses = tuple[Address, ...]
@@ -110,7 +114,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._link_settings = LinkSettings(
             self.handshaker, lambda: self._own_urls, ssl_client, random, queue_bytes_max, silence_max
         )
-        self._inbound = InboundHandler(self)
+        self._inbound = InboundHandler(self, silence_max)
         self._servers: list[asyncio.Server] = []
         self._acceptors: list[Acceptor] = []
         self._running = False
@@ -236,12 +240,26 @@ class TcpTransport(BaseTransport[_Addresses]):
             if link is None or (node_id not in known and node_id not in self._inbound_peers):
                 continue
             if link.accepts:
-                self._send(link, group, batch)
+                self._send(link, group, self._overtake(node_id, link, group, batch))
             else:
                 link.dropped(len(batch))
 
+    def _overtake(self, peer: NodeId, link: Link, group: int, batch: list[Message]) -> list[Message]:
+        """Send the messages that may overtake a backlog to the peer, and return the others."""
+        reverse = self._inbound.reverse_path(peer, link.process)
+        if reverse is None:
+            return [each for each in batch if not isinstance(each, HEARTBEATS)]
+        if not link.has_backlog:
+            return batch
+        ahead, in_order = overtake(batch)
+        if ahead and not reverse.send(group, ahead):
+            link.dropped(len(ahead))
+        return in_order
+
     def _send(self, link: Link, group: int, batch: list[Message]) -> None:
-        if not _is_backlog(batch) and len(payload := encode_messages(batch)) <= FRAME_BYTES_MAX:
+        if not batch:
+            return
+        if not _has_several_with_entries(batch) and len(payload := encode_messages(batch)) <= FRAME_BYTES_MAX:
             link.send(encode_frame(FrameKind.MESSAGES, group, payload), len(batch))
         elif len(batch) > 1:
             for message in batch:
@@ -303,6 +321,13 @@ class TcpTransport(BaseTransport[_Addresses]):
         if (link := self._links.get(sender)) is not None:
             link.heard_from()
 
+    def receiving_from(self, sender: NodeId) -> None:
+        """Report that a peer's frame is still arriving."""
+        # A kernel goes on sending what a killed process has written, which must not delay an election.
+        if (link := self._links.get(sender)) is not None and link.present:
+            link.receiving()
+            self._report_progress(sender)
+
     def lost(self, sender: NodeId, by_us: bool) -> None:
         """Handle the loss of a peer's inbound connection."""
         if self._inbound_peers.pop(sender, None) is not None:
@@ -330,6 +355,18 @@ class TcpTransport(BaseTransport[_Addresses]):
         if messages and not self._has_removed(group, messages[0].sender):
             self.handshaker.guard.observe(group, messages)
             self._dispatch(group, messages)
+
+    def _overtaken(self, peer: NodeId, frame: Frame) -> None:
+        """Deliver the messages that a peer has sent in the reverse direction. Raises `WireError`."""
+        messages = messages_in(frame, peer, self._node_id)
+        link = self._links.get(peer)
+        usual = None if link is None else self._inbound.reverse_path(peer, link.process)
+        if usual is None:
+            return  # this member has not accepted that process's own handshake
+        # A leader whose entries are stuck for good, for example in a proxy, has to be replaced.
+        silence = asyncio.get_running_loop().time() - usual.received_at
+        if silence < _STUCK_TIMEOUTS * self._link_settings.silence_max:
+            self.deliver(frame.group, messages)
 
     def _drop_removed(self) -> None:
         for node_id in self._removed_peers():
@@ -372,6 +409,7 @@ class TcpTransport(BaseTransport[_Addresses]):
                     on_removed=partial(self._rejected_as_removed, node_id),
                     on_connection=partial(self._connection_changed, node_id),
                     on_round_trip=partial(self._on_round_trip, node_id),
+                    on_frame=partial(self._overtaken, node_id),
                 )
             self._links[node_id].set_addresses(addresses)
 
@@ -397,7 +435,7 @@ def listen_problem(error: OSError) -> str:
     return os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
 
 
-def _is_backlog(batch: list[Message]) -> bool:
+def _has_several_with_entries(batch: list[Message]) -> bool:
     """Whether several messages carry entries. One frame for all would need twice their size in memory."""
     return (
         len(batch) > 1 and sum(isinstance(each, AppendEntries) and bool(each.entries) for each in batch) > 1

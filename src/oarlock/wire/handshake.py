@@ -138,6 +138,9 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     """Whether the sender neither votes nor leads, so that it does not speak for its cluster."""
     process: int = 0
     """A random number that tells the sender from a running copy of it; 0 if it is not known."""
+    overtaking: bool = False
+    """Whether the sender accepts messages in the reverse direction of this connection, and knows `Heartbeat`.
+    See `oarlock.raft.backlog`."""
 
 
 class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):

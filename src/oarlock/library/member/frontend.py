@@ -15,6 +15,7 @@ from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.member.features import Features, Restored
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
+from oarlock.library.member.retries import Retries
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter
 from oarlock.machine.calls import Call, decode_call
@@ -53,6 +54,7 @@ class Frontend:
         self.reads = Reads(runtime, machine, trusted)
         self.waits = Waits(self.reads)
         self.proposer = Proposer(runtime, machine, self.waits)
+        self._retries = Retries(runtime, machine, self.proposer)
         self.features = Features(runtime, machine, rollout, restored)
         runtime.is_watched = lambda: bool(self.waits or self.reads.watchers)
         self._rollout = rollout
@@ -162,7 +164,7 @@ class Frontend:
                     if call.name in peers.unsure or self._probing:
                         await self._probe_in_turn(peers, call, entry, timeout)
                         timeout = max(deadline - self._loop.time(), 0.001)
-                return await self.proposer.submit(call, entry, timeout)
+                return await self._retries.submit(call, entry, timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
 
     async def _probe_in_turn(self, peers: PeerCode, call: Call, entry: bytes, timeout: float) -> None:

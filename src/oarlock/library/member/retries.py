@@ -1,0 +1,69 @@
+"""`Retries`: keeps a client's retries from piling up behind its first attempt on a slow link.
+
+A session sends its command again if there is no response within a few seconds. If the first attempt is merely
+waiting for a slow link between the members, each retry would send the command over that link once more, and
+none would be answered in time. So a retry waits for the first attempt while the link is making progress, and
+is answered from the session's cached outcome.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from oarlock.errors import RequestTimeout, Stopped
+from oarlock.library.member.proposer import Proposer
+from oarlock.machine import MachineAdapter
+from oarlock.machine.calls import Call
+from oarlock.raft import Term
+from oarlock.runtime import Runtime
+
+
+class Retries:
+    """Proposes the commands of one member's clients, except for retries that would only add to a backlog."""
+
+    def __init__(self, runtime: Runtime, machine: MachineAdapter, proposer: Proposer) -> None:
+        self._runtime = runtime
+        self._machine = machine
+        self._proposer = proposer
+        self._overdue: dict[tuple[int, int], Term] = {}
+        """The term of each command that has timed out during a backlog, by session and serial number."""
+
+    async def submit(self, call: Call, command: bytes, timeout: float) -> bytes:
+        """Replicate a command, given decoded and encoded, and return the encoded result."""
+        if self._overdue and (call.session, call.serial) in self._overdue:
+            began = asyncio.get_running_loop().time()
+            if (result := await self._await_first_attempt(call, timeout)) is not None:
+                return result
+            timeout = max(began + timeout - asyncio.get_running_loop().time(), 0.001)
+        term = self._runtime.term
+        try:
+            return await self._proposer.submit(call, command, timeout)
+        except RequestTimeout as error:
+            if call.serial and error.outcome_unknown and self._runtime.has_backlog:
+                self._remember(call, term)
+            raise
+
+    def _remember(self, call: Call, term: Term) -> None:
+        self._overdue[call.session, call.serial] = term
+        if len(self._overdue) > self._runtime.limits.proposals_max:  # clients that give up leave theirs
+            del self._overdue[next(iter(self._overdue))]
+
+    async def _await_first_attempt(self, call: Call, timeout: float) -> bytes | None:
+        """Return the result of the first attempt, or None if that attempt may be lost."""
+        runtime, key = self._runtime, (call.session, call.serial)
+        term = self._overdue[key]
+        known = self._machine.has_outcome
+
+        def is_decided() -> bool:
+            return known(*key) or runtime.term != term or not runtime.has_backlog
+
+        try:
+            async with asyncio.timeout(timeout):
+                await runtime.until(is_decided)
+        except TimeoutError:
+            raise RequestTimeout(timeout, outcome_unknown=True) from None
+        except Stopped as error:
+            raise Stopped(str(error), outcome_unknown=True) from None
+        self._overdue.pop(key, None)
+        runtime.check_state()
+        return self._machine.cached_result(call)

@@ -1,0 +1,61 @@
+"""Keeps a leader and its followers in contact while entries are backlogged on a slow link.
+
+Messages to a peer share one connection, so a heartbeat would wait behind a large entry for as long as the
+entry takes. Two rules make timeouts measure silence instead:
+
+**Small messages overtake.** While a connection has a backlog, the transport sends the messages without
+commands on another path (`overtake`). An AppendEntries stays in order, because a follower rejects it if it
+lacks the preceding entries, but a `Heartbeat` with its round goes ahead. Leadership is therefore confirmed
+as usual, and reads continue.
+
+**Bytes are a sign of life.** A full link may lose the overtaking messages, too. So the transport also
+reports a message that is still arriving (`receiving`). The receiver then postpones its timeout, and tells the
+sender, who cannot see the progress. Such a report proves no term and no time of sending. It only postpones
+campaigning and stepping down, and never grants a lease or confirms a read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from oarlock.raft.messages import (
+    AppendEntries,
+    ChangeMembership,
+    Heartbeat,
+    HeartbeatReply,
+    InstallSnapshot,
+    Message,
+    Propose,
+)
+from oarlock.raft.types import NodeId
+
+if TYPE_CHECKING:
+    from oarlock.raft.raft import Raft
+
+HEARTBEATS = (Heartbeat, HeartbeatReply)
+"""The messages that only exist to overtake. A transport drops them for a peer that does not know them."""
+_IN_ORDER = (AppendEntries, InstallSnapshot, Propose, ChangeMembership)
+
+
+def overtake(messages: Sequence[Message]) -> tuple[list[Message], list[Message]]:
+    """Split the messages for a backlogged peer into those that go ahead, and those that stay in order."""
+    ahead: list[Message] = [each for each in messages if not isinstance(each, _IN_ORDER)]
+    in_order: list[Message] = [each for each in messages if isinstance(each, _IN_ORDER)]
+    for each in reversed(in_order):
+        if isinstance(each, AppendEntries | InstallSnapshot):
+            commit_index = each.commit_index if isinstance(each, AppendEntries) else 0
+            return [Heartbeat(each.term, each.sender, each.to, commit_index, each.round), *ahead], in_order
+    return ahead, in_order
+
+
+def receiving(raft: Raft, peer: NodeId) -> None:
+    """Count a message that is still arriving as a sign of life, and tell its sender."""
+    if raft.leading is not None:
+        if (progress := raft.leading.progress.get(peer)) is not None:
+            progress.active_at = raft.backlog_at = raft.now
+            raft.send(Heartbeat(term=raft.term, sender=raft.id, to=peer, commit_index=0, round=0))
+    elif peer == raft.presumed_leader:
+        raft.timer.leader_active_at = raft.backlog_at = raft.now
+        raft.timer.rearm(raft.now, may_stand=raft.may_stand(), stands=False)
+        raft.send(HeartbeatReply(term=raft.term, sender=raft.id, to=peer, round=0))
