@@ -6,7 +6,7 @@ whole member: a real log on a disk, a real store, and clients that see only answ
 
 from __future__ import annotations
 
-from oarlock.raft import leader, quorum, reads
+from oarlock.raft import backlog, leader, quorum, reads
 from oarlock.raft.raft import Raft
 from tests.raft.mutation import Mutation
 from tests.raft.mutations_consensus import CONSENSUS
@@ -136,10 +136,31 @@ PAIRS = (
     ),
 )
 
+SLOW_LINKS = tuple(
+    Planted(mutation, "raft", lambda plan: plan.parameters.large_command_timeouts > 0)
+    for mutation in (
+        Mutation(
+            "follower_ignores_progress",
+            "a follower keeps a leader whose message is still arriving",
+            backlog.receiving,
+            "elif peer == raft.presumed_leader:",
+            "elif False:",
+        ),
+        Mutation(
+            "nothing_overtakes",
+            "reads do not wait behind a large entry",
+            backlog.overtake,
+            "return [Heartbeat(each.term, each.sender, each.to, commit_index, each.round), *ahead], in_order",
+            "break",
+        ),
+    )
+)
+
 CORE = (
     *(
         Planted(mutation, "raft", _NEEDS.get(mutation.name))
         for mutation in (*(_KNOWN[name] for name in TAKEN_OVER), *OWN)
     ),
     *PAIRS,
+    *SLOW_LINKS,
 )

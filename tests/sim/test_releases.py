@@ -48,8 +48,9 @@ def mixed(earlier: None, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def without_accident(plan: Plan) -> Plan:
-    """Leave out the accident, because the checkers expect this release's response to it."""
-    return msgspec.structs.replace(plan, accident=None)
+    """Leave out the accident and the large command: the checkers expect this release's response to them."""
+    parameters = msgspec.structs.replace(plan.parameters, large_command_timeouts=0.0)
+    return msgspec.structs.replace(plan, parameters=parameters, accident=None)
 
 
 def plans(workload: str) -> Iterator[Plan]:

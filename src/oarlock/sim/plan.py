@@ -43,6 +43,7 @@ FaultKind = Literal[
     "jump",
     "transfer",
     "change",
+    "narrow_link",
 ]
 KINDS: tuple[FaultKind, ...] = get_args(FaultKind)
 
@@ -62,7 +63,8 @@ _RECIPES = {6: "recipes", 14: "named"}
 """The workloads with remote clients, by seed modulo 16. A fixed rule leaves the other seeds' plans alone."""
 
 _DATA: tuple[FaultKind, ...] = ("lose_data", "old_copy", "small_disk")
-"""Fault kinds that are drawn from a separate random stream."""
+BANDWIDTH_KINDS: tuple[FaultKind, ...] = ("narrow_link",)
+"""Fault kinds that are drawn from separate random streams."""
 SAFETY_SECONDS = (4.0, 8.0, 15.0)
 LEADER = "leader"
 """A placeholder target of a fault: the member that is the leader when the fault starts."""
@@ -143,6 +145,8 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     """Leader priorities of the initial members, in order. Members that are not listed have priority 0."""
     unlogged_renewals: bool = False
     """Whether the leader renews leases without writing Raft log entries, in the `etcd` workload."""
+    large_command_timeouts: Annotated[float, Meta(ge=0.0, le=100.0)] = 0.0
+    """Election timeouts that the large command of the liveness phase takes to cross a link; 0 for none."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -165,6 +169,7 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
     workload = workload or _RECIPES.get(seed % 16)
     rng, links = random.Random(f"{seed}/plan"), random.Random(f"{seed}/plan/links")
     election_timeout = rng.choice((0.15, 0.3, 0.5, 1.0))
+    is_own = workload != "machine"  # the commands and snapshots of a user's class may need any bandwidth
     snapshots = rng.random() < 0.6
     parameters = Parameters(
         members=rng.choice((3, 3, 3, 4, 5, 5, 6, 7)),
@@ -195,8 +200,11 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
         snapshot_entries=rng.choice((10, 40, 150)) if snapshots else 1_000_000,
         trailing_entries=rng.choice((0, 5, 50)),
         unlogged_renewals=random.Random(f"{seed}/plan/leases").random() < 0.5,
+        large_command_timeouts=links.choice((0.0, 2.5, 6.0)) if is_own else 0.0,
     )
-    faults = _draw_faults(parameters, rng) + _draw_losses(parameters, random.Random(f"{seed}/plan/data"))
+    faults = _draw_faults(parameters, rng)
+    faults += _draw_rare(_DATA, parameters, random.Random(f"{seed}/plan/data"))
+    faults += _draw_rare(BANDWIDTH_KINDS if is_own else (), parameters, links)
     faults = tuple(sorted(faults, key=lambda fault: fault.at))
     if workload in _RECIPES.values():
         # Mutual exclusion depends on accurate clock rates.
@@ -210,7 +218,7 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
 
 def _draw_faults(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...]:
     """Pick a few kinds of faults at random, and generate the time and targets of each fault."""
-    possible: list[FaultKind] = [kind for kind in KINDS if kind not in _DATA]
+    possible: list[FaultKind] = [kind for kind in KINDS if kind not in _DATA + BANDWIDTH_KINDS]
     if parameters.lease_reads:
         # A follower honors a leader's lease by its own clock. The lease tolerates bounded drift, and a pause
         # only extends it, but a forward clock jump breaks it.
@@ -227,9 +235,11 @@ def _draw_faults(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...
     return tuple(faults)
 
 
-def _draw_losses(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...]:
-    """Draw the data-loss and disk-space faults, which are rare because recovery from them is slow."""
-    kinds = [kind for kind in _DATA if rng.random() < 0.3]
+def _draw_rare(
+    possible: tuple[FaultKind, ...], parameters: Parameters, rng: random.Random
+) -> tuple[Fault, ...]:
+    """Draw faults that are rare, because recovery from them is slow."""
+    kinds = [kind for kind in possible if rng.random() < 0.3]
     return tuple(
         _draw_fault(kind, rng.uniform(0.0, parameters.safety_seconds), parameters, rng)
         for kind in kinds

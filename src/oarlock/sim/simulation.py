@@ -4,7 +4,8 @@
 cluster need not make progress, but every event is checked against the safety properties.
 
 **Liveness phase.** All faults end, and all members that can start are started. Within a time limit, a leader
-must be elected, every member must apply all committed entries, and requests must succeed.
+must be elected, every member must apply all committed entries, and requests must succeed. In runs with
+a large command, the links keep their bandwidth, and that command must commit without an election.
 
 **Verdict.** The combined history of all clients must be linearizable.
 
@@ -23,10 +24,11 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.sim.checks.checkers import Checkers
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
+from oarlock.sim.checks.large_command import LargeCommandCheck
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.context import Observer, SimContext
 from oarlock.sim.engine.event_log import NOBODY, EventLog
-from oarlock.sim.engine.faults import Faults
+from oarlock.sim.engine.faults import LARGE_BYTES, Faults
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.network import Network
 from oarlock.sim.engine.scratch import ScratchDirectory
@@ -134,6 +136,8 @@ class Simulation:
         self.recorder = Recorder()
         self._observe = observe
         self._workload = WORKLOADS[plan.parameters.workload]() if workload is None else workload
+        filler = getattr(self._workload, "filler", None)
+        self._large_command: bytes | None = None if filler is None else filler(LARGE_BYTES)
         self._failure: str | None = None
         self._judgement = HistoryVerdict()
         self._phase = "safety"
@@ -179,7 +183,7 @@ class Simulation:
         self._begin("safety")
         for member in cluster.members.values():
             member.start()
-        self._faults = Faults(cluster, self.plan.faults)
+        self._faults = Faults(cluster, self.plan.faults, self._large_command)
         host = cluster.network.host(CLIENTS)
         host.process = self._client_loop = ProcessLoop(  # type: ignore[abstract]
             self.world, CLIENTS, job_seconds=lambda: 0.0, on_error=self._client_error
@@ -194,7 +198,7 @@ class Simulation:
         self._begin("liveness")
         parameters = self.plan.parameters
         self._faults.over = True
-        cluster.network.heal()
+        cluster.network.heal(parameters.link.bytes_per_second if parameters.large_command_timeouts else 0.0)
         for member in cluster.members.values():
             member.disk.heal()
             member.resume()
@@ -213,6 +217,9 @@ class Simulation:
             lambda: self._working == 0, lambda: f"{self._working} clients are still waiting for an answer"
         )
         self._demand(self._has_recovered, lambda: f"the members do not agree: {self._state()};")
+        if parameters.large_command_timeouts and self._large_command is not None:
+            check = LargeCommandCheck(cluster, self._end_with, self._run_until, self._demand)
+            check.run(self._large_command, self._has_recovered)
         self._task(self._workload.final(Client(cluster, self.recorder, len(self._clients), "final")))
         self._demand(lambda: self._working == 0, lambda: "the last reads were not answered")
 
@@ -323,6 +330,10 @@ class Simulation:
             self._failure = what
             self.world.halt()
 
+    def _end_with(self, what: str) -> None:
+        self._fail(what)
+        raise _CheckFailed
+
     def _demand(self, until: Callable[[], bool], problem: Callable[[], str]) -> None:
         seconds = max(LIVENESS_SECONDS, LIVENESS_TIMEOUTS * self.plan.parameters.election_timeout)
         if self._run_until(until, seconds):
@@ -333,8 +344,7 @@ class Simulation:
             if self._run_until(until, seconds):
                 return
             seconds *= 2
-        self._fail(f"{problem()} {seconds:.0f} s after everything was healed")
-        raise _CheckFailed
+        self._end_with(f"{problem()} {seconds:.0f} s after everything was healed")
 
     def _client_error(self, message: str, error: BaseException | None) -> None:
         self._fail(f"a client: {message}: {error!r}")

@@ -14,6 +14,8 @@ isolate        the targets can reach each other, but no other host
 one_way        packets from the first target to the second are lost, but not in the other direction
 partition      the targets and the other members cannot reach each other, but clients can reach all of them
 slow_link      packets from the first target to the second take up to an election timeout longer
+narrow_link    the first target proposes a large command, which takes one to five election timeouts to cross a
+               link; with an amount above 0.7, the messages that overtake it are lost
 lossy          all links lose and duplicate packets
 slow_disk      the targets' disks take up to 1.4 election timeouts longer for each operation; with an amount
                above 0.7, no operation ends before the fault does
@@ -48,6 +50,7 @@ from oarlock.sim.engine.bit_rot import sealed
 from oarlock.sim.engine.event_log import NOBODY
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.operator import Operator, can_lose
+from oarlock.sim.engine.transport import OVERTAKING_PORT
 from oarlock.sim.plan import LEADER, Fault
 
 if TYPE_CHECKING:
@@ -61,6 +64,9 @@ LEASE_DRIFT_MAX = Config(id=1).clock_drift_bound / 2
 
 The limit is half the drift that leases tolerate, because two clocks may drift in opposite directions.
 """
+LARGE_BYTES = 32 << 10
+"""The size of a large command. Only its ratio to the bandwidth matters, so it is kept cheap."""
+_STARVED_ABOVE = 0.7
 _SIGTERM_BELOW = 0.2
 _CRASH_AT_START_ABOVE = 0.6
 _STALL_ABOVE = 0.7
@@ -75,12 +81,18 @@ _End = Callable[[], None] | None
 class Faults:
     """Injects the faults of one simulation, such as crashes, partitions and full disks.
 
+    Args:
+        large_command: a command of `LARGE_BYTES` that has no effect; None if the workload has none.
+
     Attributes:
         over: whether the fault injection phase has ended.
     """
 
-    def __init__(self, cluster: Cluster, faults: tuple[Fault, ...]) -> None:
+    def __init__(
+        self, cluster: Cluster, faults: tuple[Fault, ...], large_command: bytes | None = None
+    ) -> None:
         self.over = False
+        self._large_command = large_command
         self._cluster = cluster
         self.operator = Operator(cluster)
         for fault in faults:
@@ -99,8 +111,13 @@ class Faults:
             return self.operator.transfer(fault, members)
         if fault.kind == "change":
             return self.operator.change(fault)
-        losses = {"rot": self._rot, "lose_data": self._lose_data, "old_copy": self._old_copy}
-        begin = losses.get(fault.kind) or _BEGIN[fault.kind]
+        methods = {
+            "rot": self._rot,
+            "lose_data": self._lose_data,
+            "old_copy": self._old_copy,
+            "narrow_link": self._narrow_link,
+        }
+        begin = methods.get(fault.kind) or _BEGIN[fault.kind]
         end = begin(self._cluster, fault, members)
         if end is not None:
             self._cluster.world.after(fault.seconds, lambda: self._end(fault, names, end))
@@ -166,9 +183,34 @@ class Faults:
 
         return end
 
+    def _narrow_link(self, cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
+        seconds = (1 + 4 * fault.amount) * cluster.parameters.election_timeout
+        cluster.network.narrow(
+            LARGE_BYTES / seconds, [OVERTAKING_PORT] if fault.amount > _STARVED_ABOVE else []
+        )
+        if members and self._large_command is not None:
+            propose_on(members[0], self._large_command, lambda error: None)
+        return lambda: cluster.network.narrow(0.0)
+
     def _can_lose(self, member: SimMember) -> bool:
         """Whether this member's data is intact, and the cluster can survive the loss of that data."""
         return not member.damaged and can_lose(self._cluster, self.operator.shrinking, member)
+
+
+def propose_on(
+    member: SimMember,
+    command: bytes,
+    on_done: Callable[[BaseException | None], None],
+    timeout: float | None = None,
+) -> None:
+    """Propose a command in a member's process, if the member is running."""
+
+    def propose() -> None:
+        if member.runtime is not None:
+            member.runtime.propose(command, lambda _, error: on_done(error), timeout=timeout)
+
+    if member.host.process is not None:
+        member.host.process.enter(propose)
 
 
 def _later(act: Callable[..., object], things: Iterable[Any]) -> Callable[[], None]:

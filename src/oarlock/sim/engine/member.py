@@ -362,7 +362,12 @@ class SimMember(Application):
         if member_id not in (self._stored_id, self.number):
             self._returned(member_id)
         self.transport = SimTransport(
-            self.network, self.host, member_id, lambda _: self.observer.stepped(self), cluster_id=cluster_id
+            self.network,
+            self.host,
+            member_id,
+            lambda _: self.observer.stepped(self),
+            cluster_id=cluster_id,
+            silence_max=self.parameters.election_timeout,
         )
         self.transport.handshaker.unlogged_renewals = self.parameters.unlogged_renewals
         return self.transport

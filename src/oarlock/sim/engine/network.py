@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
 
@@ -98,8 +98,12 @@ class Network:
         """For each directed link that is cut, the number of active faults that cut it."""
         self._slow: dict[tuple[str, str], float] = {}
         """The extra latency of slow directed links, in seconds."""
-        self._last: dict[tuple[str, str], float] = {}
-        """Arrival time of each link's latest packet, for in-order delivery."""
+        self._narrow = 0.0
+        """A bandwidth that replaces the usual one, in bytes per second; 0 if there is none."""
+        self._starved: Collection[str] = ()
+        """The ports whose packets are all lost, because other traffic fills the narrow links."""
+        self._last: dict[tuple[str, str, str], float] = {}
+        """Arrival time of the latest packet to each port of a link, for in-order delivery."""
         self._free: dict[tuple[str, str, str], float] = {}
         """The time at which each send queue will be empty.
 
@@ -131,6 +135,14 @@ class Network:
         self._slow[source, target] = seconds
         self._notify_link(source, target)
 
+    def narrow(self, bytes_per_second: float, starved: Collection[str] = ()) -> None:
+        """Set the bandwidth of all links, and the ports that get none of it. 0 restores the usual one."""
+        self._narrow, self._starved = bytes_per_second, starved
+
+    def backlog(self, source: str, target: str, port: str) -> float:
+        """Return how many seconds a packet would wait behind the earlier ones to a port."""
+        return max(self._free.get((source, target, port), 0.0) - self.world.now, 0.0)
+
     def _notify_link(self, source: str, target: str) -> None:
         link = source, target
         self.on_link(*link, "cut" if link in self._cut else "slow" if self._slow.get(link) else "fine")
@@ -139,14 +151,17 @@ class Network:
         """Return whether packets pass in one direction."""
         return (source, target) not in self._cut
 
-    def heal(self) -> None:
-        """End all cuts, delays and losses of links."""
+    def heal(self, bytes_per_second: float = 0.0) -> None:
+        """End all cuts, delays and losses of links, and give them this bandwidth; 0 means unlimited."""
         changed = [*self._cut, *self._slow]
         self._cut.clear()
         self._slow.clear()
         for link in changed:
             self._notify_link(*link)
-        self.quality = msgspec.structs.replace(self.quality, loss=0.0, duplication=0.0, bytes_per_second=0.0)
+        self.quality = msgspec.structs.replace(
+            self.quality, loss=0.0, duplication=0.0, bytes_per_second=bytes_per_second
+        )
+        self.narrow(0.0)
 
     def ended(self, name: str) -> None:
         """Notify the connected hosts that a host's process has exited."""
@@ -173,12 +188,16 @@ class Network:
         may_double: bool = False,
         resent: bool = False,
         refused: Callable[[int], None] | None = None,
+        pieces: tuple[float, Any] | None = None,
     ) -> None:
         """Send one packet of `size` bytes, without expecting a reply.
 
         With `resent`, a lost packet is retransmitted as in TCP, unless the link is cut. If no process is
         listening, the callback `refused` is called in the sender's process. The argument of `refused` is the
         serial number of the last process that listened on the target host.
+
+        `pieces` has an interval in seconds and a value. While the packet is crossing a slow link, the port
+        receives that value at this interval.
         """
         process = self.hosts[source].process
 
@@ -190,7 +209,23 @@ class Network:
         copies = 2 if may_double and self._random.random() < self.quality.duplication else 1
         for _ in range(copies):
             arrive = partial(self._arrive, source, target, port, value, size, answered)
+            waits = self.backlog(source, target, port)
             self._carry(source, target, port, arrive, size=size, ordered=True, resent=resent)
+            if pieces is not None:
+                self._send_pieces(source, target, port, waits, *pieces)
+
+    def _send_pieces(
+        self, source: str, target: str, port: str, waits: float, interval: float, value: Any
+    ) -> None:
+        """Report the progress of the last packet in a send queue, which starts after `waits` seconds."""
+
+        def arrive() -> None:
+            if self.connected(source, target):
+                self._arrive(source, target, port, value, 0, lambda _: None)
+
+        latency = self.quality.latency + self._slow.get((source, target), 0.0)
+        for number in range(1, int((self.backlog(source, target, port) - waits) / interval) + 1):
+            self.world.after(latency + waits + number * interval, arrive)
 
     async def call(
         self, source: str, target: str, port: str, value: Any, timeout: float, *, resent: bool = False
@@ -273,6 +308,8 @@ class Network:
         link, quality, world = (source, target), self.quality, self.world
         if link in self._cut:
             return self._dropped(source, target, "the link is cut")
+        if port in self._starved:
+            return self._dropped(source, target, "the link is full")
         due = world.now + quality.latency + self._slow.get(link, 0.0)
         if quality.loss and self._random.random() < quality.loss:
             if not resent:
@@ -280,15 +317,15 @@ class Network:
             due += _RETRANSMISSION_SECONDS
         if quality.jitter:
             due += self._random.expovariate(1 / quality.jitter)
-        if quality.bytes_per_second:
-            waits = max(self._free.get((*link, port), 0.0) - world.now, 0.0)
-            if waits and waits * quality.bytes_per_second + size > quality.queue_bytes:
+        if bytes_per_second := self._narrow or quality.bytes_per_second:
+            waits = self.backlog(source, target, port)
+            if waits and waits * bytes_per_second + size > quality.queue_bytes:
                 return self._dropped(source, target, "the queue is full")
-            waits += size / quality.bytes_per_second
+            waits += size / bytes_per_second
             self._free[*link, port] = world.now + waits
             due += waits
         if ordered and quality.in_order:
-            due = self._last[link] = max(due, self._last.get(link, 0.0))
+            due = self._last[*link, port] = max(due, self._last.get((*link, port), 0.0))
 
         def arrive() -> None:
             if link not in self._cut:

@@ -14,6 +14,9 @@ latest handshake. The transport sends no messages to a peer that rejected the la
 process exits, its machine reports the exit, and the transport immediately repeats the handshake. If no new
 process is listening, the transport reports the peer as lost.
 
+**Slow links.** As on a real connection, small messages overtake a backlog, and a frame that is still arriving
+is reported as progress (`oarlock.raft.backlog`).
+
 **Snapshots** are fetched in chunks, so a slow or dead receiver delays nothing else.
 """
 
@@ -26,17 +29,21 @@ from typing import Literal, NamedTuple
 
 from oarlock.errors import SnapshotUnavailable, StorageError
 from oarlock.host.addresses import parse_peer_url
+from oarlock.raft.backlog import HEARTBEATS, overtake
 from oarlock.raft.messages import Message, Propose
 from oarlock.raft.types import Index, Member, NodeId
 from oarlock.sim.engine.network import ENDED_PORT, ConnectionRefused, Handler, Host, Network, Reply
 from oarlock.transport.base import BaseTransport
+from oarlock.transport.dialing import BACKLOG_SHARE
 from oarlock.transport.handshake import Handshaker
+from oarlock.transport.inbound import PROGRESS_SHARE
 from oarlock.transport.joining import STARTING, Ask
 from oarlock.transport.status import PeerStatus
 from oarlock.wire import decode_messages, encode_messages
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, JoinResponse, RejectionCode
 
 PEER_PORT = "peer"
+OVERTAKING_PORT = "overtaking"
 BULK_PORT = "bulk"
 JOIN_PORT = "join"
 CHUNK_BYTES = 2048
@@ -53,8 +60,9 @@ _OnDelivered = Callable[[list[Message]], None]
 class _Frame(NamedTuple):
     """A packet between two simulated members: a handshake request or response, or a batch of messages."""
 
-    kind: Literal["hello", "answer", "messages", "reset"]
-    """As in TCP, a reset reports that messages arrived without a connection."""
+    kind: Literal["hello", "answer", "messages", "piece", "reset"]
+    """A piece is part of a batch that is still arriving. As in TCP, a reset reports that messages arrived
+    without a connection."""
     sender: NodeId
     number: int
     """Number of the sender's process."""
@@ -106,6 +114,7 @@ class SimTransport(BaseTransport[str]):
         on_delivered: called with each batch of messages after the member has handled it, to check the
             member's state.
         chunk_bytes: snapshot chunk size.
+        silence_max: the election timeout, as for `TcpTransport`.
     """
 
     def __init__(
@@ -117,6 +126,7 @@ class SimTransport(BaseTransport[str]):
         *,
         cluster_id: int = 1,
         chunk_bytes: int = CHUNK_BYTES,
+        silence_max: float = 1.0,
     ) -> None:
         super().__init__()
         self._network = network
@@ -125,6 +135,9 @@ class SimTransport(BaseTransport[str]):
         self.handshaker = Handshaker(cluster_id, node_id, self.was_removed, self._has_member_at)
         self._on_delivered = on_delivered
         self._chunk_bytes = chunk_bytes
+        self._silence_max = silence_max
+        self._overtaking: dict[NodeId, bool] = {}
+        """Whether each peer's latest handshake allowed messages to overtake."""
         self._callers: dict[NodeId, str] = {}
         """The hosts of connected peers, which get replies even if they are not known members."""
         self._present: dict[NodeId, int] = {}
@@ -151,6 +164,7 @@ class SimTransport(BaseTransport[str]):
         self._running = True
         ports: dict[str, Handler] = {
             PEER_PORT: self._receive,
+            OVERTAKING_PORT: self._receive,
             BULK_PORT: self._serve,
             ENDED_PORT: self._ended,
         }
@@ -164,7 +178,7 @@ class SimTransport(BaseTransport[str]):
         self._running = False
         if self._hello_timer is not None:
             self._hello_timer.cancel()
-        for port in (PEER_PORT, BULK_PORT, JOIN_PORT, ENDED_PORT):
+        for port in (PEER_PORT, OVERTAKING_PORT, BULK_PORT, JOIN_PORT, ENDED_PORT):
             self._host.ports.pop(port, None)
         self._unregister_all()
         self._network.ended(self._host.name)
@@ -201,11 +215,13 @@ class SimTransport(BaseTransport[str]):
             if (message.to in known or message.to in self._callers) and message.to not in self._rejecting:
                 by_target.setdefault(message.to, []).append(message)
         for target, batch in by_target.items():
-            may_double = not any(isinstance(message, Propose) for message in batch)
-            frame = _Frame(
-                "messages", self.node_id, self._number, target, group=group, payload=encode_messages(batch)
-            )
-            self._send(self._host_of(target), frame, may_double=may_double)
+            backlog = self._network.backlog(self._host.name, self._host_of(target), PEER_PORT)
+            if not self._overtaking.get(target):
+                batch = [each for each in batch if not isinstance(each, HEARTBEATS)]
+            elif backlog > BACKLOG_SHARE * self._silence_max:
+                ahead, batch = overtake(batch)
+                self._send_messages(group, target, ahead, OVERTAKING_PORT)
+            self._send_messages(group, target, batch, PEER_PORT)
 
     def peer_status(self) -> dict[NodeId, PeerStatus]:
         """Return which peers are connected, and their addresses."""
@@ -270,17 +286,33 @@ class SimTransport(BaseTransport[str]):
             return self._callers[peer]
         return next((members[peer] for members in self._members.values() if peer in members), "")
 
-    def _send(self, host: str, frame: _Frame, *, may_double: bool = False) -> None:
+    def _send_messages(self, group: int, target: NodeId, batch: list[Message], port: str) -> None:
+        if not batch:
+            return
+        frame = _Frame(
+            "messages", self.node_id, self._number, target, group=group, payload=encode_messages(batch)
+        )
+        may_double = not any(isinstance(message, Propose) for message in batch)
+        self._send(self._host_of(target), frame, port, may_double=may_double)
+
+    def _send(self, host: str, frame: _Frame, port: str = PEER_PORT, *, may_double: bool = False) -> None:
+        pieces = None
+        if frame.kind == "messages" and self._overtaking.get(frame.receiver):
+            pieces = (
+                PROGRESS_SHARE * self._silence_max,
+                _Frame("piece", frame.sender, frame.number, frame.receiver),
+            )
         if host in self._network.hosts and self._running:
             self._network.send(
                 self._host.name,
                 host,
-                PEER_PORT,
+                port,
                 frame,
                 size=_HEADER_BYTES + len(frame.payload),
                 may_double=may_double,
                 resent=frame.kind != "messages",
                 refused=partial(self._refused, frame.receiver),
+                pieces=pieces,
             )
 
     def _send_hello(self, peer: NodeId) -> None:
@@ -301,6 +333,10 @@ class SimTransport(BaseTransport[str]):
             if frame.receiver == self.node_id and sender not in self._rejecting:
                 self._send_hello(sender)
             return
+        if frame.kind == "piece":
+            if self._accepted.get(sender) == self._present.get(sender) == frame.number:
+                self._report_progress(sender)
+            return
         if frame.kind == "answer":
             if (frame.receiver, frame.answers) == (self.node_id, self._number):
                 self._answered(frame)
@@ -315,6 +351,7 @@ class SimTransport(BaseTransport[str]):
                 return
             is_new = self._accepted.get(sender) != frame.number
             self._accepted[sender] = frame.number
+            self._overtaking[sender] = frame.handshake.overtaking
         elif self._accepted.get(sender) != frame.number or frame.receiver != self.node_id:
             self._send(source, _Frame("reset", frame.receiver, self._number, sender))
             return

@@ -30,7 +30,7 @@ from oarlock.sim.machine_tests.operations import Asked, Draw, Operations
 from oarlock.sim.machine_tests.replay import elsewhere, origin_of
 from oarlock.sim.machine_tests.replica_under_test import Check
 from oarlock.sim.machine_tests.workload import MachineWorkload
-from oarlock.sim.plan import KINDS, Fault, Plan, draw
+from oarlock.sim.plan import BANDWIDTH_KINDS, KINDS, Fault, Plan, draw
 from oarlock.sim.simulation import Report, Simulation
 
 _LINES = 15
@@ -204,9 +204,10 @@ def _plan(
         raise UsageError(f"members must be 1 to {_MEMBERS_MAX}, not {members}")
     if not seconds > 0:
         raise UsageError(f"seconds must be a positive number, not {seconds}")
-    unknown = [kind for kind in faults or () if kind not in KINDS]
+    kinds = [kind for kind in KINDS if kind not in BANDWIDTH_KINDS]
+    unknown = [kind for kind in faults or () if kind not in kinds]
     if unknown:
-        raise UsageError(f"there is no fault {unknown[0]!r}; there are {', '.join(KINDS)}")
+        raise UsageError(f"there is no fault {unknown[0]!r}; there are {', '.join(kinds)}")
     plan = draw(seed, workload="machine")
     parameters = msgspec.structs.replace(
         plan.parameters, members=members or plan.parameters.members, safety_seconds=seconds

@@ -123,6 +123,12 @@ class KvWorkload:
     def make_machine(self, directory: Path) -> Machine:
         return Store.open(directory, map_bytes=MAP_BYTES)
 
+    def filler(self, size: int) -> bytes:
+        """Return a command that deletes a long key, which does not exist."""
+        request = Delete("x" * size)
+        self._asked[command_of(request)] = request
+        return command_of(request)
+
     # ---- Server side
 
     def serve(

@@ -44,7 +44,7 @@ from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.workloads.client_session import ClientSession, ConflictingResults
 from oarlock.sim.workloads.vault import ACCOUNTS, TOTAL, Vault
-from oarlock.sim.workloads.workload import Client, MemberResponse, RequestFailed, failed, read
+from oarlock.sim.workloads.workload import Client, MemberResponse, RequestFailed, failed, padded_close, read
 
 _LANES = 3
 """Maximum number of commands in flight per client."""
@@ -80,6 +80,8 @@ class SessionsWorkload:
 
     def make_machine(self, directory: Path) -> Machine:
         return MachineAdapter(Vault())
+
+    filler = staticmethod(padded_close)
 
     # ---- Server side
 

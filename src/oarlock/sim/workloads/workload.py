@@ -22,7 +22,8 @@ from typing import Any, Protocol
 import msgspec
 
 from oarlock.errors import OarlockError, OutcomeUnknown
-from oarlock.machine import Machine
+from oarlock.machine import Machine, calls
+from oarlock.machine.sessions import CLOSE
 from oarlock.runtime import Runtime
 from oarlock.sim.checks.history import Call, HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
@@ -60,7 +61,11 @@ class RequestFailed(Exception):
 
 
 class Workload(Protocol):
-    """Defines a simulated cluster's state machine and clients, and checks the clients' responses."""
+    """Defines a simulated cluster's state machine and clients, and checks the clients' responses.
+
+    A workload may also have a method `filler(size)`, which returns a command of about that many bytes that
+    has no effect. Without one, its runs have no large commands.
+    """
 
     def make_machine(self, directory: Path) -> Machine:
         """Create or open a member's state machine, for a new process."""
@@ -193,6 +198,11 @@ def serving(workload: Workload) -> Callable[[SimMember], None]:
             started(member)
 
     return serve
+
+
+def padded_close(size: int) -> bytes:
+    """Return a filler for a `StateMachine`: a large command that closes a session which does not exist."""
+    return calls.encode_decoded(calls.Call(CLOSE, [msgspec.Raw(msgspec.msgpack.encode(bytes(size)))]))
 
 
 def failed(error: BaseException) -> MemberResponse:

@@ -32,7 +32,7 @@ from oarlock.sim.workloads.recipes.history import Operation, problems
 from oarlock.sim.workloads.recipes.operations import Operations
 from oarlock.sim.workloads.recipes.streams import Stream
 from oarlock.sim.workloads.recipes.targets import Workshop
-from oarlock.sim.workloads.workload import CLIENTS, Client, MemberResponse
+from oarlock.sim.workloads.workload import CLIENTS, Client, MemberResponse, padded_close
 from oarlock.tls import Certificates
 from oarlock.transport import Address
 
@@ -85,6 +85,8 @@ class RecipesWorkload:
         # Members then differ in whether they hide or remove the few keys that expire together here.
         adapter.extensions.cleanup.step = next(self._steps)
         return adapter
+
+    filler = staticmethod(padded_close)
 
     def member_started(self, member: SimMember) -> None:
         watched: Any = member.machine
