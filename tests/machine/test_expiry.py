@@ -1,4 +1,4 @@
-"""Hidden keys and the backlog of a queue cannot be told from keys and items that were handled at once."""
+"""Hidden keys and the intake of a queue cannot be told from keys and items that were handled at once."""
 
 from __future__ import annotations
 

@@ -12,8 +12,8 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from oarlock.batteries.backlog import Backlog, Cutoff, DeadLetters, Pending, RankedRun
 from oarlock.batteries.battery import Battery, lend
+from oarlock.batteries.intake import Cutoff, DeadLetters, Intake, Pending, RankedRun
 from oarlock.errors import UsageError
 from oarlock.machine import command, now, query
 from oarlock.machine.cleanup import is_large, release
@@ -86,9 +86,9 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         self._entries: dict[int, Entry[T]] = {}
         """The items by ID, including those in progress, but not the dead letters."""
         self._waiting: list[tuple[int, int]] = []
-        """A heap with the priority and ID of each available item that is not in the backlog."""
+        """A heap with the priority and ID of each available item that is not in the intake."""
         self._tasks: dict[int, Entry[T]] = {}
-        """The items in progress by token, and those in the backlog whose tasks have expired."""
+        """The items in progress by token, and those in the intake whose tasks have expired."""
         self._deadlines = Timeline(RankedRun)
         """The deadlines of the items in progress."""
         self._copied: set[int] = set()
@@ -96,7 +96,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         # Mangled names, because existing subclasses may use any other.
         self.__delayed = Timeline(RankedRun)
         self.__dead = DeadLetters()
-        self.__backlog = Backlog()
+        self.__intake = Intake()
         self.__is_sorted = True
         """Whether `_entries` is in the order of the IDs, as it is in a snapshot."""
 
@@ -203,9 +203,9 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         """Append all dead letters to the queue, with their attempts reset. Return their number."""
         dead, self.__dead = self.__dead, DeadLetters()
         loans = current_loans.get()
-        # `__oarlock_swap__` would not find an item in the backlog.
+        # `__oarlock_swap__` would not find an item in the intake.
         if is_large(len(dead)) and not (loans and loans.stored):
-            self.__backlog.add_retried(dead, self._last_id + 1)
+            self.__intake.add_retried(dead, self._last_id + 1)
             self._last_id += len(dead)
             self.__is_sorted = False
             self.__admit()
@@ -226,14 +226,14 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     def clear(self) -> None:
         """Remove all items, including those in progress and dead letters."""
         runs = *self._deadlines.runs, *self.__delayed.runs, *self.__dead.runs
-        pending = (each.run for each in self.__backlog.runs)
+        pending = (each.run for each in self.__intake.runs)
         release([self._entries, self._tasks, self._waiting, *runs, *pending], self._readers)
         self._load([])
 
     @query
     def waiting(self) -> int:
         """Return the number of items that are available to `get`."""
-        count = len(self._waiting) + self.__backlog.size
+        count = len(self._waiting) + self.__intake.size
         if (clock := query_clock.get()) is None:  # compat: 0.1. A command does not see expired tasks.
             return count
         for timeline in (self._deadlines, self.__delayed):
@@ -261,15 +261,15 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         return FrozenState((self._maxsize, self._last_id, self._last_token), len(self), self.__stored())
 
     def __stored(self) -> Iterable[Entry[T]]:
-        """Return a point-in-time view of all entries, as they would be without a backlog."""
-        entries, dead, backlog = (
+        """Return a point-in-time view of all entries, as they would be without an intake."""
+        entries, dead, intake = (
             list(self._entries.values()),
             list(map(tuple, self.__dead.runs)),
-            self.__backlog,
+            self.__intake,
         )
-        if not (dead or backlog.runs) and self.__is_sorted:
+        if not (dead or intake.runs) and self.__is_sorted:
             return entries
-        return Rereadable(_merged, entries, self.__is_sorted, dead, backlog.runs.copy(), backlog.cutoff)
+        return Rereadable(_merged, entries, self.__is_sorted, dead, intake.runs.copy(), intake.cutoff)
 
     def _own(self, entry: Entry[T]) -> Entry[T]:
         """Return a queue entry for modification, copying it first if a snapshot shares it."""
@@ -297,7 +297,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         return self.__dead
 
     def __len__(self) -> int:
-        return len(self._entries) + len(self.__dead) + self.__backlog.retried
+        return len(self._entries) + len(self.__dead) + self.__intake.retried
 
     def _put(self, item: T, priority: int) -> None:
         Queue._put_later(self, item, priority, 0.0)
@@ -329,8 +329,8 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
     def __task(self, token: int) -> Entry[T] | None:
         """Return the entry of a task, or None if the worker has lost the task."""
-        entry, backlog = self._tasks.get(token), self.__backlog
-        return None if entry is None or (backlog.runs and backlog.cutoff.covers(entry)) else entry
+        entry, intake = self._tasks.get(token), self.__intake
+        return None if entry is None or (intake.runs and intake.cutoff.covers(entry)) else entry
 
     def __end_task(self, entry: Entry[T]) -> None:
         del self._tasks[entry.token]
@@ -347,19 +347,19 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
     def __make_available(self) -> None:
         """Requeue the items of expired tasks, and those whose delay has ended."""
-        time, backlog = now(), self.__backlog
-        backlog.add_due(self._deadlines.cut((time, math.inf)) + self.__delayed.cut((time, math.inf)))
-        if backlog.runs:
-            backlog.cutoff = Cutoff(time, self._last_id, self._last_token)
+        time, intake = now(), self.__intake
+        intake.add_due(self._deadlines.cut((time, math.inf)) + self.__delayed.cut((time, math.inf)))
+        if intake.runs:
+            intake.cutoff = Cutoff(time, self._last_id, self._last_token)
             self.__admit()
 
     def __admit(self) -> None:
-        """Move a small backlog to `_waiting`, or as much of a large one as the next `get` needs."""
-        backlog, waiting = self.__backlog, self._waiting
-        while backlog.runs and (
-            not waiting or backlog.runs[0].lowest < waiting[0] or not is_large(backlog.size)
+        """Move a small intake to `_waiting`, or as much of a large one as the next `get` needs."""
+        intake, waiting = self.__intake, self._waiting
+        while intake.runs and (
+            not waiting or intake.runs[0].lowest < waiting[0] or not is_large(intake.size)
         ):
-            self.__admit_run(backlog.pop())
+            self.__admit_run(intake.pop())
 
     def __admit_run(self, pending: Pending) -> None:
         if pending.first_id:
@@ -381,7 +381,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
             RankedRun, (_timed(each) for each in entries if each.until and not each.token)
         )
         self.__dead = DeadLetters(entry for entry in entries if entry.token == _DEAD)
-        self.__backlog, self.__is_sorted = Backlog(), True
+        self.__intake, self.__is_sorted = Intake(), True
 
 
 def _timed(entry: Entry[T]) -> Timed:
@@ -393,17 +393,17 @@ def _merged(
     entries: list[Entry[T]],
     is_sorted: bool,
     dead: list[tuple[Timed, ...]],
-    backlog: list[Pending],
+    intake: list[Pending],
     cutoff: Cutoff,
 ) -> Iterator[Entry[T]]:
-    """Yield a queue's entries, its dead letters and its backlog, in the order of their IDs."""
+    """Yield a queue's entries, its dead letters and its intake, in the order of their IDs."""
     live = (
-        Entry(each.id, each.priority, each.item, each.attempts) if backlog and cutoff.covers(each) else each
+        Entry(each.id, each.priority, each.item, each.attempts) if intake and cutoff.covers(each) else each
         for each in (entries if is_sorted else sorted(entries, key=_id_of))
     )
     retried = (
         Entry(id_, entry.priority, entry.item)
-        for pending in sorted(backlog, key=attrgetter("first_id"))
+        for pending in sorted(intake, key=attrgetter("first_id"))
         if pending.first_id
         for id_, (*_, entry) in enumerate(pending.run, pending.first_id)
     )

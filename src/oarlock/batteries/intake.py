@@ -1,7 +1,7 @@
 """The parts of a `Queue` that let any number of its items change their state in one short step.
 
 When many delays end together, many tasks expire, or the dead letters are retried, the items enter the queue's
-`Backlog` in whole runs (`oarlock.machine.timeline`). They count as waiting from then on, but the queue only
+`Intake` in whole runs (`oarlock.machine.timeline`). They count as waiting from then on, but the queue only
 updates the entries of a run when one of them is next in line.
 """
 
@@ -99,7 +99,7 @@ class Cutoff(NamedTuple):
 
 
 class Pending(NamedTuple):
-    """A run in the backlog, which no longer changes."""
+    """A run in the intake, which no longer changes."""
 
     lowest: Rank
     run: Run
@@ -107,7 +107,7 @@ class Pending(NamedTuple):
     """For dead letters that have been retried: the first of their new IDs, which are consecutive."""
 
 
-class Backlog:
+class Intake:
     """The items of a queue that are available, but whose entries do not say so yet.
 
     Attributes:
