@@ -37,10 +37,10 @@ SNAPSHOTS = 2
 RATIO_MAX = 1.5
 
 
-async def serve(name: str, data_dir: str, peers: str, url: str) -> int:
+async def serve(name: str, data_dir: str, peers: str, url: str, machine: type = Structures) -> int:
     """Run the member of `oarlock replica serve`, and answer each line of input with its measurements."""
     arguments = {"name": name, "data_dir": data_dir, "initial_cluster": peers, "serve": url}
-    member, loop, longest = ReadyMember(Structures, arguments), asyncio.get_running_loop(), [0.0, 0.0]
+    member, loop, longest = ReadyMember(machine, arguments), asyncio.get_running_loop(), [0.0, 0.0]
 
     def tick(wall: float, cpu: float) -> None:
         now = time.monotonic(), time.thread_time()
@@ -67,7 +67,7 @@ async def serve(name: str, data_dir: str, peers: str, url: str) -> int:
 class Cluster:
     """Three members with default settings, and a client that fills and uses them."""
 
-    def __init__(self, stack: ExitStack, names: int, items: int) -> None:
+    def __init__(self, stack: ExitStack, names: int, items: int, program: str = __file__) -> None:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         ports = stack.enter_context(closing(PortReservation()))
         peers = ",".join(f"{name}=http://{HOST}:{ports.take()}" for name in "abc")
@@ -76,12 +76,13 @@ class Cluster:
         self.members: list[Any] = [
             stack.enter_context(
                 subprocess.Popen(
-                    [sys.executable, __file__, "serve", name, directory / name, peers, url], **pipes
+                    [sys.executable, program, "serve", name, directory / name, peers, url], **pipes
                 )
             )
             for name, url in urls.items()
         ]
-        self.client = oarlock.connect(list(urls.values()), request_timeout=120)
+        self.urls = list(urls.values())
+        self.client = oarlock.connect(self.urls, request_timeout=120)
         self.names, self.items, self._turns = names, items, count()
 
     async def ask(self, line: str = "") -> list[list[float]]:
