@@ -12,9 +12,9 @@ import msgspec
 
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
-from oarlock.library.results import Draft, draft_of
+from oarlock.library.results import Draft, draft_of, is_small_atom
 from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_part
-from oarlock.machine.calls import MethodSignature, decode_call, encode_decoded, spec_of
+from oarlock.machine.calls import Call, MethodSignature, decode_call, encode_decoded, spec_of
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.extensions import BUILT_IN, LOCKS
 from oarlock.machine.generics import hints_of
@@ -82,14 +82,9 @@ class Methods:
                 f"the member's {self._label} has no query {decoded.name!r:.100}: it runs another class, or "
                 "an older version of it"
             )
-        prefix, machine, function, spec = method
-        arguments = spec.arguments_of(decoded)
-        encode = partial(spec.encode_for, decoded)
-
-        def run(in_slices: bool = True) -> Draft:
-            return draft_of(function(machine, *arguments), encode, bytes_max, in_slices)
-
-        return PreparedQuery(run, prefix, spec.name, arguments, call, bytes_max)
+        arguments = method.spec.arguments_of(decoded)
+        run = partial(_run_query, method, decoded, arguments, bytes_max)
+        return PreparedQuery(run, method.prefix, method.spec.name, arguments, call, bytes_max)
 
     def call_from_json(
         self, name: str, args: Sequence[bytes], kwargs: Mapping[str, bytes]
@@ -118,6 +113,15 @@ class Methods:
         call = decode_call(spec.encode(prefix, tuple(values.values()), named))
         # Without the class, the caller has no use for the details of a result.
         return kind_of(function) == "command", encode_decoded(msgspec.structs.replace(call, shape=0))
+
+
+def _run_query(
+    method: _Method, call: Call, arguments: list[Any], bytes_max: int | None, in_slices: bool = True
+) -> Draft:
+    result = method.function(method.machine, *arguments)
+    if is_small_atom(result):  # the most common case
+        return method.spec.encode_for(call, result)
+    return draft_of(result, partial(method.spec.encode_for, call), bytes_max, in_slices)
 
 
 def locate(machine: Any, prefix: str, method: Callable[..., Any]) -> tuple[Any, str, Callable[..., Any]]:

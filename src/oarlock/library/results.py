@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
-from oarlock.errors import UsageError
 from oarlock.machine.pydantic_models import encode_value
 from oarlock.machine.result_size import size_above, size_of_items
 from oarlock.machine.round_trip import ATOMS
@@ -21,7 +20,7 @@ SLICE = 1 << 16
 """How many items are measured or encoded at a time, which takes about 10 ms. Fewer are encoded at once."""
 _SAMPLE = 1000
 """How many items have to be immutable for a collection to be copied. The rest are checked in slices."""
-_SCALARS = ATOMS - {str, bytes}
+_SHORT = 1 << 16
 _ARRAY_32, _MAP_32 = b"\xdd", b"\xdf"
 """The MessagePack headers of collections with `SLICE` items or more, before the number of items."""
 
@@ -81,22 +80,19 @@ Draft = bytes | TooLarge | LongResult
 """What a query leaves for its caller. A refusal is no exception yet, because the query may run again."""
 
 
+def is_small_atom(result: Any) -> bool:
+    """Whether a result is None, a number, or a short string, and so need not be measured."""
+    return len(result) < _SHORT if type(result) in (str, bytes) else type(result) in ATOMS
+
+
 def draft_of(result: Any, encode: Encode, limit: int | None, in_slices: bool) -> Draft:
     """Encode a result, unless it exceeds a limit in bytes or is better encoded in slices."""
     if in_slices and type(result) in (list, dict, set) and len(result) >= SLICE and _seems_immutable(result):
         return LongResult(result, encode, limit)
-    if limit is not None and type(result) not in _SCALARS and (size := size_above(result, limit)):
+    if limit is not None and (size := size_above(result, limit)):
         return TooLarge(size)
     encoded = encode(result)
     return TooLarge(len(encoded)) if limit is not None and len(encoded) > limit else encoded
-
-
-def too_large(name: str, size: int, limit: int | None) -> UsageError:
-    """Return the error for the result of a query that does not fit into a message."""
-    return UsageError(
-        f"the result of {name} has at least {size:,} bytes, and is too large to send between processes: the "
-        f"limit is {limit:,}, so read the data in parts, for example key by key"
-    )
 
 
 def _seems_immutable(collection: Any) -> bool:

@@ -88,10 +88,12 @@ class _Walk:
             self.add(self._read_model(value))
 
     def _add_items(self, items: Collection[Any]) -> None:
-        if len(items) > _FEW:
-            self.add_many(items)
-        else:
+        if len(items) <= _FEW:
             self._add_each(items)
+        elif len(items) <= _CHUNK and self.size <= self._limit:
+            self._add_chunk(list(items))
+        else:
+            self.add_many(items)
 
     def _add_each(self, items: Iterable[Any]) -> None:
         for each in items:

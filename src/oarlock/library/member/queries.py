@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
 
-from oarlock.errors import RequestTimeout
+from oarlock.errors import RequestTimeout, UsageError
 from oarlock.host.garbage import note_processed
 from oarlock.library.member.reads import Reads
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.remote.messages import Result
-from oarlock.library.results import LongResult, TooLarge, too_large
+from oarlock.library.results import TooLarge
 
 
 class Queries:
@@ -25,7 +24,7 @@ class Queries:
     def __init__(self, reads: Reads) -> None:
         self._reads = reads
         self._turn = asyncio.Lock()
-        self._queued: Counter[bytes] = Counter()
+        self._queued: dict[bytes, int] = {}
         """How many callers have their turn or wait for it, by their call."""
 
     async def result_of(
@@ -34,7 +33,6 @@ class Queries:
         timeout: float,
         max_staleness: float = 0.0,
         writable: asyncio.Event | None = None,
-        *,
         with_age: bool = False,
     ) -> Result:
         """Run a query after `Reads.barrier`. Raises `UsageError` if its result is too large.
@@ -44,10 +42,12 @@ class Queries:
             with_age: Whether to report `Result.age`.
         """
         reads, run, draft = self._reads, query.run, None
-        if query.call not in self._queued:
+        if not self._queued or query.call not in self._queued:  # Hashing a large call takes time.
             draft = await reads.read_current(run, timeout, max_staleness)
-            if not isinstance(draft, LongResult):
-                return Result(_encoded(query, draft), *self._position(with_age))
+            if type(draft) is bytes:  # the most common case
+                return Result(draft, reads.machine.applied_index, reads.age if with_age else None)
+            if isinstance(draft, TooLarge):
+                raise _refusal(query, draft)
             if self._queued or not _is_set(writable):
                 draft = None  # It would use memory while this caller waits.
         async with self._in_turn(query.call, timeout, writable):
@@ -58,7 +58,9 @@ class Queries:
                     position = self._position(with_age)
                 else:
                     draft, run = await draft.encode(), partial(query.run, in_slices=False)
-        return Result(_encoded(query, draft), *position)
+        if isinstance(draft, TooLarge):
+            raise _refusal(query, draft)
+        return Result(draft, *position)
 
     def _position(self, with_age: bool) -> tuple[int, float | None]:
         """Return the log index and the age of the state that a query has just read."""
@@ -68,7 +70,7 @@ class Queries:
     async def _in_turn(
         self, call: bytes, timeout: float, writable: asyncio.Event | None
     ) -> AsyncIterator[None]:
-        self._queued[call] += 1
+        self._queued[call] = self._queued.get(call, 0) + 1
         try:
             await self._take_turn(timeout, writable)
             try:
@@ -97,8 +99,10 @@ def _is_set(writable: asyncio.Event | None) -> bool:
     return writable is None or writable.is_set()
 
 
-def _encoded(query: PreparedQuery, draft: bytes | TooLarge) -> bytes:
-    if isinstance(draft, TooLarge):
-        note_processed(draft.size)
-        raise too_large(query.prefix + query.name, draft.size, query.bytes_max)
-    return draft
+def _refusal(query: PreparedQuery, result: TooLarge) -> UsageError:
+    note_processed(result.size)  # The query may have built it in reference cycles.
+    return UsageError(
+        f"the result of {query.prefix}{query.name} has at least {result.size:,} bytes, and is too large to "
+        f"send between processes: the limit is {query.bytes_max:,}, so read the data in parts, for example "
+        "key by key"
+    )

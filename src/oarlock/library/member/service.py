@@ -158,6 +158,7 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._closed:
             return
+        note_processed(len(data))
         try:
             self._backlog += self._frames.feed(data)
         except WireError as error:
@@ -247,7 +248,6 @@ class Connection(asyncio.Protocol):
         del self._tasks[number]
         self._counts[waits] -= 1
         self._bytes[waits] -= size
-        note_processed(size)
         if self._backlog:
             self._start_requests()
 
@@ -283,10 +283,10 @@ class Connection(asyncio.Protocol):
             self._flush()
         elif len(self._output) == len(response):
             self._loop.call_soon(self._flush)
-        note_processed(len(response))
 
     def _flush(self) -> None:
         output, self._output = self._output, b""
+        note_processed(len(output))
         if len(output) > _PIECE_BYTES:
             self._unsent = memoryview(output)
             self._writable.clear()
@@ -314,10 +314,10 @@ class Connection(asyncio.Protocol):
         if not max_staleness > 0 or frontend.machine.applied_index < request.after:
             max_staleness = 0.0
         await frontend.reads.barrier(timeout, max_staleness)
-        await self._drain()  # first, so that results do not pile up for a client that does not read
-        return await frontend.waits.queries.result_of(
-            query, timeout, max_staleness, self._writable, with_age=bool(request.max_staleness)
-        )
+        if not self._writable.is_set():
+            await self._drain()  # first, so that results do not pile up for a client that does not read
+        with_age = request.max_staleness != 0
+        return await frontend.waits.queries.result_of(query, timeout, max_staleness, self._writable, with_age)
 
     async def _perform(self, request: _NoQuery, timeout: float) -> bytes:
         frontend = self._service.frontend
@@ -373,11 +373,12 @@ class Connection(asyncio.Protocol):
 
 def _frame_of(number: int, request: Request, result: Result) -> bytes:
     """Encode a response. Raises `ResultTooLarge` for a command, and `UsageError` for other requests."""
-    if not isinstance(request, Submit):
-        return frame(number, result)
-    if len(result.value) <= FRAME_BYTES_MAX:
-        with suppress(UsageError):
+    try:
+        if len(result.value) <= FRAME_BYTES_MAX or not isinstance(request, Submit):
             return frame(number, result)
+    except UsageError:  # The rest of the message does not fit.
+        if not isinstance(request, Submit):
+            raise
     raise ResultTooLarge(
         f"the command was applied, but its result of {len(result.value):,} bytes is too large: the limit is "
         f"{FRAME_BYTES_MAX:,}, so let it return less, and read large data in parts with queries"
