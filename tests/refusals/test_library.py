@@ -87,7 +87,6 @@ class Cluster:
 
     async def start(self, kind: Any = Depot, **options: Any) -> None:
         await self.members.start("abc", kind, **options)
-        await asyncio.gather(*(each.wait_for_leader() for each in self.members.running.values()))
         self.leader, _, self.follower = sorted(
             self.members.running.values(), key=lambda one: not one.is_leader
         )

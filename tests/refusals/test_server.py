@@ -26,7 +26,7 @@ from oarlock.server.kv.apply import write_cost
 from oarlock.server.kv.protobuf import field
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.server.server import Server
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, until_started
 from tests.refusals.level import LARGE, Provoke, Table, answer_to, large, refused, stays_level, together
 from tests.rpc.http2 import hostile
 from tests.server.conftest import place as place
@@ -60,7 +60,7 @@ class Cluster:
                 for name, url in peers.items()
             )
         )
-        await asyncio.gather(*(each.replica.barrier(PATIENCE) for each in self.servers))
+        await until_started(each.node for each in self.servers)
         self.ports = [each.settings.listen_client[0].port for each in self.servers]
         self.channels = [Channel(HOST, port) for port in self.ports]
         for channel in self.channels:
