@@ -6,7 +6,8 @@ timestamp in its log, so the time never decreases. The new leader adds the time 
 timestamp, excluding periods without a leader.
 
 The clock stops while there is no leader, because clients need a leader to renew sessions and leases. After an
-outage, each session and lease has as much time left as before.
+outage, each session and lease has as much time left as before. For the same reason, the clock stops while
+commits wait for a slow link.
 
 The log does not tell a restarted member how much time has passed since the last entry, so heartbeats and
 votes report the time. A report only counts between members whose logs end with the same entry. Otherwise it
@@ -52,6 +53,11 @@ class ClusterClock:
         """Resume the cluster clock under a new leader, without counting the time that had no leader."""
         self._known_at += max(0.0, now - max(self.led_at, self._known_at))
         self.led_at = now
+
+    def hold(self, limit: Milliseconds, now: float) -> None:
+        """Set the clock back to `limit` if it has run past it, but not to before the last timestamp."""
+        if self.read(now) > (limit := max(limit, self.time)):
+            self._known_at = now - (limit - self.time) / 1000
 
     def stamped(self, time: Milliseconds, now: float) -> None:
         """Adopt the timestamp of an appended entry."""

@@ -130,4 +130,9 @@ def stamp(raft: Raft) -> Milliseconds:
     """Return the cluster time for entries that the leader appends now."""
     if raft.now - raft.clock.led_at >= raft.config.election_timeout:
         raft.clock.resume(raft.now)  # this process was paused, and the cluster had no leader in the meantime
+    log = raft.log
+    if log.commit_index < log.last_index and raft.has_backlog(raft.now):
+        # Renewals wait behind the oldest uncommitted entry, so leases must not run out meanwhile.
+        waiting_since = log.entry(log.commit_index + 1).time
+        raft.clock.hold(waiting_since + round(1000 * raft.config.election_timeout), raft.now)
     return raft.clock.read(raft.now)
