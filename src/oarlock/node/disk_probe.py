@@ -9,6 +9,7 @@ from pathlib import Path
 
 from oarlock.node.background_files import to_completion
 from oarlock.runtime import Host, Runtime
+from oarlock.storage.datadir import PROBE_FILE
 from oarlock.storage.files import File, Files
 
 _log = logging.getLogger("oarlock.node")
@@ -23,7 +24,7 @@ def start_probing(runtime: Runtime, host: Host, files: Files, directory: Path, p
     The probe's file has no name, so it leaves nothing behind, and never ends up on a volume that is mounted
     later.
     """
-    path = directory / "PROBE"
+    path = directory / PROBE_FILE
     try:
         file = files.create(path)
         parts.callback(file.close)

@@ -146,8 +146,8 @@ class DiskStatus(msgspec.Struct, frozen=True, kw_only=True):
     oldest_write_age: float | None = None
     """Age of the oldest write that is not durable yet: to the log, or the probe of an idle disk."""
     stalled: bool = False
-    """Whether the oldest write has exceeded `Config.disk_stall_timeout`. A member with a stalled disk
-    transfers leadership and does not campaign."""
+    """Whether the oldest write has exceeded `Config.disk_stall_timeout`. If it is a write to the log, the
+    member transfers leadership and does not campaign."""
     hangs_for: float = 0.0
     """Seconds without a finished write, if that is long enough to say that the disk hangs; otherwise 0."""
 

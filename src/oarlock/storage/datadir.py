@@ -57,6 +57,9 @@ EXTENDED_VERSION = 3
 
 A directory never reverts from this version.
 """
+PROBE_FILE = "PROBE"
+"""A file beside the log whose name is removed at once. A crash in between may leave it behind."""
+
 T = TypeVar("T")
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -450,7 +453,7 @@ def _has_log(path: Path, files: Files) -> bool:
         names = files.list_dir(path / "wal")
     except FileNotFoundError:
         return False
-    return any(name != "lost+found" and not name.startswith("HISTORY") for name in names)
+    return any(name not in ("lost+found", PROBE_FILE) and not name.startswith("HISTORY") for name in names)
 
 
 def _first_start_interrupted(path: Path, files: Files, name: str = "IDENTITY") -> bool:
