@@ -27,7 +27,8 @@ from oarlock.wire.handshake import (
     Origin,
     RejectionCode,
 )
-from tests.transport.test_tcp import closing, member_of, until
+from tests.polling import until
+from tests.transport.test_tcp import closing, member_of
 
 
 async def member(node_id: int, founders: Iterable[int] = ()) -> tuple[TcpTransport, Admission]:

@@ -18,7 +18,7 @@ from oarlock.raft.messages import (
 )
 from oarlock.raft.roles import Role
 from oarlock.raft.types import Entry
-from tests.raft.alone import core, established, reads, sent
+from tests.raft.alone import acknowledge, core, established, reads, sent
 
 
 def following(**settings):
@@ -82,6 +82,7 @@ def test_a_follower_that_has_timed_out_keeps_its_leader_once_the_bytes_flow_agai
     sent(raft)
     assert set(receive_for(raft, 2, 5.0)) == {HeartbeatReply(2, 1, 2, round=0)}
     assert not grants_pre_vote(raft, 3)
+    assert grants_pre_vote(raft, 2)
 
 
 def test_a_leader_that_has_stepped_down_can_be_elected_while_its_entries_are_still_arriving():
@@ -128,3 +129,19 @@ def test_a_heartbeat_commits_only_a_log_that_ends_with_an_entry_of_its_leader(te
     raft.step(Heartbeat(term, 2, 1, commit_index=9, round=6), 0.1)
     assert sent(raft) == [HeartbeatReply(term, 1, 2, round=6)]
     assert raft.commit_index == committed
+
+
+@pytest.mark.parametrize(("is_slow", "milliseconds"), [(True, 1000), (False, 8000)])
+def test_the_cluster_clock_stops_while_a_commit_waits_for_a_slow_link(is_slow, milliseconds):
+    """Otherwise a lease would expire while its renewal waits behind a large entry."""
+    raft = established()
+    large = raft.log.entry(raft.propose([b"large"], raft.now))
+    for _ in range(40):
+        raft.timeout(raft.deadline)
+        raft.step(HeartbeatReply(2, 2, 1, 0) if is_slow else AppendEntriesReply(2, 2, 1, True, 2), raft.now)
+    renewal = raft.log.entry(raft.propose([b"renewal"], raft.now))
+    assert renewal.time - large.time == pytest.approx(milliseconds, abs=2)
+    sent(raft)
+    acknowledge(raft, 2)
+    later = raft.log.entry(raft.propose([b"later"], raft.now + 0.5))
+    assert later.time - renewal.time == pytest.approx(500, abs=2)

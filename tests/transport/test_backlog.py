@@ -12,7 +12,8 @@ from oarlock.raft.messages import AppendEntries, Heartbeat, HeartbeatReply, Read
 from oarlock.raft.types import Entry, EntryKind, Member
 from oarlock.testing.transport_suite import GROUP, Inbox
 from oarlock.transport import tcp
-from tests.transport.test_tcp import closing, member_of, started, status_with, until
+from tests.polling import until
+from tests.transport.test_tcp import closing, member_of, started, status_with
 
 LARGE = AppendEntries(2, 1, 2, 1, 1, 1, (Entry(2, 2, EntryKind.COMMAND, bytes(1 << 20)),), round=1)
 BEHIND = AppendEntries(2, 1, 2, 2, 2, 1, round=2)
@@ -144,5 +145,14 @@ async def test_bytes_that_a_dead_process_has_left_behind_are_no_sign_of_life():
         link.two.register(GROUP, link.inbox, on_lost=lost.append)
         await link.one.close()
         await until(lambda: lost == [1])
+        await trickle(link, 3)
+        assert link.progress == []
+
+
+async def test_the_progress_of_an_earlier_release_is_not_reported():
+    """Its leader steps down during a transfer, so followers that waited for it would have no leader."""
+    async with backlogged() as link:
+        connection = link.two._inbound._peers[1]
+        connection._hello = msgspec.structs.replace(connection._hello, overtaking=False)
         await trickle(link, 3)
         assert link.progress == []

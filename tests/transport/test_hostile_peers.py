@@ -25,7 +25,8 @@ from oarlock.wire import (
     encode_handshake,
     encode_messages,
 )
-from tests.transport.test_tcp import closing, member_of, started, status_with, until
+from tests.polling import until
+from tests.transport.test_tcp import closing, member_of, started, status_with
 
 HELLO = Hello(1, 1, 1, 5, 2)
 """The Hello of member 5 of cluster 1 to member 2."""

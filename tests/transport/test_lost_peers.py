@@ -19,7 +19,8 @@ from oarlock.raft.types import Member
 from oarlock.testing.transport_suite import GROUP, CallRecorder, Inbox, probe
 from oarlock.transport import TcpTransport, dialing, outbound
 from oarlock.wire import Hello, HelloAccepted, HelloRejected, encode_handshake
-from tests.transport.test_tcp import closing, member_of, started, status_with, until
+from tests.polling import until
+from tests.transport.test_tcp import closing, member_of, started, status_with
 
 PROGRAM = Path(__file__).with_name("peer_process.py")
 NOBODY_LISTENS = "Connect call failed"

@@ -12,7 +12,8 @@ from oarlock.transport import rtt_probe
 from oarlock.transport.dialing import REVERSE_BYTES_MAX
 from oarlock.transport.rtt_probe import ECHO
 from oarlock.wire import Hello, HelloAccepted, encode_handshake
-from tests.transport.test_tcp import closing, member_of, started, until
+from tests.polling import until
+from tests.transport.test_tcp import closing, member_of, started
 
 
 async def test_every_round_trip_is_reported_and_the_next_one_starts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -56,5 +57,5 @@ async def test_a_peer_that_does_not_read_its_echoes_costs_no_memory() -> None:
             end.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, buffer, 4096)
         writer.write(20_000 * ECHO)
         await until(lambda: one._inbound.received[2] >= 20_000 * len(ECHO))
-        assert transport.get_write_buffer_size() <= REVERSE_BYTES_MAX + len(ECHO)
+        assert transport.get_write_buffer_size() <= REVERSE_BYTES_MAX + 1024
         writer.transport.abort()

@@ -35,7 +35,8 @@ from oarlock.wire import (
     encode_frame,
     encode_handshake,
 )
-from tests.transport.test_tcp import closing, make_certificate, member_of, started, until
+from tests.polling import until
+from tests.transport.test_tcp import closing, make_certificate, member_of, started
 
 HELLO = Hello(1, 1, 1, 2, 1)
 WELCOME = encode_handshake(HelloAccepted(1))

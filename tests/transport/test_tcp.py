@@ -10,7 +10,7 @@ import socket
 import ssl
 import subprocess
 import tracemalloc
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -24,6 +24,7 @@ from oarlock.raft.messages import AppendEntries, Message, Propose
 from oarlock.raft.types import Entry, EntryKind, Member
 from oarlock.testing.transport_suite import GROUP, FakeSnapshotStore, Inbox, TransportSuite, probe
 from oarlock.transport import PeerStatus, TcpTransport, outbound, tcp
+from tests.polling import until
 
 
 def member_of(transport: TcpTransport, scheme: str = "http") -> Member:
@@ -45,13 +46,6 @@ async def closing(*transports: TcpTransport) -> AsyncIterator[None]:
     finally:
         for transport in transports:
             await transport.close()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait for a condition that no event announces."""
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
 
 
 async def status_with(transport: TcpTransport, node_id: int, **expected: Any) -> PeerStatus:

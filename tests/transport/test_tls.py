@@ -13,7 +13,8 @@ from oarlock.testing.transport_suite import GROUP, Inbox, TransportSuite, probe
 from oarlock.tls import Certificates, client_context, server_context
 from oarlock.tls.authority import Authority
 from oarlock.transport import TcpTransport
-from tests.transport.test_tcp import SUITE, closing, member_of, started, status_with, until
+from tests.polling import until
+from tests.transport.test_tcp import SUITE, closing, member_of, started, status_with
 
 
 @pytest.fixture(scope="module")

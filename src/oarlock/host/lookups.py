@@ -23,9 +23,9 @@ SECOND_SERVER_SECONDS = 6.0
 """A timeout for callers that do not retry: the second name server can answer if the first one is down."""
 HANGS = "hangs: no name server answers"
 """The end of the message of `LookupHangs`, by which it is recognized in a member's status."""
-_UNCLAIMED_SECONDS = 5.0
-"""How long the result of an abandoned lookup is kept for the next attempt. Otherwise a name whose lookups
-take longer than the caller's timeout might never be resolved."""
+_UNCLAIMED_SECONDS = 60.0
+"""How long the addresses that an abandoned lookup has found are kept for the next attempt, which may first
+try other hosts. Otherwise a name whose lookups outlast the caller's timeout would never be resolved."""
 
 _Key = tuple[asyncio.AbstractEventLoop, str, int]
 _lookups: dict[_Key, asyncio.Future[list[AddressInfo] | Exception]] = {}
@@ -72,7 +72,7 @@ def _begin(key: _Key) -> asyncio.Future[list[AddressInfo] | Exception]:
         if timed_out and loop.time() - began >= HANG_SECONDS:
             result = _hangs(host)  # the same text as before, so that the log does not alternate between two
         lookup.set_result(result)
-        loop.call_later(_UNCLAIMED_SECONDS, _forget, key, lookup)
+        loop.call_later(0.0 if isinstance(result, Exception) else _UNCLAIMED_SECONDS, _forget, key, lookup)
 
     def work() -> None:
         result: list[AddressInfo] | Exception

@@ -78,7 +78,7 @@ def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason 
     """
     if isinstance(message, RequestVote) and message.transfer:
         return None
-    if has_live_leader(raft) and message.sender != raft.leader_id:
+    if has_live_leader(raft) and message.sender != raft.presumed_leader:
         return Reason.LEADER_ALIVE
     return Reason.LEASE_HELD if raft.now < raft.timer.lease_granted_until else None
 

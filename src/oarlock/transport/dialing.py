@@ -37,6 +37,9 @@ BACKLOG_SHARE = 0.2
 """A connection has a backlog if its messages are delayed by this share of the election timeout."""
 REVERSE_BYTES_MAX = 256 << 10
 """Limit on a frame, and on the write buffer, in the reverse direction of a connection."""
+UNSENT_BYTES_MAX = 128 << 10
+"""Limit on the bytes that wait in the kernel. It sends them even if this process hangs, and on a slow link
+the peer would take them for a sign of life."""
 UNACKNOWLEDGED_SECONDS_MAX = 10
 """A connection is closed if sent data stays unacknowledged for this long: the peer lost power or network."""
 
@@ -221,7 +224,7 @@ def explained(error: BaseException, address: Address) -> str:
 
 
 def set_socket_options(transport: asyncio.BaseTransport) -> None:
-    """Disable Nagle's algorithm, and enable keepalives to detect dead peers."""
+    """Disable Nagle's algorithm, limit the unsent bytes, and enable keepalives to detect dead peers."""
     raw: socket.socket | None = transport.get_extra_info("socket")
     if raw is None:
         return
@@ -233,6 +236,7 @@ def set_socket_options(transport: asyncio.BaseTransport) -> None:
         (socket.IPPROTO_TCP, "TCP_KEEPALIVE", 5),  # its name on macOS
         (socket.IPPROTO_TCP, "TCP_KEEPINTVL", 2),
         (socket.IPPROTO_TCP, "TCP_KEEPCNT", 3),
+        (socket.IPPROTO_TCP, "TCP_NOTSENT_LOWAT", UNSENT_BYTES_MAX),
         (socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", UNACKNOWLEDGED_SECONDS_MAX * 1000),
     )
     for level, name, value in options:

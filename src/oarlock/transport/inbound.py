@@ -47,6 +47,7 @@ CLOSE_SECONDS_MAX = 2.0
 """How long `wait_closed` waits for disk reads, which may hang."""
 PEERS_MAX = 256
 """Maximum connections from identified peers: far more than a Raft group has members."""
+_ECHO_RESERVE_BYTES = 1024
 PROGRESS_SHARE = 0.1
 """A frame that is still arriving is reported at intervals of this share of the election timeout."""
 
@@ -220,16 +221,13 @@ class InboundConnection(asyncio.Protocol):
     def send(self, group: int, messages: list[Message]) -> bool:
         """Send small messages back to the peer. Return False if they are dropped."""
         payload = encode_messages(messages)
-        if len(payload) > REVERSE_BYTES_MAX or not self._is_writable():
+        if not self._has_room(len(payload), REVERSE_BYTES_MAX):
             return False
         self._transport.write(encode_frame(FrameKind.MESSAGES, group, payload))
         return True
 
-    def _is_writable(self) -> bool:
-        """Whether the peer is reading what it is sent."""
-        return (
-            not self._transport.is_closing() and self._transport.get_write_buffer_size() < REVERSE_BYTES_MAX
-        )
+    def _has_room(self, size: int, limit: int) -> bool:
+        return not self._transport.is_closing() and self._transport.get_write_buffer_size() + size <= limit
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -261,7 +259,8 @@ class InboundConnection(asyncio.Protocol):
         # Messages that arrived intact before an invalid frame are valid.
         for group, messages in by_group.items():
             self._inbound.owner.deliver(group, messages)
-        if self.sender and not self._closing:
+        # A leader of 0.3 steps down in a long transfer, so its followers must not wait for it.
+        if self._hello is not None and self._hello.overtaking and not self._closing:
             self._note_progress()
 
     def _note_progress(self) -> None:
@@ -353,7 +352,8 @@ class InboundConnection(asyncio.Protocol):
 
     def _receive(self, frame: Frame, by_group: dict[int, list[Message]]) -> None:
         if frame.kind == FrameKind.ECHO:
-            if self._is_writable():
+            # Messages leave room for the echo: without it, the peer would see a backlog for ever.
+            if self._has_room(len(ECHO), REVERSE_BYTES_MAX + _ECHO_RESERVE_BYTES):
                 self._transport.write(ECHO)
             return
         messages = messages_in(frame, self.sender, self._inbound.owner.node_id)

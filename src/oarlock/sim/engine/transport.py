@@ -334,7 +334,8 @@ class SimTransport(BaseTransport[str]):
                 self._send_hello(sender)
             return
         if frame.kind == "piece":
-            if self._accepted.get(sender) == self._present.get(sender) == frame.number:
+            is_running = self._accepted.get(sender) == self._present.get(sender) == frame.number
+            if is_running and self._overtaking[sender]:
                 self._report_progress(sender)
             return
         if frame.kind == "answer":
