@@ -293,6 +293,15 @@ async def battery_items(cluster: Cluster) -> Provoke:
     return cluster.everywhere(lambda c: c.submit(c.machine.jobs.put, large()), CommandFailed, "^Full")
 
 
+@TABLE.case()
+async def battery_items_during_a_check(cluster: Cluster) -> Provoke:
+    """While a consistency check waits for an index, the entries are applied on another path."""
+    provoke = await battery_items(cluster)
+    for each in cluster.runtimes:
+        each._machine.at(10**9, lambda: None)
+    return provoke
+
+
 @TABLE.case("waiters per lock of `Locks`", "TTL of a lock or a task")
 async def lock_batteries(cluster: Cluster) -> Provoke:
     def acquire(seconds: float, text: str) -> Provoke:

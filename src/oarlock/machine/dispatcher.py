@@ -156,10 +156,12 @@ class MachineAdapter:
             current_version.reset(before)
         self._applied_index = applied_index or self._applied_index
         self.fingerprints.reach(applied_index)
-        # The traceback of a failure leads to the frames that hold `results`, which would close a cycle.
-        handed_over = results.copy()
-        results.clear()
-        return handed_over
+        # The traceback of a failure leads to the frames that hold `results`, which would close a cycle. For
+        # the same reason, the copy has no name here.
+        try:
+            return results.copy()
+        finally:
+            results.clear()
 
     def ask(self, query: Callable[[], T]) -> T:
         """Run a query in a context where `machine_version` returns the cluster's version."""
