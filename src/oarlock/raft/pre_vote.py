@@ -73,12 +73,13 @@ def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason 
 
     With lease reads, a previous leader's lease may still depend on this member not voting (6.4.1). A read
     lease can still be valid after the leader was deposed, or after this member restarted. Leader stickiness
-    does not apply to the target of a leadership transfer. Nor does it protect a leader from itself: a leader
-    that campaigns has stepped down, although its entries may go on arriving over a slow link.
+    does not apply to the target of a leadership transfer. Nor does it apply to a leader that campaigns while
+    its backlog is still draining: that leader has stepped down, although its entries keep arriving.
     """
     if isinstance(message, RequestVote) and message.transfer:
         return None
-    if has_live_leader(raft) and message.sender != raft.presumed_leader:
+    is_draining = message.sender == raft.presumed_leader and raft.has_backlog(raft.now)
+    if has_live_leader(raft) and not is_draining:
         return Reason.LEADER_ALIVE
     return Reason.LEASE_HELD if raft.now < raft.timer.lease_granted_until else None
 
