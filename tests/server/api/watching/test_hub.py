@@ -186,8 +186,7 @@ async def test_each_watcher_hears_its_part_of_history_once_and_in_order(
             await asyncio.sleep(0)
     for client in clients:
         client.read(10**9)
-        while hub.has_unsynced(client):  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await until_caught_up(hub, client)
     events = history(store)
     for client in clients:
         for watcher in client.watchers:
@@ -245,8 +244,9 @@ def put_many(store: Store) -> int:
 
 
 async def until_caught_up(hub: WatchHub, client: Client) -> None:
-    while hub.has_unsynced(client):  # noqa: ASYNC110
-        await asyncio.sleep(0)
+    async with asyncio.timeout(PATIENCE):
+        while hub.has_unsynced(client):  # noqa: ASYNC110
+            await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize("synced", [True, False])
@@ -267,9 +267,10 @@ async def test_a_large_revision_is_prepared_in_steps_and_sent_whole(
         return parse(record)
 
     monkeypatch.setattr(watcher_group, "parse", count)
-    while hub.has_unsynced(client):
-        await asyncio.sleep(0)
-        parsed.append(0)
+    async with asyncio.timeout(PATIENCE):
+        while hub.has_unsynced(client):
+            await asyncio.sleep(0)
+            parsed.append(0)
     assert (len(watcher.heard), sum(parsed)) == (MANY + 1, MANY + 1)
     assert max(parsed) < MANY / 10
 
@@ -287,6 +288,34 @@ async def test_a_compaction_during_a_large_revision_cancels_only_unsynced_watche
             await anext(late)
     await until_caught_up(hub, client)
     assert len(watcher.heard) == MANY + 1
+
+
+@pytest.mark.parametrize("one_revision", [True, False])
+async def test_a_compaction_during_a_delivery_in_steps_ends_a_watch_of_previous_pairs(
+    store: Store, one_revision: bool
+) -> None:
+    hub, revision = WatchHub(store), put_many(store)
+    with Subscription(hub, WatchFilter(b"key 24999", previous=True), revision) as changes:
+        if one_revision:
+            apply(store, DELETE_ALL)
+        else:
+            put_many(store)
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        store.compact_revision = store.revision
+        with pytest.raises(Compacted):
+            await asyncio.wait_for(anext(changes), PATIENCE)
+
+
+async def test_a_large_revision_from_history_has_all_previous_pairs_or_none(store: Store) -> None:
+    hub, client, revision = WatchHub(store), Client(), put_many(store)
+    client.read(10**9)
+    apply(store, DELETE_ALL)
+    hub.add(watcher := Listener(WatchFilter(b"k", b"l", previous=True), revision, client))
+    await asyncio.sleep(0)
+    store.compact_revision = revision
+    await until_caught_up(hub, client)
+    assert [each.HasField("prev_kv") for each in watcher.heard].count(False) == MANY
 
 
 async def test_a_large_revision_that_is_compacted_while_it_is_read_is_not_sent(store: Store) -> None:
@@ -348,8 +377,7 @@ async def test_followers_are_told_about_changes_that_came_with_a_snapshot(
     capture.close()
     for each in (store, leader):
         apply(each, put(b"a", b"later"), put(b"a", b"at last"))
-    while hub.has_unsynced(client):  # noqa: ASYNC110
-        await asyncio.sleep(0)
+    await until_caught_up(hub, client)
     events = history(leader)
     leader.close()
     for watcher in watchers:

@@ -125,9 +125,11 @@ class WatchHub:
 
     async def _deliver_in_steps(self) -> None:
         try:
+            self._cancel_compacted()
             while len(self._pending) > LARGE_COUNT:
                 await self._deliver_some()
                 await asyncio.sleep(0)
+                self._cancel_compacted()
         except Exception:
             _log.exception("cannot deliver a large batch of changes to the watchers")
             return self.replaced()  # They catch up from history, or are told why they cannot.
@@ -153,12 +155,21 @@ class WatchHub:
         for start in range(0, count, PIECE_COUNT):
             events.add(changes[start : min(start + PIECE_COUNT, count)])
             await asyncio.sleep(0)
+        self._cancel_compacted()
         for watcher in tuple(self._synced):
             if watcher.next_revision <= revision and not events.deliver(watcher):
                 watcher.next_revision = revision
                 self._leave(watcher)
                 self._unsynced.add(watcher)
         self._revision = revision
+
+    def _cancel_compacted(self) -> None:
+        """Cancel the watchers that need previous pairs, if a compaction has overtaken the delivery."""
+        compacted = self.store.compact_revision
+        for watcher in tuple(self._synced) if compacted > self._revision else ():
+            if watcher.interest.previous and watcher.next_revision <= compacted:
+                watcher.compacted(compacted)
+                self.remove(watcher)
 
     def _end_delivery(self) -> None:
         """Drop the changes that are being delivered in steps, because no synced watcher needs them."""

@@ -167,12 +167,13 @@ class UnsyncedWatchers:
         """Read one large revision in steps, and deliver it to the watchers of ranges that have reached it."""
         watchers = [watcher for watcher in self._ranges if watcher.next_revision == revision]
         events, sub = LargeRevision(self._store, revision, watchers), 0
+        compacted = self._store.compact_revision
         while records := self._store.changes_in(revision, sub, PIECE_COUNT):
             events.add(records)
             sub = unpack_revision(records[-1][0])[1] + 1
             await asyncio.sleep(0)
-        if revision < self._store.compact_revision:
-            return  # Records may be missing, and the next turn of each watcher cancels it.
+        if self._store.compact_revision != compacted and revision <= self._store.compact_revision:
+            return  # Records or previous pairs may be missing. Each watcher starts over, or is cancelled.
         for watcher in watchers:
             if watcher not in self._queue:
                 continue
