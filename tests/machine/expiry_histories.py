@@ -9,15 +9,16 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterator
-from copy import deepcopy
+from copy import copy, deepcopy
 from random import Random
 from typing import Any
 from zlib import crc32
 
 import msgspec
 
-from oarlock.batteries import Counter, Dict, Parts, PriorityQueue
+from oarlock.batteries import Counter, Dict, Parts, PriorityQueue, Set
 from oarlock.library.consistency.replay_check import state_sums
+from oarlock.library.named import structures
 from oarlock.library.named.structures import Structures
 from oarlock.machine import Command, MachineAdapter, StateMachine, command
 from oarlock.machine.calls import decode_call
@@ -26,6 +27,8 @@ from oarlock.machine.clock import QueryClock
 Call = tuple[Any, ...]
 KEYS = [letter * (1 + place % 3) for place, letter in enumerate("abcdefghijklmnop")]
 BATCHES = 120
+SEARCHED_MAX = 3
+"""How many entries of a named queue are searched for the oldest item, so that it matters which they are."""
 _EXTENSIONS = 6
 """The place of the built-in locks and TTLs among the fields of a snapshot."""
 
@@ -174,8 +177,8 @@ def _ask(machine: Any) -> list[Any]:
         found += counts.size(), counts.copy(), counts.most_common(3), [key in counts for key in KEYS]
     if jobs is not None:
         found += jobs.size(), jobs.waiting(), jobs.dead_letters(3)
-    if isinstance(machine, Structures):  # `oldest` is an estimate, from the first entries of a queue
-        found += [msgspec.structs.replace(each, oldest=0.0) for each in machine.structures()]
+    if isinstance(machine, Structures):
+        found += machine.structures()
     return found
 
 
@@ -230,6 +233,147 @@ def history(kind: str, seed: int, on_start: Callable[[MachineAdapter], None] = i
             adapter.install(adapter.prepare([data]), index)
 
 
+# ---- Commands that hold on to a battery's contents, or move the battery
+
+
+class Picky(Dict[int, int]):
+    @command
+    def set(self, key: int, value: int, ttl: float | None = None) -> None:
+        if value:
+            super().set(key, value, ttl)
+
+
+class Holder(StateMachine):
+    """A class whose command `run` calls one of its other methods, and reports what a user would see."""
+
+    cache: Dict[int, int]
+    spare: Dict[int, int]
+    picky: Picky
+    counts: Counter[int]
+    old_counts: Counter[int]
+    seen: Set[int]
+    old_seen: Set[int]
+    jobs: PriorityQueue[int]
+    old_jobs: PriorityQueue[int]
+
+    def __init__(self) -> None:
+        self.cache, self.spare, self.picky = Dict[int, int](), Dict[int, int](), Picky()
+        self.counts, self.old_counts = Counter[int](), Counter[int]()
+        self.seen, self.old_seen = Set[int](), Set[int]()
+        self.jobs, self.old_jobs = PriorityQueue[int](), PriorityQueue[int]()
+
+    @command
+    def run(self, name: str) -> str:
+        try:
+            result = getattr(self, name)()
+        except (KeyError, RuntimeError) as error:
+            result = error
+        return repr((result, [len(each) for each in vars(self).values()], self.old_jobs.dead_letters()))
+
+    def wait(self) -> None:
+        pass
+
+    def fill(self) -> None:
+        self.spare.set(0, 1, 0.001)
+        self.spare.pop(0)
+        for key in range(-3, 40):
+            ttl = 1.0 if key >= 0 else None
+            self.cache.set(key, 1, ttl)
+            self.picky.set(key, 1, ttl)
+            self.counts.add(key, 1, ttl)
+            self.seen.add(key)
+            self.jobs.put(key, 0, ttl or 0.0)
+        while task := self.jobs.get():
+            self.jobs.bury(task.token)
+
+    def rebuild(self) -> list[int]:
+        old, self.cache = self.cache, Dict[int, int]()
+        for key in old:
+            self.cache[key] = old[key] + 1
+        return self.cache.keys()
+
+    def swap(self) -> None:
+        self.cache, self.spare = self.spare, self.cache
+
+    def bump(self) -> None:
+        for key in self.spare:
+            self.spare[key] += 1
+
+    def alias(self) -> None:
+        self.spare = self.cache
+        self.cache.pop(5)
+        self.cache.set(6, 1, 1.5)
+
+    def add_before_iterating(self) -> list[int]:
+        keys = iter(self.cache)
+        self.cache[-9] = 1
+        return list(keys)
+
+    def count_before_iterating(self) -> list[int]:
+        keys = iter(self.counts)
+        self.counts.add(-9)
+        return list(keys)
+
+    def refill_while_iterating(self) -> list[int]:
+        keys, items = iter(self.seen), list(self.seen)
+        self.seen.clear()
+        self.seen.update(items)
+        return list(keys)
+
+    def share(self) -> None:
+        self.spare, self.old_counts = copy(self.cache), copy(self.counts)
+        self.old_seen, self.old_jobs = copy(self.seen), copy(self.jobs)
+
+    def duplicate(self) -> None:
+        self.spare, self.old_counts = deepcopy(self.cache), deepcopy(self.counts)
+        self.old_seen, self.old_jobs = deepcopy(self.seen), deepcopy(self.jobs)
+
+    def clear(self) -> None:
+        for each in (self.cache, self.counts, self.seen, self.jobs):
+            each.clear()
+
+    def clear_dead(self) -> None:
+        self.jobs.clear_dead()
+
+    def decline(self) -> None:
+        self.picky.setdefault(99, 0, 1.0)
+
+
+SCRIPTS = [
+    "expire rebuild",
+    "expire swap bump",
+    "alias",
+    "expire alias",
+    "expire add_before_iterating",
+    "expire count_before_iterating",
+    "refill_while_iterating",
+    "share",
+    "share swap",
+    "share clear",
+    "share clear_dead",
+    "expire share",
+    "expire share clear",
+    "duplicate clear",
+    "expire duplicate clear",
+    "decline",
+]
+
+
+def play(script: str, on_start: Callable[[MachineAdapter], None] = id) -> Iterator[str]:
+    """Fill a `Holder`, run the methods that a script names, and watch it until every key has expired."""
+    adapter, time = MachineAdapter(Holder()), 0
+    adapter.extensions.enable(2)
+    on_start(adapter)
+    for index, name in enumerate(["fill", *script.split(), "wait", "expire", *["wait"] * 60], 1):
+        time += 2000 * (name == "expire")
+        data = msgspec.msgpack.encode(("run", ["wait" if name == "expire" else name]))
+        [result] = adapter.apply([Command(index, 1, data, True, time)], index)
+        assert isinstance(result, str), result
+        yield result
+
+
 if __name__ == "__main__":
+    structures._SEARCHED_MAX = SEARCHED_MAX
     seeds = range(*map(int, sys.argv[1:]))
-    print(json.dumps({kind: [list(history(kind, seed)) for seed in seeds] for kind in MACHINES}))
+    histories = {kind: [list(history(kind, seed)) for seed in seeds] for kind in MACHINES}
+    print(json.dumps(histories | {script: list(play(script)) for script in SCRIPTS}))

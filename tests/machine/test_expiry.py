@@ -7,13 +7,16 @@ import os
 import subprocess
 import sys
 from random import Random
+from typing import Any
 
 import pytest
 
+from oarlock.batteries import intake
+from oarlock.library.named import structures
 from oarlock.machine import MachineAdapter, timeline
 from oarlock.machine.deadlines import Unexpired
 from oarlock.machine.timeline import Run, Timeline
-from tests.machine.expiry_histories import MACHINES, history
+from tests.machine.expiry_histories import MACHINES, SCRIPTS, SEARCHED_MAX, history, play
 from tests.older_release import environment_of
 from tests.settings import scaled, seed_or
 
@@ -23,7 +26,7 @@ EAGER_RELEASE = "10075acc"
 
 
 @pytest.fixture(scope="module")
-def eager(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[list[str]]]:
+def eager(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Any]]:
     environment = os.environ | environment_of(EAGER_RELEASE, tmp_path_factory)
     program = sys.executable, "-m", "tests.machine.expiry_histories", str(SEEDS.start), str(SEEDS.stop)
     return json.loads(subprocess.run(program, env=environment, stdout=subprocess.PIPE, check=True).stdout)
@@ -32,6 +35,8 @@ def eager(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[list[str]]
 @pytest.mark.parametrize("kind", MACHINES)
 def test_results_checksums_and_snapshots_are_those_of_an_eager_release(kind, eager, monkeypatch):
     monkeypatch.setattr(timeline, "RUN_MAX", 8)
+    monkeypatch.setattr(intake, "PIECE", 2)
+    monkeypatch.setattr(structures, "_SEARCHED_MAX", SEARCHED_MAX)
     views, create = [], Unexpired.__init__
     monkeypatch.setattr(Unexpired, "__init__", lambda *all_: views.append(1) or create(*all_))
     for seed, expected in zip(SEEDS, eager[kind], strict=True):
@@ -44,6 +49,16 @@ def test_results_checksums_and_snapshots_are_those_of_an_eager_release(kind, eag
         for place, (found, wanted) in enumerate(zip(history(kind, seed, slow_down), expected, strict=True)):
             assert found == wanted, f"seed {seed}, after {expected[max(place - 12, 0) : place]}"
     assert len(views) > 10 * len(SEEDS)
+
+
+@pytest.mark.parametrize("script", SCRIPTS)
+def test_iterators_copies_and_moved_batteries_behave_as_in_an_eager_release(script, eager):
+    for step in (1, 7, 1000):
+
+        def slow_down(adapter: MachineAdapter, step: int = step) -> None:
+            adapter.extensions.cleanup.step = step
+
+        assert list(play(script, slow_down)) == eager[script], f"in steps of {step}"
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -9,6 +9,7 @@ import gc
 import sys
 from collections.abc import Callable
 from contextlib import closing
+from random import Random
 from typing import Any
 
 import msgspec
@@ -117,6 +118,7 @@ def test_the_keys_of_a_part_expire_together(part, write):
     member.call(write, KEYS[0], 3)
     assert member.ask(battery.size) == 2
     assert list(member.ask(battery.copy).items()) == [("stays", 2), (KEYS[0], 3)]
+    assert member.ask(list, battery) == ["stays", KEYS[0]]
     briefly(member.adapter.capture).close()
     assert member.clean_up() > MANY
     assert type(getattr(battery, battery.__oarlock_table__)) is dict
@@ -129,6 +131,9 @@ def test_the_keys_of_a_named_structure_expire_together():
     assert member.call("counter_add", "hits", KEYS[7], 1, 5.0) == 1
     [info] = member.ask(member.machine.structures)
     assert (info.size, info.bytes) == (1, 200 + len(KEYS[7]))
+    with closing(member.adapter.capture()) as capture:
+        assert b"".join(capture.chunks())
+    member.call("counter_add", "hits", KEYS[8], 1, 5.0)
     assert member.clean_up() > MANY
 
 
@@ -196,6 +201,13 @@ def test_the_items_of_a_queue_become_available_together(waits_for):
     assert not member.call("queue_done", "jobs", MANY)
     [info] = member.ask(member.machine.structures)
     assert (info.waiting, info.in_progress) == (MANY - 1, 1)
+
+
+def test_a_batch_of_gets_does_not_update_all_items_whose_delays_ended_in_another_order():
+    member, random = Member(Structures()), Random(0)
+    member.apply(*(("queue_put", "jobs", b"job", 0, random.uniform(1, 5)) for _ in range(MANY)))
+    member.milliseconds = 5000
+    assert briefly(lambda: member.apply(*[("queue_get", "jobs")] * 10)).token == 10
 
 
 @pytest.mark.parametrize(("method", "left"), [("queue_retry_dead", MANY), ("queue_clear_dead", 0)])

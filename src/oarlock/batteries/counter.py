@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, MutableMapping
 from heapq import nlargest
 from operator import itemgetter
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
-from oarlock.machine.cleanup import emptied
-from oarlock.machine.deadlines import plain, unexpired, whole
+from oarlock.machine.cleanup import clear_table
+from oarlock.machine.deadlines import plain, shallow_copy, unexpired, whole
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState, Rereadable
 from oarlock.machine.topics import topic
@@ -67,7 +67,8 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
     @command
     def clear(self) -> None:
         deadlines_of(self).clear()
-        self._numbers = emptied(whole(self._numbers), self._readers)
+        self._numbers = table = whole(self._numbers)
+        clear_table(table, self._readers)
 
     @query
     @topic("key")
@@ -104,6 +105,9 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
 
     def __getitem__(self, key: T) -> int:
         return self._numbers.get(key, 0)
+
+    def __copy__(self) -> Any:
+        return shallow_copy(self)
 
     def __contains__(self, key: object) -> bool:
         return key in self._numbers

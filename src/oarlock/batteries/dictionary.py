@@ -7,8 +7,8 @@ from typing import Any, Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored, lend, unshared
 from oarlock.machine import command, query
-from oarlock.machine.cleanup import emptied, is_large
-from oarlock.machine.deadlines import plain, unexpired, whole
+from oarlock.machine.cleanup import clear_table
+from oarlock.machine.deadlines import plain, shallow_copy, unexpired, whole
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 from oarlock.machine.loans import current_loans
@@ -125,11 +125,11 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
     def clear(self) -> None:
         deadlines_of(self).clear()
         table = whole(self._items)
-        if any(self._readers):
-            # Of a large dictionary, only the last item is deleted before the snapshots have been written.
-            for key in [next(reversed(table))] if is_large(len(table)) else table:
-                self.__oarlock_preserve__(key, table[key])
-        self._items, self._replaced_values = emptied(table, self._readers), []
+        for reading, replaced in self._replaced_values:
+            if reading:
+                replaced.update(table | replaced if replaced else table)
+        clear_table(table, self._readers)
+        self._items, self._replaced_values = table, []
 
     @query
     @topic("key")
@@ -220,6 +220,9 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         if key not in self._items:
             raise KeyError(key)
         self.pop(key)
+
+    def __copy__(self) -> Any:
+        return shallow_copy(self)
 
     def __contains__(self, key: object) -> bool:
         return key in self._items

@@ -2,7 +2,7 @@
 
 When many delays end together, many tasks expire, or the dead letters are retried, the items enter the queue's
 `Intake` in whole runs (`oarlock.machine.timeline`). They count as waiting from then on, but the queue only
-updates the entries of a run when one of them is next in line.
+updates them, a few at a time, when one of them is next in line.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Iterable, Iterator
+from copy import copy
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -19,6 +20,8 @@ Rank = tuple[float, int]
 """The priority and the ID of an item. The item with the lowest rank is handed out first."""
 _LAST: Rank = (math.inf, 0)
 _third = itemgetter(2)
+PIECE = 16
+"""How many due items leave the intake at a time. A run's other items may be far from next in line."""
 
 
 class RankedRun(Run):
@@ -73,6 +76,12 @@ class DeadLetters:
     def add(self, entry: Any) -> None:
         self._by_id.add((entry.id, entry.id, entry))
         self.bytes += len(entry.item) if type(entry.item) is bytes else 0
+
+    def take(self) -> DeadLetters:
+        """Remove all dead letters, and return them."""
+        taken = copy(self)
+        self._by_id, self.bytes = Timeline(DeadRun), 0
+        return taken
 
     def get(self, id_: int) -> Any:
         """Return the entry with this ID, or None."""
@@ -135,8 +144,12 @@ class Intake:
         self.retried += len(dead)
 
     def pop(self) -> Pending:
-        """Remove the run with the lowest rank, and return it."""
+        """Remove and return the run with the lowest rank, or only the first few items of a due run."""
         pending = heapq.heappop(self.runs)
+        if not pending.first_id and len(pending.run) > PIECE:
+            ranked = sorted(pending.run, key=_third)
+            heapq.heappush(self.runs, Pending(ranked[PIECE][2], Run(ranked[PIECE:])))
+            pending = Pending(pending.lowest, Run(ranked[:PIECE]))
         self.size -= len(pending.run)
         self.retried -= len(pending.run) if pending.first_id else 0
         return pending

@@ -201,7 +201,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     @extension
     def retry_dead(self) -> int:
         """Append all dead letters to the queue, with their attempts reset. Return their number."""
-        dead, self.__dead = self.__dead, DeadLetters()
+        dead = self.__dead.take()
         loans = current_loans.get()
         # `__oarlock_swap__` would not find an item in the intake.
         if is_large(len(dead)) and not (loans and loans.stored):
@@ -218,7 +218,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     @extension
     def clear_dead(self) -> int:
         """Delete all dead letters, and return their number."""
-        dead, self.__dead = self.__dead, DeadLetters()
+        dead = self.__dead.take()
         release(dead.runs, self._readers)
         return len(dead)
 
@@ -227,7 +227,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         """Remove all items, including those in progress and dead letters."""
         runs = *self._deadlines.runs, *self.__delayed.runs, *self.__dead.runs
         pending = (each.run for each in self.__intake.runs)
-        release([self._entries, self._tasks, self._waiting, *runs, *pending], self._readers)
+        release(map(list, (self._entries.values(), self._waiting, *runs, *pending)), self._readers)
         self._load([])
 
     @query
@@ -296,6 +296,14 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     def __oarlock_dead__(self) -> DeadLetters:
         return self.__dead
 
+    def __oarlock_first__(self, count: int) -> Iterable[Entry[T]]:
+        """Return the first entries that a snapshot would have."""
+        ids = islice(self._entries, count) if self.__is_sorted else sorted(self._entries)[:count]
+        entries, intake = list(map(self._entries.__getitem__, ids)), self.__intake
+        if not (self.__dead or intake.runs):
+            return entries
+        return islice(_merged(entries, True, self.__dead.runs, intake.runs, intake.cutoff), count)
+
     def __len__(self) -> int:
         return len(self._entries) + len(self.__dead) + self.__intake.retried
 
@@ -348,6 +356,8 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     def __make_available(self) -> None:
         """Requeue the items of expired tasks, and those whose delay has ended."""
         time, intake = now(), self.__intake
+        if not (self._entries or intake.runs):
+            self.__is_sorted = True
         intake.add_due(self._deadlines.cut((time, math.inf)) + self.__delayed.cut((time, math.inf)))
         if intake.runs:
             intake.cutoff = Cutoff(time, self._last_id, self._last_token)
@@ -392,7 +402,7 @@ def _timed(entry: Entry[T]) -> Timed:
 def _merged(
     entries: list[Entry[T]],
     is_sorted: bool,
-    dead: list[tuple[Timed, ...]],
+    dead: Iterable[Iterable[Timed]],
     intake: list[Pending],
     cutoff: Cutoff,
 ) -> Iterator[Entry[T]]:

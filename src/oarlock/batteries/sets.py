@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
-from oarlock.machine.cleanup import emptied
+from oarlock.machine.cleanup import clear_table
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 from oarlock.machine.topics import topic
 
@@ -55,7 +55,7 @@ class Set(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def clear(self) -> None:
-        self._items = emptied(self._items, self._readers)
+        clear_table(self._items, self._readers)
 
     @query
     @topic("item")

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.machine.clock import running_extensions
 
-K = TypeVar("K")
-V = TypeVar("V")
 Container = dict[Any, Any] | list[Any] | set[Any]
 Sweep = Callable[[int], int]
 """Removes at most a given number of hidden keys, and returns how many. Fewer means that none is left."""
@@ -106,17 +104,18 @@ def is_large(size: int) -> bool:
 
 
 def release(containers: Iterable[Container], readers: Sequence[list[bool]] = ()) -> None:
-    """Free containers that the state no longer refers to: in steps if they are large, and else at once."""
+    """Free containers in steps if they are large, and else at once.
+
+    They are emptied, so nothing else may refer to them. A battery has to pass copies of its own containers,
+    because an iterator or a shallow copy of the battery may still use those.
+    """
     containers = list(containers)
     if (cleanup := running_cleanup()) is not None and sum(map(len, containers)) > cleanup.step:
         cleanup.release(containers, readers)
 
 
-def emptied(table: dict[K, V], readers: Sequence[list[bool]]) -> dict[K, V]:
-    """Clear a small dictionary and return it, or release a large one and return a new one."""
-    if not is_large(len(table)):
-        table.clear()
-        return table
-    table.popitem()  # A command that is iterating over it must fail, as it would after `clear`.
-    release([table], readers)
-    return {}
+def clear_table(table: dict[Any, Any], readers: Sequence[list[bool]]) -> None:
+    """Clear a dictionary at once, but free its keys and values in steps if they are many."""
+    if is_large(len(table)):
+        release([list(table), list(table.values())], readers)
+    table.clear()

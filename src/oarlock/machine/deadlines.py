@@ -6,10 +6,15 @@ steps. Hiding them visits no key, because the deadlines are kept in sorted runs 
 known. A hidden key is in no result, snapshot or checksum, so members need not agree on which keys are hidden
 and which are removed.
 
+Only the built-in methods ever see the view. Before a command gets an iterator or a shallow copy, the hidden
+keys are removed, and the view with them. A subclass, or a collection that has shared its dictionary with a
+shallow copy, hides no keys.
+
 A collection has these attributes:
 
 - `__oarlock_expire__(key)` deletes a key that has expired.
-- `__oarlock_table__` names the attribute with its dictionary. Without it, no key is ever hidden.
+- `__oarlock_table__` names the attribute with its dictionary. Keys are only hidden if the collection's own
+  class has this attribute, not just a base class.
 - `__oarlock_preserve__(key, value)` is called before a hidden key is removed from that dictionary.
 """
 
@@ -18,11 +23,12 @@ from __future__ import annotations
 import math
 import weakref
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from copy import copy
 from itertools import compress, repeat
 from operator import itemgetter, lt
 from typing import Any, NamedTuple, TypeVar, cast
 
-from oarlock.machine.cleanup import Cleanup, release
+from oarlock.machine.cleanup import Cleanup, release, running_cleanup
 from oarlock.machine.incremental import Rereadable
 from oarlock.machine.timeline import Bound, Run, Timed, Timeline
 
@@ -34,6 +40,8 @@ Weigh = Callable[[Any, Any, float], int]
 _UNTIL, _WEIGHT, _KEY = 0, 2, 3
 """The fields of an entry. The second one is a serial number."""
 _BEGINNING, _NEVER = (-math.inf, 0), (math.inf, 0)
+_shared: weakref.WeakSet[Any] = weakref.WeakSet()
+"""The collections that have, or are, a shallow copy."""
 
 
 class _WeighedRun(Run):
@@ -123,9 +131,9 @@ class Deadlines:
         return map(lt, repeat(self._bound), map(self._entries.get, keys, repeat(_NEVER)))
 
     def battery(self) -> Any:
-        """Return the collection, or None. If a command has replaced or restored it, stop hiding keys.
+        """Return the collection, or None. If it has been replaced, restored or copied, stop hiding keys.
 
-        The deadlines then apply to the new contents, which may lack some of the keys.
+        The deadlines then apply to contents that may lack some of the keys.
         """
         battery = self._find()
         if self._table is not None and _table_of(battery) is not self._table:
@@ -149,10 +157,12 @@ class Deadlines:
         self._table = table if table is not None and self._entries.keys() <= table.keys() else None
 
     def add(self, key: Any, until: float) -> None:
-        """Set the deadline of a key that the collection contains."""
+        """Set the deadline of a key."""
         if not self._entries:
             self._table = _table_of(self._find())
-        elif (old := self._entries.get(key)) is not None:
+        if self._table is not None and (key not in self._table or self.is_hidden(key)):
+            self.stop_hiding()
+        if (old := self._entries.get(key)) is not None:
             self._unlist(old)
         entry: Timed = until, self._serial, self._weigh(self._table, key, until), key
         self._entries[key] = entry
@@ -213,9 +223,13 @@ class Deadlines:
             setattr(viewer, viewer.__oarlock_table__, self._table)
         return done
 
+    def finish_removal(self) -> None:
+        """Remove all hidden keys now, and take the view back."""
+        self.sweep(sum(map(len, self._hidden)))
+
     def stop_hiding(self) -> None:
         """Remove all hidden keys now, and hide no more until the collection has had no TTLs."""
-        self.sweep(sum(map(len, self._hidden)))
+        self.finish_removal()
         self._table = None
 
     def abandon(self) -> None:
@@ -270,11 +284,15 @@ class Unexpired(MutableMapping[K, V]):
         del self.table[key]
 
     def __iter__(self) -> Iterator[K]:
-        size = len(self)
-        for key in compress(self.table, self.deadlines.are_visible(self.table)):
-            yield key
-            if len(self) != size:  # The dictionary would not notice that a hidden key has been set again.
-                raise RuntimeError("dictionary changed size during iteration")
+        """Give a command the dictionary's own iterator, after removing the hidden keys.
+
+        No key expires during a command, so none is hidden until it ends. Any other caller only reads, perhaps
+        in another thread, and iterates over a copy.
+        """
+        if running_cleanup() is None:
+            return iter(self.copy())
+        self.deadlines.finish_removal()
+        return iter(self.table)
 
     def copy(self) -> dict[K, V]:
         if len(self) < 2 * self.deadlines.hidden_count:
@@ -285,7 +303,7 @@ class Unexpired(MutableMapping[K, V]):
         return table
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Make a copy of the collection independent of the deadlines."""
+        """Make a deep copy of the collection independent of the deadlines."""
         return dict, (self.copy(),)
 
 
@@ -306,6 +324,28 @@ def unexpired(table: MutableMapping[Any, Any], items: Iterable[tuple[K, V]]) -> 
     return Rereadable(table.deadlines.freeze().without_hidden, items)
 
 
+def shallow_copy(battery: Any) -> Any:
+    """Implement `__copy__`. The copy shares the dictionary, so neither collection may hide keys in it."""
+    view = getattr(battery, battery.__oarlock_table__)
+    if type(view) is Unexpired and running_cleanup() is not None:
+        view.deadlines.finish_removal()
+    twin = copy(_Reduced(battery))
+    if _table_of(battery) is not None:
+        _shared.update((battery, twin))
+    return twin
+
+
+class _Reduced:
+    """Makes `copy` treat an object as if it had no `__copy__`, so that a subclass's other hooks apply."""
+
+    def __init__(self, original: object) -> None:
+        self._original = original
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        return self._original.__reduce_ex__(protocol)
+
+
 def _table_of(battery: Any) -> dict[Any, Any] | None:
-    name = getattr(battery, "__oarlock_table__", None)
-    return None if name is None else whole(getattr(battery, name))
+    """Return the dictionary in which a collection's keys may be hidden, or None."""
+    name = type(battery).__dict__.get("__oarlock_table__")
+    return None if name is None or battery in _shared else whole(getattr(battery, name))

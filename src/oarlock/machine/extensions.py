@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from typing import Annotated, Any
@@ -196,6 +196,7 @@ class Extensions(StateMachine):
                 decode = msgpack_decoder(list[key_type], from_fields).decode  # type: ignore[valid-type]
                 deadlines = self.deadlines[prefix] = Deadlines(partial(self._find, prefix), _checksum)
                 deadlines.load(zip(decode(keys), times, strict=True))
+                _deadlines_among(self.deadlines.values(), battery)  # `restore` may have given it two names
 
     def _find(self, prefix: str) -> Any:
         """Look up a collection by its command prefix.
@@ -283,9 +284,18 @@ def _find_deadlines(battery: StateMachine) -> Deadlines | None:
     if own is not None:
         return own
     extensions = clock.running_extensions()
+    return _deadlines_among(_unreplicated if extensions is None else extensions.deadlines.values(), battery)
+
+
+def _deadlines_among(candidates: Iterable[Deadlines], battery: StateMachine) -> Deadlines | None:
+    """Return the first deadlines that belong to a collection. No others may hide its keys afterwards."""
     found: Deadlines | None = None
-    for each in _unreplicated if extensions is None else extensions.deadlines.values():
+    for each in candidates:
         # Each of them has to notice if its collection has moved, before that collection changes.
-        if each.battery() is battery and found is None:
+        if each.battery() is not battery:
+            continue
+        if found is None:
             found = each
+        else:  # The collection is in two attributes, and only the first deadlines learn of its changes.
+            each.stop_hiding()
     return found

@@ -11,7 +11,6 @@ import math
 import struct
 import weakref
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from copy import copy
 from functools import partial
 from itertools import chain, islice
 from typing import Any, NamedTuple
@@ -152,7 +151,7 @@ class _Structure:
             return StructureInfo(name, self.kind, len(battery), self.bytes)
         time, entries = 0.0 if clock is None else clock.now, battery._entries
         first = chain(
-            islice(entries.values(), _SEARCHED_MAX), (entries[id_] for _, id_ in battery._waiting[:1])
+            battery.__oarlock_first__(_SEARCHED_MAX), (entries[id_] for _, id_ in battery._waiting[:1])
         )
         since = [STAMP.unpack_from(each.item)[0] for each in first if each.token >= 0 and each.until <= time]
         if since and clock is not None:  # makes an idle cluster log the time
@@ -348,7 +347,7 @@ class _Rows:
         for name, each in self._structures.items():
             done = 0
             # Freezing changes a battery, which this thread must not do.
-            live = () if name in preserved else each.rows(name, copy(each.battery), self.reading)
+            live = () if name in preserved else each.rows(name, _twin(each.battery), self.reading)
             for row in map(_encode, chain.from_iterable(live)):
                 if name in preserved:  # checked after encoding, because a change may have begun meanwhile
                     break
@@ -357,6 +356,13 @@ class _Rows:
             for place, item in enumerate(chain.from_iterable(preserved.get(name, ()))):
                 if place >= done:  # unlike `islice`, this lets other threads run
                     yield _encode(item)
+
+
+def _twin(battery: Any) -> Any:
+    """Return a shallow copy of a battery for a snapshot. After `copy`, it could hide no more keys."""
+    twin = object.__new__(type(battery))
+    vars(twin).update(vars(battery).copy())
+    return twin
 
 
 def check_name(name: object) -> None:
