@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import sys
 import tracemalloc
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,8 +17,10 @@ from msgspec.structs import replace
 import oarlock
 from oarlock.batteries import Dict
 from oarlock.library import results
+from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure
-from oarlock.machine.calls import MethodSignature
+from oarlock.machine import MachineAdapter
+from oarlock.machine.calls import Call, MethodSignature, encode_query, spec_of
 from oarlock.wire.framing import FRAME_BYTES_MAX
 from tests.polling import PATIENCE
 from tests.remote.office import Members, Office
@@ -87,12 +91,14 @@ def test_a_client_of_0_2_gets_no_error_that_invites_a_retry() -> None:
         lambda client: client.query(Archive.report),
         lambda client: anext(client.watch(Archive.report)),
         lambda client: client.watch(Archive.report).wait_while(Report([]), PATIENCE),
-        lambda client: client.query(Archive.lines, LONG, 2048),
+        lambda client: client.query(Archive.lines, LONG, 4096),
     ],
 )
-async def test_a_result_that_is_too_large_is_not_encoded(members: Members, read: Callable[..., Any]) -> None:
+async def test_a_result_that_is_too_large_is_encoded_only_up_to_the_limit(
+    members: Members, read: Callable[..., Any]
+) -> None:
     member = await members.start(kind=Archive)
-    await member.submit(Archive.fill, 256, 0)
+    await member.submit(Archive.fill, 512, 0)
     client = members.connect(kind=Archive)
     tracemalloc.start()
     try:
@@ -101,8 +107,8 @@ async def test_a_result_that_is_too_large_is_not_encoded(members: Members, read:
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak < 16 << 20
-    raised.match("has at least 268,...,... bytes.* the limit is 67,108,864, so read the data in parts")
+    assert peak < 2 * FRAME_BYTES_MAX
+    raised.match("the limit is 67,108,864 bytes, so read the data in parts")
 
 
 async def test_a_watch_fails_when_its_result_becomes_too_large(members: Members) -> None:
@@ -122,9 +128,12 @@ async def test_a_result_just_below_the_limit_is_encoded_once(
 ) -> None:
     await members.start(kind=Archive)
     client, size, sizes = members.connect(kind=Archive), FRAME_BYTES_MAX - 50, []
-    encode = MethodSignature.encode_result
+    encode = MethodSignature.encode_result_within
+    monkeypatch.delattr(MethodSignature, "encode_result")
     monkeypatch.setattr(
-        MethodSignature, "encode_result", lambda spec, value: sizes.append(len(value)) or encode(spec, value)
+        MethodSignature,
+        "encode_result_within",
+        lambda spec, value, limit: sizes.append(len(value)) or encode(spec, value, limit),
     )
     assert len(await client.query(Archive.blob, size)) == size
     assert sizes == [size]
@@ -141,8 +150,13 @@ async def test_a_result_just_below_the_limit_is_encoded_once(
 )
 async def test_slices_give_the_same_bytes_as_one_encoding(collection: Callable[[], Any]) -> None:
     value = collection()
-    draft = results.draft_of(value, msgspec.msgpack.encode, FRAME_BYTES_MAX, in_slices=True)
-    assert await draft.encode() == msgspec.msgpack.encode(value)
+    whole, spec = msgspec.msgpack.encode(value), spec_of(Archive.table)
+
+    async def encoded(limit: int | None) -> Any:
+        return await results.draft_of(value, spec, Call("table"), limit, in_slices=True).encode()
+
+    assert await encoded(None) == await encoded(len(whole)) == whole
+    assert isinstance(await encoded(len(whole) - 1), results.TooLarge)
 
 
 def between_slices(monkeypatch: pytest.MonkeyPatch, action: Callable[[], Any]) -> None:
@@ -197,6 +211,22 @@ async def test_a_watch_of_a_long_result_misses_no_change_between_slices(
     assert (await asyncio.wait_for(waiting, PATIENCE / 2))[0] == 2
 
 
+async def test_watchers_hold_no_copy_of_a_long_result_while_they_wait_for_their_turn(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = await members.start(kind=Archive)
+    await member.submit(Archive.fill, 0, LONG)
+    watch, copies = members.connect(kind=Archive).watch(Archive.table), []
+
+    async def count_copies() -> None:
+        copies.append(sum(type(each) is results.LongResult for each in gc.get_objects()))
+
+    gc.collect()
+    between_slices(monkeypatch, count_copies)
+    await watch.wait_while({}, PATIENCE)
+    assert copies == [1]
+
+
 async def test_a_long_local_result_is_a_copy_and_is_checked(members: Members) -> None:
     member = await members.start()
     settings = member.part(member.machine.settings)
@@ -207,3 +237,30 @@ async def test_a_long_local_result_is_a_copy_and_is_checked(members: Members) ->
     for query in (Dict.copy, Dict.items):
         with pytest.raises(oarlock.UsageError, match="Expected `int`"):
             await settings.query(query)
+
+
+def person(number: int) -> dict[str, Any]:
+    return {"name": "Ada", "age": number, "tags": ["a", "b"], "position": {"x": 1.0, "y": None}}
+
+
+class People(oarlock.StateMachine):
+    @oarlock.query
+    def nested(self, count: int) -> tuple[int, dict[str, Any]]:
+        return count, {"all": [person(0)] * count, "by number": dict.fromkeys(range(count), person(1))}
+
+
+def test_encoding_takes_no_python_calls_for_each_item() -> None:
+    methods = Methods(MachineAdapter(people := People()))
+
+    def calls_for(count: int) -> int:
+        call = encode_query(people, People.nested, (count,), {})
+        run, events = methods.prepare_query(call, FRAME_BYTES_MAX).run, []
+        sys.setprofile(lambda _frame, event, _argument: events.append(event))
+        try:
+            encoded = run()
+        finally:
+            sys.setprofile(None)
+        assert encoded == msgspec.msgpack.encode(people.nested(count))
+        return events.count("call")
+
+    assert calls_for(20_000) < 50

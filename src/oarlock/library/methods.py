@@ -121,7 +121,7 @@ def _run_query(
     result = method.function(method.machine, *arguments)
     if is_small_atom(result):  # the most common case
         return method.spec.encode_for(call, result)
-    return draft_of(result, partial(method.spec.encode_for, call), bytes_max, in_slices)
+    return draft_of(result, method.spec, call, bytes_max, in_slices)
 
 
 def locate(machine: Any, prefix: str, method: Callable[..., Any]) -> tuple[Any, str, Callable[..., Any]]:

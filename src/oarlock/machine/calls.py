@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
+from oarlock.machine.bounded_encoding import encode_within
 from oarlock.machine.compatibility import Node, Problem, checksum, mismatches
 from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.details import Details, completed, details_of, with_details
@@ -338,6 +339,15 @@ class MethodSignature:
         except MemoryError:
             raise  # a local failure, not an invalid result
         except Exception as error:  # model code can raise anything
+            raise self._wrong_result(error) from None
+
+    def encode_result_within(self, result: Any, limit: int) -> bytes | None:
+        """Like `encode_result`, but stop and return None once the encoding exceeds a limit in bytes."""
+        try:
+            return encode_within(result, limit)
+        except MemoryError:
+            raise
+        except Exception as error:
             raise self._wrong_result(error) from None
 
     def decode_result(self, encoded: bytes) -> Any:

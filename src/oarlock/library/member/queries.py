@@ -47,7 +47,7 @@ class Queries:
             if type(draft) is bytes:  # the most common case
                 return Result(draft, reads.machine.applied_index, reads.age if with_age else None)
             if isinstance(draft, TooLarge):
-                raise _refusal(query, draft)
+                raise _refusal(query)
             if self._queued or not _is_set(writable):
                 draft = None  # It would use memory while this caller waits.
         async with self._in_turn(query.call, timeout, writable):
@@ -59,7 +59,7 @@ class Queries:
                 else:
                     draft, run = await draft.encode(), partial(query.run, in_slices=False)
         if isinstance(draft, TooLarge):
-            raise _refusal(query, draft)
+            raise _refusal(query)
         return Result(draft, *position)
 
     def _position(self, with_age: bool) -> tuple[int, float | None]:
@@ -99,10 +99,9 @@ def _is_set(writable: asyncio.Event | None) -> bool:
     return writable is None or writable.is_set()
 
 
-def _refusal(query: PreparedQuery, result: TooLarge) -> UsageError:
-    note_processed(result.size)  # The query may have built it in reference cycles.
+def _refusal(query: PreparedQuery) -> UsageError:
+    note_processed(query.bytes_max or 0)  # The query may have built its result in reference cycles.
     return UsageError(
-        f"the result of {query.prefix}{query.name} has at least {result.size:,} bytes, and is too large to "
-        f"send between processes: the limit is {query.bytes_max:,}, so read the data in parts, for example "
-        "key by key"
+        f"the result of {query.prefix}{query.name} is too large to send between processes: the limit is "
+        f"{query.bytes_max:,} bytes, so read the data in parts, for example key by key"
     )

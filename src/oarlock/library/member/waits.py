@@ -188,6 +188,7 @@ class Waits:
         result = reads.read(query.run, clock := QueryClock(self._machine.time))
         read_at = self._machine.changed_at
         if not isinstance(result, bytes):
+            del result  # The draft would use memory while this caller waits for its turn.
             result = await self._read_large(query, writable)
         if digest(result) != known:
             return result
