@@ -34,7 +34,7 @@ from oarlock.machine.compatibility import (
 )
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.derived import DerivedPair, OwnPair
-from oarlock.machine.details import Details, decode_details, details_of, with_details
+from oarlock.machine.details import Details, details_of, with_details
 from oarlock.machine.extensions import Extensions
 from oarlock.machine.generics import hints_of
 from oarlock.machine.graph import (
@@ -47,7 +47,9 @@ from oarlock.machine.graph import (
     layout,
 )
 from oarlock.machine.incremental import FrozenState, freeze, is_incremental, own_attributes
+from oarlock.machine.part_details import details_of_part
 from oarlock.machine.parts import Parts, keeping_parts, parts_of
+from oarlock.machine.placement import placed
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.pydantic_models import encode_value, fields_of, from_fields
 from oarlock.machine.round_trip import (
@@ -588,13 +590,8 @@ class SnapshotMethods:
                     except IncompatibleCode:
                         if (name, unordered(encode_value(value))) not in derived():
                             raise
-            for details in map(decode_details, content.details.get(self._path, ()) if content else ()):
-                if not self._incremental:
-                    state = with_details(state, details)
-                    continue
-                items = msgspec.structs.astuple(state)[-1]
-                for place, each in (details.inner or {}).items():
-                    items[place] = with_details(items[place], each)
+            if content is not None:
+                state = self._with_stored_details(state, encoded, content)
             if differs and schema.validates and content is not None and content.format == LEVEL_FORMATS[2]:
                 self._check_values(encoded, state)
             return state
@@ -606,6 +603,13 @@ class SnapshotMethods:
             for name, part in self._parts.items()
             if name in stored or type(self._machine).restore is Parts.restore  # type: ignore[attr-defined]
         }
+
+    def _with_stored_details(self, state: Any, encoded: bytes | msgspec.Raw, content: SnapshotContent) -> Any:
+        """Return a decoded state with its details. Raises `ValueError` for an unknown time zone."""
+        details, written = details_of_part(content, self._path), content.types.get(self._path, [])
+        if written != self._schema.types:
+            details = placed(details, state, encoded, written)
+        return with_details(state, details)
 
     def _check_meaning(self, encoded: bytes | msgspec.Raw, written: Types | None) -> None:
         """Raise `IncompatibleCode` if this code would decode a state, but not as it was meant."""

@@ -15,6 +15,7 @@ from oarlock.errors import UsageError, WrongVersion
 from oarlock.machine.calls import spec_of, was_interrupted
 from oarlock.machine.compatibility import Mismatch, Problem, Types, mismatches
 from oarlock.machine.details import Details, details_of, with_details
+from oarlock.machine.placement import placed
 from oarlock.machine.schema import Schema
 
 _WHOLE_MAX = 64
@@ -87,7 +88,12 @@ class Values:
         for each in found:
             if each.problem is Problem.MISREAD:
                 raise ValueError(each.text)
-        value = with_details(self._spec.decoders[0](stored.value), stored.details, trusted=False)
+        value, details = self._spec.decoders[0](stored.value), stored.details
+        if details is not None and stored.types != self._written:
+            details = placed(
+                details, value, stored.value, _decode_types(stored.types) if stored.types else []
+            )
+        value = with_details(value, details, trusted=False)
         return value, [each for each in found if each.problem is Problem.DROPPED]
 
     def check_write(self, name: str, retired: Collection[str]) -> None:
