@@ -39,7 +39,7 @@ _SUCCESSORS = {
     "peer-ca-file": "peer-trusted-ca-file",
 }
 """Keys of etcd 3.3 and 3.4, and the keys that have replaced them."""
-_SECURITY = re.compile("secur|cert|tls|auth|ca-file|crl|cipher|allowed|whitelist|cors")
+_SECURITY = re.compile("secure|security|cert|tls|auth|ca-file|crl|cipher|allowed|whitelist|cors")
 
 
 def flag_of(section: str, key: str) -> str | None:
