@@ -319,7 +319,8 @@ class Network:
             due += self._random.expovariate(1 / quality.jitter)
         if bytes_per_second := self._narrow or quality.bytes_per_second:
             waits = self.backlog(source, target, port)
-            if waits and waits * bytes_per_second + size > quality.queue_bytes:
+            # Like a real queue, that of a narrow link has room for one large command.
+            if waits and waits * bytes_per_second + (0 if self._narrow else size) > quality.queue_bytes:
                 return self._dropped(source, target, "the queue is full")
             waits += size / bytes_per_second
             self._free[*link, port] = world.now + waits
