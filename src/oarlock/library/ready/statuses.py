@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -52,8 +53,10 @@ async def _fetch(endpoints: Endpoints, address: Address, timeout: float) -> Stat
 
     channel = Channel(endpoints.greeting(), on_notice)
     try:
+        began = time.monotonic()
         await look_up(address.host, address.port, max(timeout, SECOND_SERVER_SECONDS))
-        await asyncio.wait_for(endpoints.dial(address, channel), timeout)
+        lookup_seconds = time.monotonic() - began  # Dialing looks the name up again.
+        await asyncio.wait_for(endpoints.dial(address, channel), timeout + lookup_seconds)
         response = await channel.exchange(GetStatus(timeout), timeout, REQUEST_BYTES_MAX)
         if isinstance(response, Result):
             return json_decoder(Status).decode(response.value)
