@@ -15,6 +15,7 @@ from oarlock.raft.messages import (
     Propose,
     ReadIndex,
     RequestVote,
+    TimeoutNow,
 )
 from oarlock.raft.roles import Role
 from oarlock.raft.types import Entry
@@ -145,3 +146,60 @@ def test_the_cluster_clock_stops_while_a_commit_waits_for_a_slow_link(is_slow, m
     acknowledge(raft, 2)
     later = raft.log.entry(raft.propose([b"later"], raft.now + 0.5))
     assert later.time - renewal.time == pytest.approx(500, abs=2)
+
+
+def crawl(raft, seconds):
+    """Let time pass while both followers report that the leader's entries are still arriving."""
+    end = raft.now + seconds
+    while raft.now < end:
+        raft.timeout(raft.deadline)
+        for peer in (2, 3):
+            raft.step(HeartbeatReply(2, peer, 1, 0), raft.now)
+        sent(raft)
+
+
+def write_slowly(raft, seconds):
+    raft.propose([b"large"], raft.now)
+    crawl(raft, seconds)
+
+
+def test_one_large_command_is_no_reason_to_hand_over_however_long_it_takes():
+    raft = established()
+    large = raft.propose([b"large", b"small"], raft.now)
+    crawl(raft, 60.0)
+    raft.step(AppendEntriesReply(2, 2, 1, True, large), raft.now)
+    crawl(raft, 0.3)
+    assert not raft.transferring
+
+
+def test_a_leader_whose_commits_stay_slow_hands_over_to_the_voter_that_gets_the_entries_first():
+    raft = established()
+    write_slowly(raft, 8.0)
+    acknowledge(raft, 2)
+    write_slowly(raft, 20.0)
+    assert raft.transferring == 2
+    acknowledge(raft, 3)
+    raft.timeout(raft.deadline)
+    assert TimeoutNow(2, 1, 3) in sent(raft)
+
+
+def test_a_member_does_not_hand_over_again_soon():
+    """If all links are slow, the leadership would otherwise circle for ever."""
+    raft = established()
+    for _ in range(2):
+        write_slowly(raft, 8.0)
+        acknowledge(raft, 2)
+    crawl(raft, 2.0)
+    assert raft.handed_over_at > 0
+    for _ in range(5):
+        write_slowly(raft, 8.0)
+        assert not raft.transferring
+        acknowledge(raft, 2)
+
+
+def test_a_follower_knows_when_its_commands_have_been_slow_to_arrive_for_a_long_time():
+    raft, verdicts = following(), {}
+    for now in (1.0, 5.0, 11.0, 30.0):
+        raft.step(Heartbeat(2, 2, 1, commit_index=0, round=0), now)
+        verdicts[now] = raft.slow_forwarding.persists(now)
+    assert verdicts == {1.0: False, 5.0: False, 11.0: True, 30.0: False}

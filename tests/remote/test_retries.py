@@ -1,4 +1,4 @@
-"""A client's retries while the leader's entries wait for a slow link."""
+"""A client's retries and reads while the leader's entries wait for a slow link."""
 
 from __future__ import annotations
 
@@ -32,11 +32,13 @@ class SlowLinks:
         self._send(self._held)
 
 
-async def first_attempt(members: Members, amount: int):
+async def first_attempt(members: Members, amount: int, *, expiring: bool = False):
     """Return a leader, its slow links, and a function that repeats a command that has timed out."""
     await members.start("abc", election_timeout=2.0)
     [leader] = [each for each in members.running.values() if each.status().role == "leader"]
     frontend, session = leader._access.frontend, await leader.session()
+    if expiring:
+        await leader.submit(leader.machine.settings.set, "key", 1, 0.001)
     links = SlowLinks(frontend.runtime)
     await until(lambda: frontend.runtime.has_backlog)
     arguments = [msgspec.Raw(msgspec.msgpack.encode(each)) for each in ("key", amount)]
@@ -70,3 +72,20 @@ async def test_a_retry_waits_for_the_first_attempt_and_gets_its_outcome(
         assert msgspec.msgpack.decode(await retry) == 0
     later = runtime.raft.log.slice(logged, runtime.raft.log.last_index)
     assert sum(b"spend" in entry.data for entry in later) == 1
+
+
+async def test_a_read_does_not_wait_for_an_expiry_to_be_logged_behind_a_backlog(members: Members) -> None:
+    runtime, links, _ = await first_attempt(members, 0, expiring=True)
+    [leader] = [each for each in members.running.values() if each.is_leader]
+    assert await leader.query(leader.machine.settings.get, "other") is None
+    assert runtime.commit_index < runtime.raft.log.last_index
+    links.release()
+
+
+async def test_clients_leave_a_follower_whose_commands_keep_waiting_for_its_link(members: Members) -> None:
+    await members.start("abc", election_timeout=2.0)
+    name, slow = next(each for each in members.running.items() if not each[1].is_leader)
+    client = members.connect(name)
+    await client.wait_for_leader()
+    slow._access.started().raft.slow_forwarding.persists = lambda now: True
+    await until(lambda: client.endpoint not in (None, members.urls[name]))

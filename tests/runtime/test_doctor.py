@@ -389,6 +389,12 @@ CASES: list[tuple[str, dict[str, Status | str], Severity, str]] = [
         "quorum lost: 1 of 3 voters answer, and 2 are needed; missing: b (2), c (3)",
     ),
     (
+        "slow link",
+        well(**{"a:1": leader(peers=(peer("2"), peer("3", backlog_seconds=25.0)))}),
+        Severity.WARNING,
+        "the link between a (1) and c (3) is too slow for the writes: it has had a backlog for 25 s",
+    ),
+    (
         "no connection",
         well(
             **{

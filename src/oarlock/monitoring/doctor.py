@@ -33,6 +33,8 @@ _SLOW_WRITE_SHARE = 0.2
 """A disk counts as slow if its p99 write latency exceeds this fraction of the election timeout."""
 _RECENT_TIMEOUTS = 10.0
 """A rejected vote is reported for this many election timeouts."""
+_BACKLOG_TIMEOUTS = 4
+"""A backlog on a link is reported once it has lasted this many election timeouts."""
 _CERTIFICATE_DAYS = 60
 """A certificate is reported this long before it expires."""
 _NO_CONFIGURATION = ConfigurationStatus(index=0, committed=True, joint=False, voters=())
@@ -84,6 +86,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _machines,
         _versions,
         _blocked_commits,
+        _slow_links,
         _disks,
         _membership,
         _lagging,
@@ -421,6 +424,8 @@ def _blocked_commits(view: _ClusterView) -> Iterator[Finding]:
             continue
         if progress.heard_age >= leader.election_timeout:
             behind.append(f"{view.name(peer.id)} (silent for {progress.heard_age:.1f} s)")
+        elif progress.backlog_seconds:
+            continue  # the cause is the link, not the member
         elif progress.match_index < leader.last_index and leader.commit_index < leader.last_index:
             missing = leader.last_index - progress.match_index
             behind.append(f"{view.name(peer.id)} ({missing} entries behind)")
@@ -450,6 +455,22 @@ def _blocked_commits(view: _ClusterView) -> Iterator[Finding]:
             "wait a moment",
             leader.id,
         )
+
+
+def _slow_links(view: _ClusterView) -> Iterator[Finding]:
+    leader = view.leader
+    if leader is None:
+        return
+    for peer in leader.peers:
+        progress = peer.progress
+        if progress is not None and progress.backlog_seconds >= _BACKLOG_TIMEOUTS * leader.election_timeout:
+            yield warning(
+                f"the link between {view.name(leader.id)} and {view.name(peer.id)} is too slow for the "
+                f"writes: it has had a backlog for {progress.backlog_seconds:.0f} s",
+                "this passes after a single large write. Otherwise, write less, or give these members more "
+                "bandwidth",
+                peer.id,
+            )
 
 
 def _disks(view: _ClusterView) -> Iterator[Finding]:

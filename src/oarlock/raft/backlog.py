@@ -12,10 +12,14 @@ as usual, and reads continue.
 reports a message that is still arriving (`receiving`). The receiver then postpones its timeout, and tells the
 sender, who cannot see the progress. Such a report proves no term and no time of sending. It only postpones
 campaigning and stepping down, and never grants a lease or confirms a read.
+
+A leader thus survives any link, even if only its own is slow and another member would lead much better. It
+cannot tell that from where it is, so if its commits stay slow, it lets another member try (`SlowCommits`).
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -28,7 +32,7 @@ from oarlock.raft.messages import (
     Message,
     Propose,
 )
-from oarlock.raft.types import NodeId
+from oarlock.raft.types import Index, NodeId
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
@@ -36,6 +40,55 @@ if TYPE_CHECKING:
 HEARTBEATS = (Heartbeat, HeartbeatReply)
 """The messages that only exist to overtake. A transport drops them for a peer that does not know them."""
 _IN_ORDER = (AppendEntries, InstallSnapshot, Propose, ChangeMembership)
+SLOW_TIMEOUTS = 10
+"""Once a link has been slow for this many election timeouts, another member should do the work."""
+HAND_OVER_TIMEOUTS = 1200
+"""A member hands over for that reason at most once in this many election timeouts. If all links are slow, the
+leadership therefore settles as soon as it returns to a member."""
+
+
+class SlowPeriod:
+    """A period in which a link is slow again and again. A pause of `SLOW_TIMEOUTS` ends it."""
+
+    def __init__(self, election_timeout: float) -> None:
+        self._election_timeout = election_timeout
+        self._began = self._latest = -math.inf
+
+    def note(self, now: float) -> bool:
+        """Record that the link is slow now, and return whether this begins a new period."""
+        is_new = now - self._latest >= SLOW_TIMEOUTS * self._election_timeout
+        if is_new:
+            self._began = now
+        self._latest = now
+        return is_new
+
+    def persists(self, now: float) -> bool:
+        """Whether the link is still slow, and the period has lasted for `SLOW_TIMEOUTS`."""
+        timeout = self._election_timeout
+        return now - self._latest < timeout and self._latest - self._began >= SLOW_TIMEOUTS * timeout
+
+
+class SlowCommits:
+    """Tells a leader when its commits have been waiting for the network for too long.
+
+    One large command is no reason, however long it takes: a later command has to be slow, too.
+    """
+
+    def __init__(self, election_timeout: float) -> None:
+        self._period = SlowPeriod(election_timeout)
+        self._last_index: Index = 0
+        """The end of the log when the period began."""
+        self._slow_index: Index = 0
+        """The latest entry whose commit was slow."""
+
+    def note(self, index: Index, last_index: Index, now: float) -> None:
+        """Record that the oldest uncommitted entry has waited for more than an election timeout."""
+        if self._period.note(now):
+            self._last_index = last_index
+        self._slow_index = index
+
+    def persist(self, now: float) -> bool:
+        return self._slow_index > self._last_index and self._period.persists(now)
 
 
 def overtake(messages: Sequence[Message]) -> tuple[list[Message], list[Message]]:

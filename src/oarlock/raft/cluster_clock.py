@@ -54,10 +54,13 @@ class ClusterClock:
         self._known_at += max(0.0, now - max(self.led_at, self._known_at))
         self.led_at = now
 
-    def hold(self, limit: Milliseconds, now: float) -> None:
-        """Set the clock back to `limit` if it has run past it, but not to before the last timestamp."""
-        if self.read(now) > (limit := max(limit, self.time)):
-            self._known_at = now - (limit - self.time) / 1000
+    def hold(self, limit: Milliseconds, now: float) -> bool:
+        """Set the clock back to `limit` or the last timestamp, and return whether it was past both."""
+        limit = max(limit, self.time)
+        if self.read(now) <= limit:
+            return False
+        self._known_at = now - (limit - self.time) / 1000
+        return True
 
     def stamped(self, time: Milliseconds, now: float) -> None:
         """Adopt the timestamp of an appended entry."""

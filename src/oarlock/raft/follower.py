@@ -120,6 +120,8 @@ def _handle_heartbeat(raft: Raft, message: Heartbeat) -> None:
     """Confirm a heartbeat round that has overtaken the leader's entries, and commit what is already here."""
     _on_leader_contact(raft, message.sender)
     raft.backlog_at = raft.now
+    if not message.round:
+        raft.slow_forwarding.note(raft.now)
     # Only this leader creates entries of its term, so a log that ends with one is a prefix of its log (3.5).
     if raft.log.last_term == message.term:
         log_changes.commit(raft, min(message.commit_index, raft.log.last_index))

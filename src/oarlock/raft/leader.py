@@ -191,7 +191,9 @@ def _handle_heartbeat_reply(raft: Raft, message: HeartbeatReply) -> None:
             f"HeartbeatReply from {message.sender:x}: round {message.round}, but the leader has only sent "
             f"{leading.round}"
         )
-    progress.heard_at = progress.active_at = raft.backlog_at = raft.now
+    if raft.now - progress.backlog_at >= raft.config.election_timeout:
+        progress.backlog_since = raft.now
+    progress.heard_at = progress.active_at = progress.backlog_at = raft.backlog_at = raft.now
     progress.round = max(progress.round, message.round)
     reads.confirm(raft)
 

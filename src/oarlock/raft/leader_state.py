@@ -31,6 +31,8 @@ class LeadershipTransfer:
     disk_stalled: bool
     """Whether a stalled disk caused the transfer. A leader with a stalled disk steps down even if the
     transfer fails."""
+    draining: bool = False
+    """Whether slow commits caused the transfer, and it is still waiting for the backlog to be committed."""
     timeout_now_sent: bool = False
     """Whether TimeoutNow was sent since the last heartbeat."""
     held: deque[Propose] = field(default_factory=deque)
@@ -134,5 +136,6 @@ def stamp(raft: Raft) -> Milliseconds:
     if log.commit_index < log.last_index and raft.has_backlog(raft.now):
         # Renewals wait behind the oldest uncommitted entry, so leases must not run out meanwhile.
         waiting_since = log.entry(log.commit_index + 1).time
-        raft.clock.hold(waiting_since + round(1000 * raft.config.election_timeout), raft.now)
+        if raft.clock.hold(waiting_since + round(1000 * raft.config.election_timeout), raft.now):
+            raft.slow_commits.note(log.commit_index + 1, log.last_index, raft.now)
     return raft.clock.read(raft.now)

@@ -99,6 +99,8 @@ class Progress:
         """When the follower last replied in this term."""
         self.active_at = now
         """When the follower last replied, or part of a message from it arrived: see `backlog`."""
+        self.backlog_since = self.backlog_at = -math.inf
+        """The first and the latest sign of the last backlog to or from the follower, for the status."""
         self.awaited_index: Index = 0
         """The last index that the follower's own clients are waiting for: see `send_policy`."""
         self.off_quorum = False

@@ -157,6 +157,11 @@ class Raft:
         """The last leader that this member has known, with its term."""
         self.backlog_at = -math.inf
         """When this member last saw that entries or commands are backlogged on a slow link."""
+        self.slow_commits = backlog.SlowCommits(config.election_timeout)
+        self.slow_forwarding = backlog.SlowPeriod(config.election_timeout)
+        """When the commands that this member forwards to the leader have been slow to arrive."""
+        self.handed_over_at = -math.inf
+        """When this member last began a leadership transfer because its commits were slow."""
         self.answered_round = 0
         """The current leader's latest heartbeat round that this member has acknowledged."""
         self.forwarded_reads: dict[int, float] = {}

@@ -1,7 +1,7 @@
 """Leadership transfer to another voter (dissertation 3.10).
 
-A transfer starts on request, when the leader's disk stalls, or when a voter with a higher priority has caught
-up.
+A transfer starts on request, when the leader's disk stalls, when its commits keep waiting for the network, or
+when a voter with a higher priority has caught up.
 
 ::
 
@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.errors import ChangeReason, ChangeRefused
 from oarlock.raft import trace
+from oarlock.raft.backlog import HAND_OVER_TIMEOUTS
 from oarlock.raft.leader_state import LeadershipTransfer, leading_of, responsive
 from oarlock.raft.messages import Propose, TimeoutNow
 from oarlock.raft.progress import ProgressState
@@ -97,6 +98,8 @@ def timeout(raft: Raft) -> None:
     """Continue or abort the transfer in progress, or start one if needed."""
     leading = leading_of(raft)
     if leading.transfer is not None:
+        if leading.transfer.draining:
+            _await_backlog(raft, leading.transfer)
         if raft.now < leading.transfer.deadline:
             leading.transfer.timeout_now_sent = False
             advance(raft)
@@ -110,11 +113,35 @@ def timeout(raft: Raft) -> None:
         target = best_target(raft)
         if target != NOBODY:
             begin(raft, target, disk_stalled=True)
+    elif raft.slow_commits.persist(raft.now):
+        _hand_over_slow_commits(raft)
     elif raft.now - leading.preferred_at >= _PREFERENCE_TIMEOUTS * raft.config.election_timeout:
         target = _preferred(raft)
         if target != NOBODY:
             leading.preferred_at = raft.now
             begin(raft, target)
+
+
+def _hand_over_slow_commits(raft: Raft) -> None:
+    """Let another member try to lead, because this member's own link may be the slow one."""
+    target = best_target(raft)
+    if target == NOBODY or raft.now < raft.handed_over_at + HAND_OVER_TIMEOUTS * raft.config.election_timeout:
+        return
+    raft.handed_over_at = raft.now
+    deadline = raft.now + raft.config.election_timeout
+    leading_of(raft).transfer = LeadershipTransfer(target, deadline, disk_stalled=False, draining=True)
+    raft.tell(trace.TransferBegan(raft.id, target))
+
+
+def _await_backlog(raft: Raft, transfer: LeadershipTransfer) -> None:
+    """Extend a transfer while the entries are on their way, and aim it at the voter that gets them first.
+
+    New commands could not be committed sooner if the transfer were aborted.
+    """
+    transfer.draining = raft.commit_index < raft.log.last_index and raft.has_backlog(raft.now)
+    transfer.deadline = raft.now + raft.config.election_timeout
+    if not leading_of(raft).lease_given_up:  # otherwise, a target may have been told to campaign
+        transfer.target = best_target(raft) or transfer.target
 
 
 def hold(raft: Raft, message: Propose) -> None:

@@ -735,6 +735,11 @@ class Runtime:
         """Whether commits may be waiting for a slow link that is making progress."""
         return self.raft.has_backlog(self._clock())
 
+    @property
+    def forwards_slowly(self) -> bool:
+        """Whether commands keep waiting for the link to the leader, as they would not elsewhere."""
+        return self.raft.slow_forwarding.persists(self._clock())
+
     def _disconnected(self) -> list[NodeId]:
         """Return the disconnected members.
 

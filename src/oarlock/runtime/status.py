@@ -120,6 +120,8 @@ class PeerProgress(msgspec.Struct, frozen=True, kw_only=True):
     heard_age: float
     snapshot_received: int = 0
     snapshot_size: int = 0
+    backlog_seconds: float = 0.0
+    """For how long the link to or from this follower has had a backlog; 0 if it has none."""
 
 
 class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -538,14 +540,19 @@ def _peer_report(raft: Raft, peer: NodeId, connection: PeerStatus | None, now: f
         id=hexadecimal(peer),
         name="" if member is None else member.name,
         connection=None if connection is None else _copied(ConnectionStatus, connection),
-        progress=_peer_progress(raft.progress[peer], now) if peer in raft.progress else None,
+        progress=_peer_progress(raft.progress[peer], now, raft.config.election_timeout)
+        if peer in raft.progress
+        else None,
     )
 
 
-def _peer_progress(progress: Progress, now: float) -> PeerProgress:
+def _peer_progress(progress: Progress, now: float, election_timeout: float) -> PeerProgress:
     transfer, age = progress.snapshot_transfer, now - progress.heard_at
     snapshot = {
         "snapshot_received": transfer.received,
         "snapshot_size": transfer.offered.size if transfer.offered else 0,
     }
-    return _copied(PeerProgress, progress, state=progress.state.value, heard_age=age, **snapshot)
+    backlog = now - progress.backlog_since if now - progress.backlog_at < election_timeout else 0.0
+    return _copied(
+        PeerProgress, progress, state=progress.state.value, heard_age=age, backlog_seconds=backlog, **snapshot
+    )

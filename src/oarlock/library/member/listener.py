@@ -275,7 +275,7 @@ class RemoteService(Service):
             try:
                 await frontend.reads.barrier(timeout)
                 frontend.reads.check_readable()
-                problem = ""
+                problem = "its link to the leader is too slow" if frontend.runtime.forwards_slowly else ""
             except RequestError as error:
                 problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)
             if (found := (problem, logged_id(frontend.runtime.raft), frontend.runtime.leader_id)) != (

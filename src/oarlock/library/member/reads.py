@@ -51,6 +51,7 @@ class Reads:
         self.holding = False
         """Whether `barrier` waits for a halted member to resume."""
         self._ticking: asyncio.Future[BaseException | None] | None = None
+        self._tick_began = 0.0
 
     @property
     def time(self) -> float:
@@ -64,16 +65,34 @@ class Reads:
 
     async def tick(self, timeout: float | None = None) -> None:
         """Advance the cluster time, which queries read. Concurrent callers share one log entry."""
-        if self._ticking is None or self._ticking.done():
-            self._ticking = done = self._loop.create_future()
-            self.runtime.propose(_TICK, lambda _, error: done.set_result(error))
-        ticking = self._ticking
-        await asyncio.wait([ticking], timeout=timeout)
+        await self._finish_tick(self._begin_tick(), timeout, timeout)
+
+    async def _finish_tick(
+        self, ticking: asyncio.Future[BaseException | None], timeout: float | None, left: float | None
+    ) -> None:
+        if not ticking.done():
+            await asyncio.wait([ticking], timeout=left)
         error = ticking.result() if ticking.done() else RequestTimeout(timeout or 0.0, False)
         if isinstance(error, Busy):
             raise Busy(str(error))
         if error is not None:
             raise RequestTimeout(timeout or 0.0, False, "cannot log the expiry of a key or lease")
+
+    def _begin_tick(self) -> asyncio.Future[BaseException | None]:
+        if self._ticking is None or self._ticking.done():
+            self._ticking = done = self._loop.create_future()
+            self._tick_began = self._loop.time()
+            self.runtime.propose(_TICK, lambda _, error: done.set_result(error))
+        return self._ticking
+
+    async def _tick_for_read(self, timeout: float) -> None:
+        """Do the same as `tick`, but raise `Busy` once the entry is waiting for a slow link."""
+        ticking, began = self._begin_tick(), self._loop.time()
+        patience = self._tick_began + self.runtime.raft.config.election_timeout - began
+        await asyncio.wait([ticking], timeout=min(max(patience, 0.0), timeout))
+        if not ticking.done() and self.runtime.has_backlog:
+            raise Busy("the cluster clock waits for a slow link")
+        await self._finish_tick(ticking, timeout, max(began + timeout - self._loop.time(), 0.0))
 
     async def barrier(self, timeout: float, max_staleness: float = 0.0) -> None:
         """Wait until the state is recent enough to read, and no consistency check is blocking reads."""
@@ -124,9 +143,9 @@ class Reads:
             if due > called:
                 return result
             try:
-                await self.tick(timeout)
-            except Busy:
-                return self.read(query, QueryClock(machine.time))  # reads continue while the disk is full
+                await self._tick_for_read(timeout)
+            except Busy:  # Reads continue while the disk is full, or a link is slow.
+                return self.read(query, QueryClock(machine.time))
 
     async def wait_for_leader(self, timeout: float) -> None:
         """Wait until there is a leader. The `RequestTimeout` names the members that are disconnected."""

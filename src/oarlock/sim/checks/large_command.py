@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from oarlock.raft.backlog import SLOW_TIMEOUTS
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.faults import LARGE_BYTES, propose_on
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.transport import OVERTAKING_PORT
 
-_SETTLE_TIMEOUTS = 6
+_SETTLE_TIMEOUTS = SLOW_TIMEOUTS + 1
 """Election timeouts for which the leader must have stayed, so that no earlier fault explains an election."""
 _READ_TIMEOUTS = 3
 """Election timeouts in which a read must complete. One of them may pass before its request is repeated."""
