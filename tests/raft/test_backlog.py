@@ -197,9 +197,26 @@ def test_a_member_does_not_hand_over_again_soon():
         acknowledge(raft, 2)
 
 
-def test_a_follower_knows_when_its_commands_have_been_slow_to_arrive_for_a_long_time():
-    raft, verdicts = following(), {}
-    for now in (1.0, 5.0, 11.0, 30.0):
-        raft.step(Heartbeat(2, 2, 1, commit_index=0, round=0), now)
-        verdicts[now] = raft.slow_forwarding.persists(now)
-    assert verdicts == {1.0: False, 5.0: False, 11.0: True, 30.0: False}
+@pytest.mark.parametrize(("interval", "persists"), [(0.5, True), (5.0, False)])
+def test_a_follower_knows_when_its_commands_have_been_slow_to_arrive_for_a_long_time(interval, persists):
+    raft = following()
+    for number in range(22):
+        assert not raft.slow_forwarding.persists(raft.now) or number > 20
+        raft.step(Heartbeat(2, 2, 1, commit_index=0, round=0), number * interval)
+    assert raft.slow_forwarding.persists(raft.now) is persists
+    assert not raft.slow_forwarding.persists(raft.now + 1.0)
+
+
+def test_a_slow_link_that_the_quorum_does_not_need_neither_stops_the_clock_nor_causes_a_transfer():
+    """The commits wait for the disk of member 2, and member 3 has the slow link."""
+    raft = established()
+    for _ in range(3):
+        entry = raft.log.entry(raft.propose([b"small"], raft.now))
+        for _ in range(40):
+            raft.timeout(raft.deadline)
+            raft.step(AppendEntriesReply(2, 2, 1, True, 2), raft.now)
+            raft.step(HeartbeatReply(2, 3, 1, 0), raft.now)
+            sent(raft)
+        assert raft.clock.read(raft.now) - entry.time == pytest.approx(8000, abs=2)
+        assert not raft.transferring
+        acknowledge(raft, 2)

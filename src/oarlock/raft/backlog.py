@@ -32,9 +32,11 @@ from oarlock.raft.messages import (
     Message,
     Propose,
 )
+from oarlock.raft.quorum import agreed
 from oarlock.raft.types import Index, NodeId
 
 if TYPE_CHECKING:
+    from oarlock.raft.leader_state import LeaderState
     from oarlock.raft.raft import Raft
 
 HEARTBEATS = (Heartbeat, HeartbeatReply)
@@ -52,20 +54,24 @@ class SlowPeriod:
 
     def __init__(self, election_timeout: float) -> None:
         self._election_timeout = election_timeout
-        self._began = self._latest = -math.inf
+        self._latest = -math.inf
+        self._seconds = 0.0
+        """For how long the link has been slow in this period. Isolated reports add nothing."""
 
     def note(self, now: float) -> bool:
         """Record that the link is slow now, and return whether this begins a new period."""
-        is_new = now - self._latest >= SLOW_TIMEOUTS * self._election_timeout
-        if is_new:
-            self._began = now
-        self._latest = now
-        return is_new
+        pause, self._latest = now - self._latest, now
+        if pause >= SLOW_TIMEOUTS * self._election_timeout:
+            self._seconds = 0.0
+            return True
+        if pause < self._election_timeout:
+            self._seconds += pause
+        return False
 
     def persists(self, now: float) -> bool:
-        """Whether the link is still slow, and the period has lasted for `SLOW_TIMEOUTS`."""
+        """Whether the link is still slow, and has been for `SLOW_TIMEOUTS` in all."""
         timeout = self._election_timeout
-        return now - self._latest < timeout and self._latest - self._began >= SLOW_TIMEOUTS * timeout
+        return now - self._latest < timeout and self._seconds >= SLOW_TIMEOUTS * timeout
 
 
 class SlowCommits:
@@ -100,6 +106,15 @@ def overtake(messages: Sequence[Message]) -> tuple[list[Message], list[Message]]
             commit_index = each.commit_index if isinstance(each, AppendEntries) else 0
             return [Heartbeat(each.term, each.sender, each.to, commit_index, each.round), *ahead], in_order
     return ahead, in_order
+
+
+def delays_quorum(raft: Raft, leading: LeaderState, now: float) -> bool:
+    """Whether a leader needs a voter whose link has a backlog. A slow learner or minority delays nothing."""
+    since = now - raft.config.election_timeout
+    slow = [peer for peer, progress in leading.progress.items() if progress.backlog_at > since]
+    fast = {peer: 1 for peer, each in leading.progress.items() if each.heard_at > since and peer not in slow}
+    fast[raft.id] = 1
+    return any(map(raft.configuration.is_voter, slow)) and not agreed(raft.configuration, fast, 0)
 
 
 def receiving(raft: Raft, peer: NodeId) -> None:

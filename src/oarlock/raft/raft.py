@@ -465,7 +465,9 @@ class Raft:
 
     def has_backlog(self, now: float) -> bool:
         """Whether commits may be waiting for a slow link that is making progress."""
-        return now - self.backlog_at < self.config.election_timeout
+        if now - self.backlog_at >= self.config.election_timeout:
+            return False
+        return self.leading is None or backlog.delays_quorum(self, self.leading, now)
 
     def set_disk_full(self, full: bool) -> None:
         """Report whether the disk is full. While the disk is full, the member accepts no new entries."""

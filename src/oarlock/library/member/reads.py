@@ -90,7 +90,7 @@ class Reads:
         ticking, began = self._begin_tick(), self._loop.time()
         patience = self._tick_began + self.runtime.raft.config.election_timeout - began
         await asyncio.wait([ticking], timeout=min(max(patience, 0.0), timeout))
-        if not ticking.done() and self.runtime.has_backlog:
+        if not ticking.done() and patience < timeout and self.runtime.has_backlog:
             raise Busy("the cluster clock waits for a slow link")
         await self._finish_tick(ticking, timeout, max(began + timeout - self._loop.time(), 0.0))
 
