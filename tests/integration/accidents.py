@@ -59,7 +59,10 @@ class Cluster(ProcessCluster):
         return set(keys)
 
     async def serves(self, keys: Collection[str], members: Iterable[MemberProcess] = ()) -> None:
-        """Wait until these members, or all, are voters and answer with exactly these keys."""
+        """Wait until these members, or all, are voters and answer with exactly these keys.
+
+        If it is all members, also wait for their startup steps.
+        """
 
         async def claims(member: MemberProcess) -> None:
             assert await self.read(member) == keys, member.log_tail()
@@ -69,6 +72,8 @@ class Cluster(ProcessCluster):
 
         for member in members or self.members:
             await persist(partial(claims, member), member)
+        if not members:
+            await self.wait_ready()
 
     async def lead(self, member: MemberProcess) -> None:
         """Make a member the leader."""
