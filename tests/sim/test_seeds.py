@@ -62,3 +62,9 @@ def test_a_restarted_member_clears_its_alarm_although_no_client_calls_it() -> No
     with quiet():
         outcome = run_plan(draw(50_002_072))
     assert outcome.passed, outcome.failure
+
+
+def test_a_heartbeat_that_arrives_with_timeout_now_counts_as_contact_with_the_leader() -> None:
+    with quiet():
+        outcome = run_plan(draw(54_100_457))
+    assert outcome.passed, outcome.failure

@@ -26,6 +26,8 @@ class _ClockReading(msgspec.Struct):
     """When the member received the timestamp, in seconds on its local clock."""
     led: float
     """The member's local time when it last heard from a leader, or was the leader itself."""
+    was_follower: bool = False
+    """Whether the member was a follower after the previous messages."""
 
 
 class ClockChecker:
@@ -48,7 +50,11 @@ class ClockChecker:
         known = self._known[name]
         if known.stamp != raft.clock.time:
             known.stamp, known.at = raft.clock.time, raft.now
-        known.led = raft.now if raft.role is Role.LEADER else max(known.led, raft.timer.heard_leader_at)
+        # A heartbeat may arrive together with TimeoutNow, after which the member has forgotten it.
+        takes_over = known.was_follower and raft.role is Role.CANDIDATE and raft.leader_silence == 0.0
+        has_leader = raft.role is Role.LEADER or takes_over
+        known.led = raft.now if has_leader else max(known.led, raft.timer.heard_leader_at)
+        known.was_follower = raft.role is Role.FOLLOWER
 
     def appended(self, name: str, raft: Raft, entry: Entry) -> None:
         """Check the first entry of a batch that a member has appended."""
