@@ -30,7 +30,7 @@ def test_the_largest_command_crosses_slow_links_without_an_election(scenario: st
     found = findings_of(scenario)
     assert found["new_terms"] == 0
     if TIMED:
-        assert found["copies_per_follower"] == 1
+        assert found["copies_per_follower"] <= 2  # the leader repeats an entry if a connection is replaced
         assert found["longest_read_seconds"] < 2.0
         assert found["failover_seconds"] < 0.5
 

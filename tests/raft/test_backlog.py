@@ -200,8 +200,8 @@ def test_a_member_does_not_hand_over_again_soon():
 @pytest.mark.parametrize(("interval", "persists"), [(0.5, True), (5.0, False)])
 def test_a_follower_knows_when_its_commands_have_been_slow_to_arrive_for_a_long_time(interval, persists):
     raft = following()
-    for number in range(22):
-        assert not raft.slow_forwarding.persists(raft.now) or number > 20
+    for number in range(42):
+        assert not raft.slow_forwarding.persists(raft.now) or number > 40
         raft.step(Heartbeat(2, 2, 1, commit_index=0, round=0), number * interval)
     assert raft.slow_forwarding.persists(raft.now) is persists
     assert not raft.slow_forwarding.persists(raft.now + 1.0)

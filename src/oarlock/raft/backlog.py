@@ -44,6 +44,8 @@ HEARTBEATS = (Heartbeat, HeartbeatReply)
 _IN_ORDER = (AppendEntries, InstallSnapshot, Propose, ChangeMembership)
 SLOW_TIMEOUTS = 10
 """Once a link has been slow for this many election timeouts, another member should do the work."""
+SLOW_FORWARDING_TIMEOUTS = 20
+"""The same for a follower's commands. It is longer, so that one large command does not move its client."""
 HAND_OVER_TIMEOUTS = 1200
 """A member hands over for that reason at most once in this many election timeouts. If all links are slow, the
 leadership therefore settles as soon as it returns to a member."""
@@ -52,8 +54,9 @@ leadership therefore settles as soon as it returns to a member."""
 class SlowPeriod:
     """A period in which a link is slow again and again. A pause of `SLOW_TIMEOUTS` ends it."""
 
-    def __init__(self, election_timeout: float) -> None:
+    def __init__(self, election_timeout: float, timeouts: int = SLOW_TIMEOUTS) -> None:
         self._election_timeout = election_timeout
+        self._timeouts = timeouts
         self._latest = -math.inf
         self._seconds = 0.0
         """For how long the link has been slow in this period. Isolated reports add nothing."""
@@ -69,9 +72,9 @@ class SlowPeriod:
         return False
 
     def persists(self, now: float) -> bool:
-        """Whether the link is still slow, and has been for `SLOW_TIMEOUTS` in all."""
+        """Whether the link is still slow, and has been for the given number of timeouts in all."""
         timeout = self._election_timeout
-        return now - self._latest < timeout and self._seconds >= SLOW_TIMEOUTS * timeout
+        return now - self._latest < timeout and self._seconds >= self._timeouts * timeout
 
 
 class SlowCommits:

@@ -158,7 +158,7 @@ class Raft:
         self.backlog_at = -math.inf
         """When this member last saw that entries or commands are backlogged on a slow link."""
         self.slow_commits = backlog.SlowCommits(config.election_timeout)
-        self.slow_forwarding = backlog.SlowPeriod(config.election_timeout)
+        self.slow_forwarding = backlog.SlowPeriod(config.election_timeout, backlog.SLOW_FORWARDING_TIMEOUTS)
         """When the commands that this member forwards to the leader have been slow to arrive."""
         self.handed_over_at = -math.inf
         """When this member last began a leadership transfer because its commits were slow."""

@@ -273,7 +273,7 @@ class RemoteService(Service):
         history_id = leader_id = 0
         while True:
             try:
-                await frontend.reads.barrier(timeout)
+                await self._reach_quorum(timeout)
                 frontend.reads.check_readable()
                 problem = "its link to the leader is too slow" if frontend.runtime.forwards_slowly else ""
             except RequestError as error:
@@ -293,6 +293,18 @@ class RemoteService(Service):
             with suppress(TimeoutError, RequestError):  # without the ID, a client cannot recognize a restore
                 async with asyncio.timeout(_PROBE_SECONDS):
                     await frontend.runtime.until(lambda: bool(logged_id(frontend.runtime.raft)))
+
+    async def _reach_quorum(self, timeout: float) -> None:
+        """Run a read barrier, with a second chance while a full link may be losing its messages.
+
+        Clients that left would send their large commands again, and make the backlog worse.
+        """
+        try:
+            await self.frontend.reads.barrier(timeout)
+        except RequestTimeout:
+            if not self.frontend.runtime.has_backlog:
+                raise
+            await self.frontend.reads.barrier(2 * timeout)
 
     def _announce(self) -> None:
         runtime = self.frontend.runtime
