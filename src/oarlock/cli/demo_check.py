@@ -21,6 +21,7 @@ from oarlock.cli.loadgen.failover import leader_endpoint
 from oarlock.cli.streams import for_drawing
 from oarlock.client import Client, prefix_end
 from oarlock.errors import OarlockError
+from oarlock.host.timeouts import wait_for
 from oarlock.server.processes import ProcessCluster
 
 WRITERS = 24
@@ -51,7 +52,7 @@ class WriteLoad:
     async def stop(self) -> None:
         """Let every writer finish its current write, then stop."""
         self._stopping = True
-        await asyncio.wait_for(asyncio.gather(*self._tasks), STALL_TIMEOUT)
+        await wait_for(asyncio.gather(*self._tasks), STALL_TIMEOUT)
 
     def cancel(self) -> None:
         for task in self._tasks:

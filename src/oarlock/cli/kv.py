@@ -6,7 +6,6 @@ Keys and values are treated as raw bytes, both in the arguments and in the outpu
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
@@ -22,6 +21,7 @@ from oarlock.cli.quoting import as_bytes, as_text
 from oarlock.client import keys
 from oarlock.client.calls import decoded
 from oarlock.errors import RequestTimeout
+from oarlock.host.timeouts import wait_for
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ async def _streamed(client: Client, request: rpc_pb2.RangeRequest, seconds: floa
     method, chunk = "KV/RangeStream", rpc_pb2.RangeStreamResponse
     stream, whole = await client._open_stream(method, request, chunk, only=True)
     try:
-        while (data := await asyncio.wait_for(stream.receive(), seconds)) is not None:
+        while (data := await wait_for(stream.receive(), seconds)) is not None:
             whole.MergeFrom(decoded(method, data, chunk))
     except TimeoutError:
         raise RequestTimeout(seconds, outcome_unknown=False) from None

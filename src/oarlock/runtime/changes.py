@@ -20,6 +20,7 @@ from dataclasses import dataclass
 import msgspec
 
 from oarlock.errors import ChangeReason, ChangeRefused, NotLeader, RequestError, RequestTimeout, Stopped
+from oarlock.host.timeouts import wait_for
 from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
 from oarlock.raft.types import NOBODY, Change, Member
@@ -159,7 +160,7 @@ class ChangeRequests:
             request.sent = True
             self.host.wake()
             seconds = min(2 * self.raft.config.election_timeout, request.deadline - self._clock())
-            return await asyncio.wait_for(future, max(seconds, 0.0))
+            return await wait_for(future, max(seconds, 0.0))
         except TimeoutError:
             if self._clock() >= request.deadline:
                 raise

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable
 
 from oarlock.errors import Stopped
+from oarlock.host.timeouts import wait_for
 from oarlock.runtime.deadlines import report
 
 
@@ -40,7 +41,7 @@ class ConditionWaiters:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting[future] = condition
         try:
-            await asyncio.wait_for(future, None if seconds is None else max(seconds, 0.0))
+            await wait_for(future, None if seconds is None else max(seconds, 0.0))
         finally:
             self._waiting.pop(future, None)
 

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 
 from oarlock.errors import UsageError
+from oarlock.host.timeouts import wait_for
 from oarlock.monitoring.metrics import MetricsPage, member_metrics
 from oarlock.monitoring.pages import StatusPages
 from oarlock.node.node import Node
@@ -63,7 +64,7 @@ class StartupListener:
 
     async def _run(self) -> None:
         try:
-            await asyncio.wait_for(self._leave.wait(), DELAY_SECONDS)
+            await wait_for(self._leave.wait(), DELAY_SECONDS)
         except TimeoutError:
             clients, monitored = Server(), Server()
             clients.http, monitored.http = self._routers

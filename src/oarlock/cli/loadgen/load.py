@@ -17,6 +17,7 @@ from oarlock.cli.loadgen.clients import BenchmarkState
 from oarlock.cli.loadgen.latency import Percentiles
 from oarlock.client.endpoints import Address
 from oarlock.errors import OarlockError, UsageError
+from oarlock.host.timeouts import wait_for
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError
 
@@ -189,13 +190,13 @@ async def _drive(
         if progress is not None:
             progress(len(run.samples))
         with suppress(TimeoutError):
-            await asyncio.wait_for(run.finished.wait(), min(0.1, end - now))
+            await wait_for(run.finished.wait(), min(0.1, end - now))
     seconds, cpu = time.perf_counter() - started, time.process_time() - cpu
     samples = list(run.samples)
     run.stopping = True
     run.check_finished()
     try:
-        await asyncio.wait_for(run.finished.wait(), CALL_TIMEOUT)
+        await wait_for(run.finished.wait(), CALL_TIMEOUT)
     except TimeoutError:
         run.errors[f"no response within {CALL_TIMEOUT:g} s"] += run.in_flight
     for task in run.tasks:

@@ -10,6 +10,7 @@ from types import MethodType
 from typing import Any
 
 from oarlock.errors import RequestError, RequestTimeout, Stopped, WrongVersion
+from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Decode
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.member.features import Features, Restored
@@ -104,7 +105,7 @@ class Frontend:
         self.proposer.is_open, self.reads.holding = False, True
         try:
             with suppress(TimeoutError, Stopped):
-                await asyncio.wait_for(self.runtime.until(lambda: not self.runtime.pending), _DRAIN_SECONDS)
+                await wait_for(self.runtime.until(lambda: not self.runtime.pending), _DRAIN_SECONDS)
             yield
         finally:
             self.reads.holding = False
@@ -203,7 +204,7 @@ class Frontend:
             return self.machine.version >= needed or older or rollout.manual
 
         with suppress(TimeoutError):
-            await asyncio.wait_for(self.runtime.until(decided), min(timeout, _SWITCH_SECONDS))
+            await wait_for(self.runtime.until(decided), min(timeout, _SWITCH_SECONDS))
         if self.machine.version < needed:
             obstacle = rollout.obstacle(needed) or "the switch is in progress"
             raise WrongVersion(f"{rejection}: {obstacle}", needed)

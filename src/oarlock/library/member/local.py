@@ -14,6 +14,7 @@ from typing import Any, TypeVar, cast
 from oarlock.errors import DataLost, IncompatibleCode, RequestTimeout, Stopped, StorageError, UsageError
 from oarlock.host import LoopAffinity
 from oarlock.host.loop_affinity import running_loop
+from oarlock.host.timeouts import wait_for
 from oarlock.library.access import (
     CLOSED,
     NOT_STARTED,
@@ -269,7 +270,7 @@ class LocalAccess(MemberAccess):
             check_target(backup)
         writing = self._safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup)
         try:
-            return await asyncio.wait_for(writing, timeout)
+            return await wait_for(writing, timeout)
         except TimeoutError:
             raise RequestTimeout(timeout, False) from None
 

@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from oarlock.errors import Busy, IncompatibleCode, RequestTimeout
 from oarlock.host.clock import suspended
+from oarlock.host.timeouts import wait_for
 from oarlock.library.changes import StateChange, change_since
 from oarlock.library.methods import Methods
 from oarlock.machine import MachineAdapter, encode_close
@@ -106,7 +107,7 @@ class Reads:
         self._suspended = seconds
         if not self._trusted.is_set():
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._trusted.wait(), timeout)
+                await wait_for(self._trusted.wait(), timeout)
 
     async def _retry_barrier(self, timeout: float) -> None:
         """Run a barrier once this member accepts requests again. Raises `Busy` if it does not in time."""

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from oarlock.errors import IncompatibleCode, Stopped, StorageError
+from oarlock.host.timeouts import wait_for
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
@@ -114,7 +115,7 @@ class Safeguards:
             self._machine.open()
         if self._machine.replay.is_changed:  # the verdict may need a leader, to commit the last entries again
             with suppress(TimeoutError):
-                await asyncio.wait_for(applied(self._machine.replay.last), PEER_SECONDS)
+                await wait_for(applied(self._machine.replay.last), PEER_SECONDS)
         began = clock()
         while self._needs_state() and not (self.peers.all_halted() or runtime.failed.done()):
             if not runtime.fetching and clock() > began + (

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from oarlock.errors import DECODE_ERRORS, OarlockError, ResultTooLarge, UsageError, WireError
 from oarlock.host import keep_connection_from_children
 from oarlock.host.garbage import note_processed
+from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Access
 from oarlock.library.long_polls import too_many_waits
 from oarlock.library.member.frontend import Frontend
@@ -328,7 +329,7 @@ class Connection(asyncio.Protocol):
                 return await frontend.waits.wait(call, known, rationed, timeout, after, self._writable) or b""
             case NextChange(after):
                 with suppress(TimeoutError):
-                    return encode(await asyncio.wait_for(frontend.reads.next_change(after), timeout))
+                    return encode(await wait_for(frontend.reads.next_change(after), timeout))
                 return b""
             case WaitForLeader():
                 await frontend.wait_for_leader(timeout)

@@ -12,6 +12,7 @@ from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, OarlockError
 from oarlock.host.addresses import Address
 from oarlock.host.lookups import SECOND_SERVER_SECONDS, look_up
+from oarlock.host.timeouts import wait_for
 from oarlock.library.ready.files import serve_url_of
 from oarlock.library.remote.failover import Endpoints, describe_problem
 from oarlock.library.remote.failures import Failure
@@ -56,7 +57,7 @@ async def _fetch(endpoints: Endpoints, address: Address, timeout: float) -> Stat
         began = time.monotonic()
         await look_up(address.host, address.port, max(timeout, SECOND_SERVER_SECONDS))
         lookup_seconds = time.monotonic() - began  # Dialing looks the name up again.
-        await asyncio.wait_for(endpoints.dial(address, channel), timeout + lookup_seconds)
+        await wait_for(endpoints.dial(address, channel), timeout + lookup_seconds)
         response = await channel.exchange(GetStatus(timeout), timeout, REQUEST_BYTES_MAX)
         if isinstance(response, Result):
             return json_decoder(Status).decode(response.value)

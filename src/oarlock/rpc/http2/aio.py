@@ -23,6 +23,7 @@ from typing import cast
 
 from oarlock.host import bind_socket, keep_connection_from_children, keep_from_children, remove_socket
 from oarlock.host.descriptors import is_in_reserve
+from oarlock.host.timeouts import wait_for
 from oarlock.rpc.http2.client_connection import ClientConnection
 from oarlock.rpc.http2.connection import Connection
 from oarlock.rpc.http2.exchange import Handler, noop, not_found
@@ -360,7 +361,7 @@ class Listener:
             protocol.shutdown()
         if self._protocols:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._emptied.wait(), grace)
+                await wait_for(self._emptied.wait(), grace)
         for protocol in list(self._protocols):
             protocol.abort()
         if self._protocols:

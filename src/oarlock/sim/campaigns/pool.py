@@ -20,6 +20,7 @@ from typing import Self
 import msgspec
 
 from oarlock.errors import InvariantViolated
+from oarlock.host.timeouts import wait_for
 from oarlock.sim.campaigns.worker import Outcome
 from oarlock.sim.engine.scratch import ScratchDirectory
 from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
@@ -119,7 +120,7 @@ class _Worker:
         except TimeoutError:
             process.send_signal(signal.SIGABRT)  # the process prints its stack traces and dies
             try:
-                await asyncio.wait_for(process.wait(), _ABORT_SECONDS)
+                await wait_for(process.wait(), _ABORT_SECONDS)
             except TimeoutError:
                 process.kill()
             return f"the run hangs: still running after {seconds:g} s of real time"
@@ -128,7 +129,7 @@ class _Worker:
         if answer.endswith(b"\n"):
             return answer
         try:
-            code = await asyncio.wait_for(process.wait(), _ABORT_SECONDS)
+            code = await wait_for(process.wait(), _ABORT_SECONDS)
         except TimeoutError:
             return "the worker process sent an invalid response"
         how = f"of {signal.Signals(-code).name}" if code < 0 else f"with exit code {code}"

@@ -26,6 +26,7 @@ from typing import Any
 
 import msgspec
 
+from oarlock.host.timeouts import wait_for
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.world import World
 from oarlock.sim.plan import LinkQuality
@@ -264,7 +265,7 @@ class Network:
 
         self._carry(source, target, port, arrive, resent=resent)
         try:
-            result = await asyncio.wait_for(answer, timeout)
+            result = await wait_for(answer, timeout)
         finally:
             host.calls.pop(number, None)
         if result is _REFUSED:
