@@ -30,7 +30,7 @@ PURE = tuple(name for name, _, pure in _ROWS if pure.startswith("yes"))
 IMPURE_FILES = {"rpc/http2/aio.py"} | {
     # These recognize shared objects by `id()`, and `details` loads time zones.
     f"machine/{name}.py"
-    for name in ("details", "graph", "loans", "snapshot_verification")
+    for name in ("values/details", "values/graph", "values/loans", "snapshots/verification")
 }
 PURE_FILES = (
     "rpc/grpc/framing.py",

@@ -9,8 +9,8 @@ from typing import Any
 import oarlock
 from oarlock.batteries import Counter, Dict, List, Locks, Parts, PriorityQueue, Queue, Set
 from oarlock.machine.declare import commands_of, queries_of
-from oarlock.machine.generics import hints_of
 from oarlock.machine.parts import parts_of
+from oarlock.machine.values.generics import hints_of
 
 
 class Everything(Parts):

@@ -13,9 +13,9 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Dict, Locks, Parts, PriorityQueue, Queue
 from oarlock.machine import Command, MachineAdapter, at, encode_call, encode_close
+from oarlock.machine.built_in.extensions import encode_enable
+from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.clock import QueryClock, query_clock
-from oarlock.machine.extensions import encode_enable
-from oarlock.machine.lock_table import LockTable
 from tests.batteries.restoring import restored
 
 

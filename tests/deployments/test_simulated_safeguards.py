@@ -14,11 +14,11 @@ from msgspec.structs import replace
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.machine import MachineAdapter, state_sums
-from oarlock.machine.graph import Checksums
+from oarlock.machine.values.graph import Checksums
 from oarlock.sim.plan import draw
 from oarlock.sim.simulation import Report, Simulation
 from oarlock.sim.workloads.safeguards import Account, Ledger, NewLedger, SafeguardsWorkload
-from tests.machine.test_snapshot import copied
+from tests.machine.snapshots.test_snapshot import copied
 from tests.raft.mutation import Mutation, broken
 from tests.settings import scaled, seed_or
 

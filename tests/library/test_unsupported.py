@@ -10,8 +10,8 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, List
 from oarlock.client import Client
-from oarlock.machine.calls import spec_of
-from oarlock.machine.snapshot import SnapshotMethods
+from oarlock.machine.snapshots.methods import SnapshotMethods
+from oarlock.machine.values.calls import spec_of
 
 if TYPE_CHECKING:
     from decimal import Decimal

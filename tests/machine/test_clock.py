@@ -10,7 +10,7 @@ from pydantic import BaseModel, field_validator
 import oarlock
 from oarlock.errors import CommandFailed, UsageError
 from oarlock.machine import Command, MachineAdapter, StateMachine, at, encode_call, run_query
-from oarlock.machine.calls import Call, decode_call, encode_decoded
+from oarlock.machine.values.calls import Call, decode_call, encode_decoded
 
 
 class Diary(StateMachine):

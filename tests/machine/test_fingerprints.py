@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from oarlock.machine import unordered_checksum as module
 from oarlock.machine.fingerprints import REMEMBERED, Fingerprints, first_conflict
-from oarlock.machine.pydantic_models import encode_value as encode
-from oarlock.machine.unordered_checksum import unordered
+from oarlock.machine.values.pydantic_models import encode_value as encode
+from oarlock.machine.values.unordered_checksum import unordered
 from tests.settings import scaled
 
 

@@ -486,7 +486,7 @@ CHAPTER_5 = (
         "5.1",
         "client sessions are part of the snapshot",
         "machine.sessions machine.snapshot",
-        ("machine/test_snapshot.py::test_a_snapshot_contains_the_sessions_and_the_clock",),
+        ("machine/snapshots/test_snapshot.py::test_a_snapshot_contains_the_sessions_and_the_clock",),
     ),
     Rule(
         "5.1",
@@ -501,7 +501,7 @@ CHAPTER_5 = (
         (
             "server/kv/file/test_snapshot.py::test_a_copy_is_the_state_when_it_was_captured_whatever_is_written_meanwhile",
             "server/kv/file/test_snapshot.py::test_copying_in_a_thread_while_batches_are_applied",
-            "machine/test_snapshot.py::test_later_commands_do_not_change_a_capture",
+            "machine/snapshots/test_snapshot.py::test_later_commands_do_not_change_a_capture",
         ),
     ),
     Rule(
@@ -510,7 +510,7 @@ CHAPTER_5 = (
         "machine.Capture",
         (
             "server/kv/file/test_snapshot.py::test_pieces_are_small_and_all_of_the_pages_in_use",
-            "machine/test_snapshot.py::test_chunks_are_at_most_a_megabyte",
+            "machine/snapshots/test_snapshot.py::test_chunks_are_at_most_a_megabyte",
         ),
     ),
     Rule(
@@ -624,21 +624,21 @@ CHAPTER_6 = (
         "6.3",
         "a session is opened through the log; its ID is the entry's index",
         "machine.sessions",
-        ("machine/test_sessions.py::test_the_id_of_a_session_is_the_index_at_which_it_was_opened",),
+        ("machine/built_in/test_sessions.py::test_the_id_of_a_session_is_the_index_at_which_it_was_opened",),
     ),
     Rule(
         "6.3",
         "a command has a number; sent twice, it is executed once and answered twice",
         "machine.sessions",
-        ("machine/test_sessions.py::test_a_repeated_command_is_answered_again_but_not_executed",),
+        ("machine/built_in/test_sessions.py::test_a_repeated_command_is_answered_again_but_not_executed",),
     ),
     Rule(
         "6.3",
         "a client may have several commands in flight, and acknowledges the answers it received",
         "machine.sessions",
         (
-            "machine/test_sessions.py::test_commands_of_one_session_may_arrive_in_any_order",
-            "machine/test_sessions.py::test_an_acknowledged_command_is_forgotten_but_never_executed_again",
+            "machine/built_in/test_sessions.py::test_commands_of_one_session_may_arrive_in_any_order",
+            "machine/built_in/test_sessions.py::test_an_acknowledged_command_is_forgotten_but_never_executed_again",
         ),
     ),
     Rule(
@@ -646,7 +646,7 @@ CHAPTER_6 = (
         "sessions expire on all members alike, by the time that leaders stamp entries with",
         "cluster_clock.ClusterClock",
         (
-            "machine/test_sessions.py::test_a_session_expires_after_its_timeout_without_use",
+            "machine/built_in/test_sessions.py::test_a_session_expires_after_its_timeout_without_use",
             *raft(
                 "cluster_clock::test_6_3_a_new_leader_continues_from_the_last_stamp_in_its_log",
                 "cluster_clock::test_the_clock_never_goes_below_a_stamp_whatever_the_members_own_clock_does",
@@ -658,13 +658,13 @@ CHAPTER_6 = (
         "6.3",
         "a running client keeps its session alive",
         "machine.sessions",
-        ("machine/test_sessions.py::test_a_keep_alive_command_prevents_expiry",),
+        ("machine/built_in/test_sessions.py::test_a_keep_alive_command_prevents_expiry",),
     ),
     Rule(
         "6.3",
         "a command of an unknown session is an error and is never executed",
         "errors.SessionExpired",
-        ("machine/test_sessions.py::test_a_command_in_an_unknown_session_is_not_executed",),
+        ("machine/built_in/test_sessions.py::test_a_command_in_an_unknown_session_is_not_executed",),
     ),
     Rule(
         "6.4",

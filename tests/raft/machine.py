@@ -10,7 +10,7 @@ import zlib
 from dataclasses import dataclass
 
 from oarlock.errors import SessionExpired, UsageError
-from oarlock.machine.sessions import VALUE, Outcome, SessionRecord, Sessions
+from oarlock.machine.built_in.sessions import VALUE, Outcome, SessionRecord, Sessions
 from oarlock.raft.types import Entry, EntryKind, Index
 
 EXPIRED = b"expired"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oarlock.machine.sessions import Sessions
+from oarlock.machine.built_in.sessions import Sessions
 from oarlock.raft import (
     buffered_entries,
     leader,

@@ -21,10 +21,11 @@ from oarlock.library.member import listener, service, waits
 from oarlock.library.named import structures
 from oarlock.library.named.structures import Structures
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, VERSION, Connect, frame
-from oarlock.machine import encode_call, lock_table, sessions
-from oarlock.machine.calls import DEPTH_MAX
-from oarlock.machine.extensions import LOCKS
-from oarlock.machine.lock_table import LockTable
+from oarlock.machine import encode_call
+from oarlock.machine.built_in import lock_table, sessions
+from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.machine.values.calls import DEPTH_MAX
 from oarlock.monitoring import listener as monitoring
 from oarlock.raft import membership
 from oarlock.server.processes import HOST

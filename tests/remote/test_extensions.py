@@ -9,7 +9,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Dict
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine.lock_table import LockTable
+from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.server.processes import HOST
 from oarlock.storage import DataDir
 from tests.polling import PATIENCE, eventually

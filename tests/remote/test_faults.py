@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.library.recipes import lease
-from oarlock.machine.sessions import Sessions
+from oarlock.machine.built_in.sessions import Sessions
 from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
 from oarlock.sim.workloads.recipes.history import Operation, problems

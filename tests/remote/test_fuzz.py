@@ -16,7 +16,7 @@ import pytest
 from oarlock.library.remote import messages
 from oarlock.library.remote.failures import Failure, known_to
 from oarlock.library.remote.messages import Connect, Heartbeat, decode_response, frame
-from oarlock.machine.sessions import MANAGEMENT
+from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.transport import parse_peer_url
 from oarlock.wire.framing import FrameKind, FrameReader, encode_frame
 from tests.polling import PATIENCE

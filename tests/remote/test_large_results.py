@@ -20,7 +20,7 @@ from oarlock.library import results
 from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure
 from oarlock.machine import MachineAdapter
-from oarlock.machine.calls import Call, MethodSignature, encode_query, spec_of
+from oarlock.machine.values.calls import Call, MethodSignature, encode_query, spec_of
 from oarlock.wire.framing import FRAME_BYTES_MAX
 from tests.polling import PATIENCE
 from tests.remote.office import Members, Office

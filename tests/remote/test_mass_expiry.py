@@ -7,7 +7,7 @@ import asyncio
 import oarlock
 from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine.cleanup import STEP
+from oarlock.machine.built_in.cleanup import STEP
 from tests.polling import comes_true
 
 

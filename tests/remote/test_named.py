@@ -27,9 +27,9 @@ from oarlock.library.named import structures
 from oarlock.library.named.structures import ITEM_BYTES, Structures
 from oarlock.library.named.values import Values
 from oarlock.machine import Command, MachineAdapter, encode_call
-from oarlock.machine.calls import spec_of
-from oarlock.machine.extensions import LEVEL
-from oarlock.machine.incremental import freeze
+from oarlock.machine.built_in.extensions import LEVEL
+from oarlock.machine.snapshots.incremental import freeze
+from oarlock.machine.values.calls import spec_of
 from oarlock.sync.in_memory import InMemoryMember
 from tests.polling import PATIENCE
 from tests.remote.test_parts import Shop

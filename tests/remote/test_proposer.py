@@ -12,7 +12,7 @@ from oarlock.batteries import Counter, Queue
 from oarlock.library.long_polls import ZERO
 from oarlock.library.member import proposer, waits
 from oarlock.machine import encode_keep_alive
-from oarlock.machine.lock_table import LockTable
+from oarlock.machine.built_in.lock_table import LockTable
 from tests.polling import PATIENCE, until
 from tests.remote.office import Members
 

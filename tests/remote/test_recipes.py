@@ -18,8 +18,9 @@ from oarlock import sync
 from oarlock.batteries import Counter, Dict, Locks, PriorityQueue, Queue
 from oarlock.host import clock
 from oarlock.library.member import service, waits
-from oarlock.machine import at, lock_table
-from oarlock.machine.lock_table import LockTable
+from oarlock.machine import at
+from oarlock.machine.built_in import lock_table
+from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.server.processes import HOST
 from tests.polling import PATIENCE, eventually, insist
 from tests.remote.office import Members, Office

@@ -12,7 +12,7 @@ import oarlock
 from oarlock.batteries import Counter, Locks, Queue
 from oarlock.library.member import features
 from oarlock.library.remote import failover
-from oarlock.machine.extensions import Extensions
+from oarlock.machine.built_in.extensions import Extensions
 from oarlock.server.processes import HOST
 from tests.polling import PATIENCE, eventually
 from tests.remote.office import Office

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from oarlock.errors import CommandFailed, RequestTimeout
-from oarlock.machine.calls import Call, encode_decoded
+from oarlock.machine.values.calls import Call, encode_decoded
 from oarlock.raft.backlog import overtake
 from tests.polling import PATIENCE, until
 from tests.remote.office import Members

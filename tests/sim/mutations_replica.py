@@ -6,9 +6,9 @@ clients that compare answers.
 
 from __future__ import annotations
 
+from oarlock.machine.built_in.sessions import Sessions, _Session
 from oarlock.machine.dispatcher import MachineAdapter
-from oarlock.machine.sessions import Sessions, _Session
-from oarlock.machine.snapshot import SnapshotMethods
+from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.node import quarantine, rules
 from oarlock.node.admission import Admission
 from oarlock.node.replacement import JoinHandler

@@ -11,10 +11,10 @@ import msgspec
 
 from oarlock.errors import OarlockError
 from oarlock.machine import StateMachine, command, query
-from oarlock.machine.calls import spec_of
-from oarlock.machine.generics import GenericMachine
-from oarlock.machine.loans import Holder, current_loans
-from oarlock.machine.round_trip import ATOMS
+from oarlock.machine.values.calls import spec_of
+from oarlock.machine.values.generics import GenericMachine
+from oarlock.machine.values.loans import Holder, current_loans
+from oarlock.machine.values.round_trip import ATOMS
 
 T = TypeVar("T")
 
@@ -92,7 +92,7 @@ class Battery(GenericMachine, StateMachine):
 
 
 def lend(battery: Holder, place: Any, item: T, copy: T) -> T:
-    """Return the object to store, given an item and its copy from `_exact`: see `oarlock.machine.loans`."""
+    """Return the object to store, given an item and its copy from `_exact`: see `Loans`."""
     if item is copy or type(copy) in ATOMS or not isinstance(item, type(copy)):
         return copy
     loans = current_loans.get()

@@ -9,10 +9,10 @@ from typing import Any, Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
-from oarlock.machine.cleanup import clear_table
-from oarlock.machine.deadlines import plain, shallow_copy, unexpired, whole
-from oarlock.machine.extensions import deadlines_of, prepare_expiry
-from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState, Rereadable
+from oarlock.machine.built_in.cleanup import clear_table
+from oarlock.machine.built_in.deadlines import plain, shallow_copy, unexpired, whole
+from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
+from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, Rereadable
 from oarlock.machine.topics import topic
 
 T = TypeVar("T")

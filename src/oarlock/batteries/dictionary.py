@@ -7,13 +7,13 @@ from typing import Any, Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored, lend, unshared
 from oarlock.machine import command, query
-from oarlock.machine.cleanup import clear_table
-from oarlock.machine.deadlines import plain, shallow_copy, unexpired, whole
-from oarlock.machine.extensions import deadlines_of, prepare_expiry
-from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
-from oarlock.machine.loans import current_loans
-from oarlock.machine.round_trip import ATOMS
+from oarlock.machine.built_in.cleanup import clear_table
+from oarlock.machine.built_in.deadlines import plain, shallow_copy, unexpired, whole
+from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
+from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState
 from oarlock.machine.topics import topic
+from oarlock.machine.values.loans import current_loans
+from oarlock.machine.values.round_trip import ATOMS
 
 K = TypeVar("K")
 V = TypeVar("V")

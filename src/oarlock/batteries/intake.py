@@ -1,8 +1,8 @@
 """The parts of a `Queue` that let any number of its items change their state in one short step.
 
 When many delays end together, many tasks expire, or the dead letters are retried, the items enter the queue's
-`Intake` in whole runs (`oarlock.machine.timeline`). They count as waiting from then on, but the queue only
-updates them, a few at a time, when one of them is next in line.
+`Intake` in whole runs (`oarlock.machine.built_in.timeline`). They count as waiting from then on, but the
+queue only updates them, a few at a time, when one of them is next in line.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from copy import copy
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from oarlock.machine.timeline import Run, Timed, Timeline
+from oarlock.machine.built_in.timeline import Run, Timed, Timeline
 
 Rank = tuple[float, int]
 """The priority and the ID of an item. The item with the lowest rank is handed out first."""

@@ -8,9 +8,9 @@ import msgspec
 
 from oarlock.batteries.battery import Battery, Full
 from oarlock.machine import command, now, query
+from oarlock.machine.built_in.lock_table import WAITING, lock_topics
 from oarlock.machine.clock import deadline, has_passed, running_epoch
 from oarlock.machine.declare import extension
-from oarlock.machine.lock_table import WAITING, lock_topics
 from oarlock.machine.topics import topic, topics
 
 WAITERS_MAX = 1_000

@@ -16,14 +16,14 @@ from oarlock.batteries.battery import Battery, lend
 from oarlock.batteries.intake import Cutoff, DeadLetters, Intake, Pending, RankedRun
 from oarlock.errors import UsageError
 from oarlock.machine import command, now, query
-from oarlock.machine.cleanup import is_large, release
+from oarlock.machine.built_in.cleanup import is_large, release
+from oarlock.machine.built_in.extensions import require_extensions
+from oarlock.machine.built_in.timeline import Timed, Timeline
 from oarlock.machine.clock import deadline, has_passed, query_clock, running_epoch
 from oarlock.machine.declare import extension
-from oarlock.machine.extensions import require_extensions
-from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState, Rereadable
-from oarlock.machine.loans import current_loans
-from oarlock.machine.timeline import Timed, Timeline
+from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, Rereadable
 from oarlock.machine.topics import claims, supplies
+from oarlock.machine.values.loans import current_loans
 
 T = TypeVar("T")
 

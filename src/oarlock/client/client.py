@@ -11,7 +11,7 @@ from oarlock.client.cluster import Cluster
 from oarlock.client.election import Elections
 from oarlock.client.lock import Locks
 from oarlock.client.maintenance import Maintenance
-from oarlock.host.cleanups import after_cleanups
+from oarlock.host.concurrency.cleanups import after_cleanups
 
 
 class Client(Locks, Elections, Cluster, Auth, Maintenance):

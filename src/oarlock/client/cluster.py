@@ -14,7 +14,7 @@ from oarlock.client.calls import Calls, decoded
 from oarlock.client.endpoints import Endpoint
 from oarlock.client.results import MemberAddResponse, MemberListResponse, MoveLeaderResponse
 from oarlock.client.retry import RetryDecision, classify
-from oarlock.host.loop_affinity import running_loop
+from oarlock.host.concurrency.loop_affinity import running_loop
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, StatusCode
 

@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 
 from oarlock.client.endpoints import Address, Endpoint
 from oarlock.errors import UsageError
-from oarlock.host.loop_affinity import running_loop
+from oarlock.host.concurrency.loop_affinity import running_loop
 
 _ANCHOR_SECONDS = 3600.0
 """The period of the timer through which a loop refers to its connections. Any value would do."""

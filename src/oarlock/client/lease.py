@@ -24,8 +24,8 @@ from oarlock.client.errors import LeaseLost
 from oarlock.client.results import LeaseGrantResponse, LeaseTimeToLiveResponse, header
 from oarlock.errors import OarlockError, UsageError
 from oarlock.host import LoopAffinity
-from oarlock.host.cleanups import resumes, uninterrupted
 from oarlock.host.clock import suspended
+from oarlock.host.concurrency.cleanups import resumes, uninterrupted
 
 RENEWALS_PER_TTL = 3
 """Renewing three times per TTL, as Go's client does, tolerates two consecutive failed renewals."""

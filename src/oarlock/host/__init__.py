@@ -14,7 +14,7 @@ from oarlock.host.text_files import decode_text, marked_encoding, read_text
 from oarlock.host.unix_sockets import bind_socket, remove_socket, server_name, socket_path
 
 if TYPE_CHECKING:
-    from oarlock.host.loop_affinity import LoopAffinity
+    from oarlock.host.concurrency.loop_affinity import LoopAffinity
 
 __all__ = [
     "LoopAffinity",
@@ -39,6 +39,6 @@ def __getattr__(name: str) -> object:
     """Import `LoopAffinity` on first use, because importing asyncio would slow down `oarlock --help`."""
     if name != "LoopAffinity":
         raise AttributeError(f"module 'oarlock.host' has no attribute {name!r}")
-    from oarlock.host.loop_affinity import LoopAffinity
+    from oarlock.host.concurrency.loop_affinity import LoopAffinity
 
     return LoopAffinity

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from oarlock.machine import MachineAdapter
-from oarlock.machine.extensions import BUILT_IN
+from oarlock.machine.built_in.extensions import BUILT_IN
 
 
 class StateChange(msgspec.Struct, frozen=True):

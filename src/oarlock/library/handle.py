@@ -10,8 +10,8 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.host.callbacks import require_blocking
-from oarlock.host.cleanups import after_cleanups
+from oarlock.host.concurrency.callbacks import require_blocking
+from oarlock.host.concurrency.cleanups import after_cleanups
 from oarlock.library.access import WRITE_SECONDS, Access
 from oarlock.library.changes import StateChanges
 from oarlock.library.members import change_with_new_voters, id_of, ids_of, new_member

@@ -14,11 +14,11 @@ from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.library.results import Draft, draft_of, is_small_atom
 from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_part
-from oarlock.machine.calls import Call, MethodSignature, decode_call, encode_decoded, spec_of
+from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS
 from oarlock.machine.declare import commands_of, kind_of, queries_of
-from oarlock.machine.extensions import BUILT_IN, LOCKS
-from oarlock.machine.generics import hints_of
-from oarlock.machine.pydantic_models import from_fields
+from oarlock.machine.values.calls import Call, MethodSignature, decode_call, encode_decoded, spec_of
+from oarlock.machine.values.generics import hints_of
+from oarlock.machine.values.pydantic_models import from_fields
 
 
 class _Method(NamedTuple):

@@ -19,8 +19,8 @@ from oarlock.library.recipes.watch import Watch
 from oarlock.library.session import TakesBytes
 from oarlock.machine import Machine, StateMachine, encode_query, name_of_part
 from oarlock.machine.backends.bytes import encode_bytes
-from oarlock.machine.calls import MethodSignature, spec_of_command
-from oarlock.machine.extensions import LOCKS
+from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.values.calls import MethodSignature, spec_of_command
 
 M = TypeVar("M", bound=StateMachine | Machine)
 Part = TypeVar("Part", bound=StateMachine)

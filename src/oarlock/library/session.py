@@ -30,7 +30,7 @@ from oarlock.errors import (
     WrongVersion,
 )
 from oarlock.host import LoopAffinity
-from oarlock.host.relay import relay
+from oarlock.host.concurrency.relay import relay
 from oarlock.library.access import Decode
 from oarlock.library.methods import locate
 from oarlock.machine import (
@@ -43,7 +43,7 @@ from oarlock.machine import (
     name_of_part,
 )
 from oarlock.machine.backends.bytes import encode_bytes
-from oarlock.machine.calls import decode_call, encode_decoded, spec_of_command
+from oarlock.machine.values.calls import decode_call, encode_decoded, spec_of_command
 
 M = TypeVar("M", bound=StateMachine | Machine)
 Part = TypeVar("Part", bound=StateMachine)

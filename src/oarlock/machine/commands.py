@@ -14,7 +14,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
-from oarlock.machine.calls import (
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, LOCKS, Extensions, NotEnabled
+from oarlock.machine.built_in.sessions import MANAGEMENT, checksum_of
+from oarlock.machine.declare import StateMachine, commands_of, queries_of, upgrades_of
+from oarlock.machine.values.calls import (
     DEPTH_MAX,
     Call,
     MethodSignature,
@@ -24,10 +27,7 @@ from oarlock.machine.calls import (
     is_too_deep,
     spec_of,
 )
-from oarlock.machine.compatibility import checksum
-from oarlock.machine.declare import StateMachine, commands_of, queries_of, upgrades_of
-from oarlock.machine.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, LOCKS, Extensions, NotEnabled
-from oarlock.machine.sessions import MANAGEMENT, checksum_of
+from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.versions import check_version, declared_by
 
 

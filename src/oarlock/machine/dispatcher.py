@@ -21,19 +21,8 @@ from oarlock.machine._compat import state_at
 from oarlock.machine.backends.base import Backend, Returned
 from oarlock.machine.backends.bytes import BytesBackend, is_machine
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.calls import Call, MethodSignature, decode_call
-from oarlock.machine.clock import CommandClock, QueryClock, query_clock
-from oarlock.machine.commands import CommandTable
-from oarlock.machine.compatibility import ClassSchema, checksum
-from oarlock.machine.declare import StateMachine
-from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
-from oarlock.machine.extensions import BUILT_IN, NotEnabled
-from oarlock.machine.fingerprints import Fingerprints
-from oarlock.machine.loans import Loans, current_loans
-from oarlock.machine.parts import parts_by_path
-from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
-from oarlock.machine.round_trip import ATOMS
-from oarlock.machine.sessions import (
+from oarlock.machine.built_in.extensions import BUILT_IN, NotEnabled
+from oarlock.machine.built_in.sessions import (
     CLOSE,
     FAILED,
     MANAGEMENT,
@@ -44,9 +33,20 @@ from oarlock.machine.sessions import (
     Sessions,
     checksum_of,
 )
-from oarlock.machine.snapshot_format import DecodedSnapshot
-from oarlock.machine.state_sums import LIVE, Checkable, StateSums
+from oarlock.machine.clock import CommandClock, QueryClock, query_clock
+from oarlock.machine.commands import CommandTable
+from oarlock.machine.declare import StateMachine
+from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
+from oarlock.machine.fingerprints import Fingerprints
+from oarlock.machine.parts import parts_by_path
+from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
+from oarlock.machine.snapshots.format import DecodedSnapshot
+from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.tracebacks import drop_tracebacks
+from oarlock.machine.values.calls import Call, MethodSignature, decode_call
+from oarlock.machine.values.compatibility import ClassSchema, checksum
+from oarlock.machine.values.loans import Loans, current_loans
+from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
@@ -63,8 +63,8 @@ class MachineAdapter:
     The adapter stores nothing on disk: after a restart, `applied_index` is 0, and the state is rebuilt from a
     snapshot and the log.
 
-    A command in a client session (`oarlock.machine.sessions`) is executed at most once. Every member caches
-    the outcome (the encoded result, or the exception's message) and returns it for retries.
+    A command in a client session (`oarlock.machine.built_in.sessions`) is executed at most once. Every member
+    caches the outcome (the encoded result, or the exception's message) and returns it for retries.
 
     If the `request` of a command is its decoded `Call`, the command is not decoded again, and its result is
     returned encoded, ready to be sent to a client.

@@ -14,8 +14,8 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.machine.pydantic_models import encode_value
-from oarlock.machine.unordered_checksum import unordered
+from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.unordered_checksum import unordered
 
 REMEMBERED = 1 << 16
 """Number of log entries whose checksums are kept."""

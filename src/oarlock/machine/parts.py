@@ -8,7 +8,7 @@ from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.generics import GenericMachine
+from oarlock.machine.values.generics import GenericMachine
 
 
 class Parts(StateMachine):

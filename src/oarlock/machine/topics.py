@@ -84,7 +84,7 @@ def scope_of(machine: object, name: str) -> TopicsOf | None:
 
 
 def _is_ours(kind: type) -> bool:
-    return kind.__module__.startswith(("oarlock.batteries.", "oarlock.machine.lock_table"))
+    return kind.__module__.startswith(("oarlock.batteries.", "oarlock.machine.built_in.lock_table"))
 
 
 def _marked(function: Function, mark: str, value: object) -> Function:

@@ -18,7 +18,7 @@ from typing import Protocol
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, WrongVersion
-from oarlock.machine.extensions import LEVEL
+from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
 from oarlock.runtime.leader_changes import member_name
@@ -52,7 +52,7 @@ class VersionReport(msgspec.Struct, frozen=True, tag="version"):
     """Whether the sender lets the leader switch versions without an operator."""
     halted: bool
     level: int = 1
-    """The feature level of the sender's release: see `oarlock.machine.extensions`."""
+    """The feature level of the sender's release: see `oarlock.machine.built_in.extensions`."""
 
 
 _decode = msgspec.msgpack.Decoder(VersionReport).decode

@@ -1,4 +1,4 @@
-"""Blocks the calling thread on coroutines that run on the background loop (`oarlock.host.background`)."""
+"""Blocks the calling thread on coroutines that run on the background loop."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from oarlock.errors import RequestTimeout, UsageError
-from oarlock.host.background import background_loop, post
-from oarlock.host.relay import run_inline
-from oarlock.host.threads import CrossThreadCall
+from oarlock.host.concurrency.background import background_loop, post
+from oarlock.host.concurrency.relay import run_inline
+from oarlock.host.concurrency.threads import CrossThreadCall
 
 A = TypeVar("A")
 B = TypeVar("B")

@@ -14,7 +14,7 @@ from oarlock.client import Client as AsyncClient
 from oarlock.client import KeyValue
 from oarlock.client.election import PAUSE_SECONDS, OutageTracker
 from oarlock.client.keys import Key
-from oarlock.host.callbacks import call_blocking, require_blocking
+from oarlock.host.concurrency.callbacks import call_blocking, require_blocking
 from oarlock.sync.background import makes, wait, waits
 from oarlock.sync.held import OnLost
 from oarlock.sync.lease import INSTEAD, Leadership, Lease, Lock

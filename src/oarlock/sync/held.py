@@ -21,9 +21,9 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from oarlock.errors import OarlockError, RequestTimeout, UsageError
-from oarlock.host.background import hold, soon
-from oarlock.host.callbacks import call_blocking, require_blocking
-from oarlock.host.threads import Messenger, messenger
+from oarlock.host.concurrency.background import hold, soon
+from oarlock.host.concurrency.callbacks import call_blocking, require_blocking
+from oarlock.host.concurrency.threads import Messenger, messenger
 from oarlock.sync.background import GRACE_SECONDS, wait
 
 OnLost = Callable[[], object]

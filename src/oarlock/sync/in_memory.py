@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from oarlock.errors import UsageError
-from oarlock.host.background import post
+from oarlock.host.concurrency.background import post
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.named import values
@@ -19,7 +19,7 @@ from oarlock.library.remote.failover import Endpoints
 from oarlock.library.remote.settings import find_endpoints
 from oarlock.library.replica import Replica
 from oarlock.machine import StateMachine
-from oarlock.machine.lock_table import LockTable
+from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.sync.remote import connect
 
 _TIMEOUT = 60.0

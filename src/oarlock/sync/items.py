@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from typing import Generic, TypeVar, cast
 
 from oarlock.host.clock import monotonic
-from oarlock.host.threads import CrossThreadCall
+from oarlock.host.concurrency.threads import CrossThreadCall
 from oarlock.sync.background import finish, prepare
 
 T = TypeVar("T")

@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 from oarlock.errors import LeadershipLost
-from oarlock.host.callbacks import call_blocking, require_blocking
+from oarlock.host.concurrency.callbacks import call_blocking, require_blocking
 from oarlock.library.recipes.leadership import PAUSE_SECONDS, is_interruption
 from oarlock.library.recipes.leadership import ReplicaLeadership as AsyncReplicaLeadership
 from oarlock.library.replica import Replica as AsyncReplica

@@ -14,8 +14,8 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from oarlock.errors import LockLost, RequestTimeout
-from oarlock.host.callbacks import call_blocking, require_blocking, require_finished
-from oarlock.host.termination import postponing_sigterm
+from oarlock.host.concurrency.callbacks import call_blocking, require_blocking, require_finished
+from oarlock.host.concurrency.termination import postponing_sigterm
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job as AsyncJob
 from oarlock.library.recipes.leadership import is_interruption

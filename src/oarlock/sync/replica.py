@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from oarlock.errors import RequestError
-from oarlock.host.background import hold
-from oarlock.host.threads import Messenger, messenger
+from oarlock.host.concurrency.background import hold
+from oarlock.host.concurrency.threads import Messenger, messenger
 from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.members import MemberInfo
 from oarlock.library.replica import Replica as AsyncReplica

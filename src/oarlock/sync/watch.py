@@ -15,7 +15,7 @@ from contextlib import nullcontext
 
 from oarlock.client import Batch, Event
 from oarlock.client import Watch as AsyncWatch
-from oarlock.host.background import post
+from oarlock.host.concurrency.background import post
 from oarlock.sync.background import wait
 from oarlock.sync.items import Items
 from oarlock.sync.lease import INSTEAD

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from oarlock.machine.sessions import Sessions
+from oarlock.machine.built_in.sessions import Sessions
 from oarlock.raft import Raft, leader, reads
 from oarlock.raft.types import HardState, Recovered
 from oarlock.server.kv import Store

@@ -13,7 +13,7 @@ from oarlock.library.recipes.lease import Lease
 from oarlock.library.recipes.lock import Lock
 from oarlock.library.remote.failover import FailoverLink
 from oarlock.library.requests import Requests
-from oarlock.machine.extensions import Extensions
+from oarlock.machine.built_in.extensions import Extensions
 from oarlock.raft.cluster_clock import ClusterClock
 from oarlock.sim.campaigns.pool import CampaignStats, plans_of
 from oarlock.sim.campaigns.worker import run_plan

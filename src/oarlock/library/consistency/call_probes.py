@@ -16,7 +16,7 @@ import msgspec
 
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
-from oarlock.machine.calls import decode_call
+from oarlock.machine.values.calls import decode_call
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 

@@ -24,7 +24,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.library.consistency.code_identity import Code
 from oarlock.machine.fingerprints import SUM_BYTES
-from oarlock.machine.state_sums import LOSSY, StateSums
+from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 
 _log = logging.getLogger("oarlock.library")
 

@@ -17,8 +17,8 @@ import msgspec
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.compatibility import Types, checksum
-from oarlock.machine.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
+from oarlock.machine.values.compatibility import Types, checksum
+from oarlock.machine.values.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 
 _CONSTANT_VALUES_MAX = 10_000
 _FOREIGN = {"oarlock", "msgspec", "pydantic", *sys.stdlib_module_names} - {"__main__"}

@@ -7,9 +7,9 @@ from zlib import crc32
 import msgspec
 
 from oarlock.machine import MachineAdapter
-from oarlock.machine.extensions import BUILT_IN
+from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.parts import by_prefix
-from oarlock.machine.state_sums import StateSums
+from oarlock.machine.snapshots.state_sums import StateSums
 from oarlock.raft import NodeId
 
 _LOCKS = f"{BUILT_IN}locks"

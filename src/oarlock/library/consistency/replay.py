@@ -17,8 +17,8 @@ from oarlock.library.consistency.checksum_files import DIRECTORY, RecordedChecks
 from oarlock.library.consistency.replay_check import ReplayCheck, ReplayDiffers
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
 from oarlock.machine.backends.bytes import apply_inline
-from oarlock.machine.calls import decode_call
 from oarlock.machine.fingerprints import SUM_BYTES
+from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import encode_switch, mark_of
 from oarlock.raft.types import COMMAND, Entry
 from oarlock.runtime.proposals import TAG_BYTES

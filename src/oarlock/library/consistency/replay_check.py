@@ -27,12 +27,12 @@ from oarlock.library.consistency.checksum_files import RecordedChecksums
 from oarlock.library.consistency.code_identity import Code
 from oarlock.library.consistency.extension_checksums import extension_sums
 from oarlock.machine import CaptureFailed, Command, MachineAdapter
-from oarlock.machine.calls import decode_call
-from oarlock.machine.compatibility import SILENT, checksum, may_be_silent, mismatches
-from oarlock.machine.extensions import ENABLE
+from oarlock.machine.built_in.extensions import ENABLE
 from oarlock.machine.fingerprints import SUM_BYTES, first_conflict
-from oarlock.machine.pydantic_models import encode_value
-from oarlock.machine.state_sums import LIVE, LOSSY, StateSums, comparable, describe
+from oarlock.machine.snapshots.state_sums import LIVE, LOSSY, StateSums, comparable, describe
+from oarlock.machine.values.calls import decode_call
+from oarlock.machine.values.compatibility import SILENT, checksum, may_be_silent, mismatches
+from oarlock.machine.values.pydantic_models import encode_value
 
 _log = logging.getLogger("oarlock.library")
 

@@ -11,9 +11,10 @@ member's state checksum differs from the majority's, the member fetches the majo
 that member wait until its state is verified. If no checksum has a majority, all members report the mismatch
 and continue.
 
-Members may run different code. They compare the attributes that both have (`oarlock.machine.state_sums`).
-A deployment that adds an attribute or changes a command leaves no majority, because each member has run the
-new code since its own restart. If that explains a difference, they follow the member that has run it longest.
+Members may run different code. They compare the attributes that both have
+(`oarlock.machine.snapshots.state_sums`). A deployment that adds an attribute or changes a command leaves no
+majority, because each member has run the new code since its own restart. If that explains a difference, they
+follow the member that has run it longest.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from oarlock.library.in_thread import in_thread
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import CaptureFailed
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, conflict, first_conflict
-from oarlock.machine.state_sums import LIVE, Checkable, StateSums, comparable, describe, part_of
+from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums, comparable, describe, part_of
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.divergence import Verdict, agreed_value, judge

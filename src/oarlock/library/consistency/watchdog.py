@@ -9,10 +9,10 @@ import logging
 import sys
 import traceback
 
-from oarlock.host.threads import start_thread, unpatched
+from oarlock.host.concurrency.threads import start_thread, unpatched
 from oarlock.machine import MachineAdapter
-from oarlock.machine.calls import decode_call
 from oarlock.machine.dispatcher import skip_advice
+from oarlock.machine.values.calls import decode_call
 
 _log = logging.getLogger("oarlock.library")
 

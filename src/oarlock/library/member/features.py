@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from oarlock.machine import MachineAdapter
-from oarlock.machine.extensions import BEGIN_EPOCH, ENABLE, LEVEL, LOCKS, encode_enable
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LEVEL, LOCKS, encode_enable
 from oarlock.machine.versions import SWITCH
 from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name

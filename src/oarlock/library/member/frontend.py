@@ -19,8 +19,8 @@ from oarlock.library.member.reads import Reads
 from oarlock.library.member.retries import Retries
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter
-from oarlock.machine.calls import Call, decode_call
-from oarlock.machine.extensions import LEVEL, NotEnabled
+from oarlock.machine.built_in.extensions import LEVEL, NotEnabled
+from oarlock.machine.values.calls import Call, decode_call
 from oarlock.runtime import Runtime
 from oarlock.runtime.proposals import settle
 from oarlock.runtime.rollout import Rollout

@@ -34,8 +34,8 @@ from oarlock.library.remote.messages import (
     frame,
 )
 from oarlock.library.security import ServeSettings, secret_of
-from oarlock.machine.calls import Call
-from oarlock.machine.sessions import OPEN
+from oarlock.machine.built_in.sessions import OPEN
+from oarlock.machine.values.calls import Call
 from oarlock.node.history import logged_id
 from oarlock.raft import NodeId
 from oarlock.runtime.startup import Step

@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast
 
 from oarlock.errors import DataLost, IncompatibleCode, RequestTimeout, Stopped, StorageError, UsageError
 from oarlock.host import LoopAffinity
-from oarlock.host.loop_affinity import running_loop
+from oarlock.host.concurrency.loop_affinity import running_loop
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import (
     CLOSED,
@@ -37,8 +37,8 @@ from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.methods import Methods
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
-from oarlock.machine.calls import decode_call
 from oarlock.machine.clock import QueryClock
+from oarlock.machine.values.calls import decode_call
 from oarlock.node.source import SOURCE, read_source
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change

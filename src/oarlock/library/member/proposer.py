@@ -24,10 +24,10 @@ from oarlock.errors import Busy, RequestError, RequestTimeout, Stopped
 from oarlock.library.long_polls import ZERO
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter, encode_query
-from oarlock.machine.calls import Call
-from oarlock.machine.extensions import LOCKS
-from oarlock.machine.lock_table import LockTable
-from oarlock.machine.sessions import KEEP_ALIVE
+from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.machine.built_in.sessions import KEEP_ALIVE
+from oarlock.machine.values.calls import Call
 from oarlock.runtime import Runtime
 from oarlock.runtime.proposals import settle
 

@@ -13,7 +13,7 @@ import asyncio
 from oarlock.errors import RequestTimeout, Stopped
 from oarlock.library.member.proposer import Proposer
 from oarlock.machine import MachineAdapter
-from oarlock.machine.calls import Call
+from oarlock.machine.values.calls import Call
 from oarlock.raft import Term
 from oarlock.runtime import Runtime
 

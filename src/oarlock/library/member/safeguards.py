@@ -19,7 +19,7 @@ from oarlock.library.consistency.replay_check import ReplayDiffers
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.admin_requests import serve_requests
-from oarlock.machine.extensions import BUILT_IN, ENABLE
+from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
 from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft import NodeId

@@ -46,9 +46,9 @@ from oarlock.library.remote.messages import (
     encode,
     frame,
 )
-from oarlock.machine.calls import Call
 from oarlock.machine.commands import decode_command
 from oarlock.machine.tracebacks import drop_tracebacks
+from oarlock.machine.values.calls import Call
 from oarlock.wire.framing import FRAME_BYTES_MAX, Frame, FrameReader
 
 _log = logging.getLogger("oarlock.library")

@@ -27,10 +27,10 @@ from oarlock.library.member.queries import Queries
 from oarlock.library.member.reads import Reads
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.peer_messages import send, subscribe
-from oarlock.machine.calls import Call, decode_call
+from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS
 from oarlock.machine.clock import QueryClock
-from oarlock.machine.extensions import BUILT_IN, LOCKS
 from oarlock.machine.topics import TopicsOf, is_claim, scope_of, supplied_with
+from oarlock.machine.values.calls import Call, decode_call
 from oarlock.raft.types import COMMAND
 from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.wire.framing import FRAME_BYTES_MAX
@@ -45,7 +45,7 @@ _CHECK_SECONDS = 0.25
 _TICK_SECONDS = 0.01
 """Minimum interval between log entries that only advance the cluster time, so that expiries are batched."""
 _CLEANUP_SECONDS = 0.005
-"""The pause between two steps of `oarlock.machine.cleanup`."""
+"""The pause between two steps of `oarlock.machine.built_in.cleanup`."""
 _FOLLOWER_SECONDS = 0.5
 """How long a follower waits for the leader to expire keys before it triggers the expiry itself."""
 _RATION_SECONDS = 0.1

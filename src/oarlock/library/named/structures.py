@@ -24,14 +24,14 @@ from oarlock.batteries.queue import Stored as StoredQueue
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
 from oarlock.machine import StateMachine, command, now, query
-from oarlock.machine.cleanup import running_cleanup
+from oarlock.machine.built_in.cleanup import running_cleanup
+from oarlock.machine.built_in.deadlines import Deadlines
+from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.clock import query_clock
-from oarlock.machine.deadlines import Deadlines
 from oarlock.machine.declare import kind_of
-from oarlock.machine.extensions import deadlines_of, prepare_expiry
-from oarlock.machine.generics import hints_of
-from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState, freeze
+from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, freeze
 from oarlock.machine.topics import claims, scope_of, supplies, topics
+from oarlock.machine.values.generics import hints_of
 
 NAMES_MAX = 20_000
 """Limit on the structures, each of which a snapshot has to visit on the event loop."""

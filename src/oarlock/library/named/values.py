@@ -12,11 +12,11 @@ import msgspec
 from oarlock.batteries import List
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError, WrongVersion
-from oarlock.machine.calls import spec_of, was_interrupted
-from oarlock.machine.compatibility import Mismatch, Problem, Types, mismatches
-from oarlock.machine.details import Details, details_of, with_details
-from oarlock.machine.placement import placed
-from oarlock.machine.schema import Schema
+from oarlock.machine.values.calls import spec_of, was_interrupted
+from oarlock.machine.values.compatibility import Mismatch, Problem, Types, mismatches
+from oarlock.machine.values.details import Details, details_of, with_details
+from oarlock.machine.values.placement import placed
+from oarlock.machine.values.schema import Schema
 
 _WHOLE_MAX = 64
 """How many of the latest values with unknown fields a process keeps per type, to write them back whole."""

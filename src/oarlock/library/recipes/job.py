@@ -32,12 +32,12 @@ from oarlock.errors import (
     RequestTimeout,
     UsageError,
 )
-from oarlock.host.callbacks import call_async, require_finished, require_runnable
-from oarlock.host.termination import begin_work, end_work, is_shutdown, postponing_sigterm
+from oarlock.host.concurrency.callbacks import call_async, require_finished, require_runnable
+from oarlock.host.concurrency.termination import begin_work, end_work, is_shutdown, postponing_sigterm
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
 from oarlock.library.recipes.watch import OUTAGE, pause_after
-from oarlock.machine.calls import UnreadableResult
+from oarlock.machine.values.calls import UnreadableResult
 
 T = TypeVar("T")
 

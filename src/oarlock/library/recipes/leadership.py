@@ -31,8 +31,8 @@ from oarlock.errors import (
     Stopped,
     UsageError,
 )
-from oarlock.host.callbacks import call_async
 from oarlock.host.clock import suspended
+from oarlock.host.concurrency.callbacks import call_async
 from oarlock.library.access import MemberAccess
 from oarlock.raft import Role
 

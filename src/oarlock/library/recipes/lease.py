@@ -16,9 +16,9 @@ from types import TracebackType
 from typing import Any, Protocol, Self
 
 from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
-from oarlock.host.cleanups import resumes, uninterrupted
 from oarlock.host.clock import suspended
-from oarlock.host.loop_affinity import running_loop
+from oarlock.host.concurrency.cleanups import resumes, uninterrupted
+from oarlock.host.concurrency.loop_affinity import running_loop
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.watch import OUTAGE, Watch, pause_after
 from oarlock.machine.clock import SECONDS_MAX

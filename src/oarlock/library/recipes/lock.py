@@ -17,13 +17,13 @@ from typing import Any, TypeVar
 
 from oarlock.batteries.locks import Locks
 from oarlock.errors import LockHeld, OarlockError, RequestTimeout, UsageError
-from oarlock.host.callbacks import call_async
+from oarlock.host.concurrency.callbacks import call_async
 from oarlock.library.durations import Duration
 from oarlock.library.long_polls import EARLY
 from oarlock.library.recipes.leadership import is_interruption
 from oarlock.library.recipes.lease import ABANDON_SECONDS, RENEW_AFTER, Handle, Lease
 from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS, pause_after
-from oarlock.machine.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
+from oarlock.machine.built_in.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
 
 R = TypeVar("R")
 _RESTORED_SECONDS = 10.0

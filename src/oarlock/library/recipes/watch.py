@@ -18,8 +18,8 @@ from oarlock.host.clock import monotonic
 from oarlock.library.access import Access
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.long_polls import digest
-from oarlock.machine.calls import decode_call
-from oarlock.machine.pydantic_models import encode_value
+from oarlock.machine.values.calls import decode_call
+from oarlock.machine.values.pydantic_models import encode_value
 
 R = TypeVar("R")
 

@@ -50,7 +50,7 @@ from oarlock.library.remote.read_cache import ReadCache
 from oarlock.library.remote.schema_guard import SchemaGuard
 from oarlock.library.session import Session
 from oarlock.machine import Refused, encode_close, encode_open
-from oarlock.machine.compatibility import ClassSchema
+from oarlock.machine.values.compatibility import ClassSchema
 from oarlock.wire.framing import FRAME_BYTES_MAX, FrameReader
 
 _log = logging.getLogger("oarlock.library")

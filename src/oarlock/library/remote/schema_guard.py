@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from oarlock.errors import DECODE_ERRORS, WrongVersion
-from oarlock.machine.calls import UnreadableResult, decode_call, split_result
-from oarlock.machine.compatibility import ClassSchema, Node, Problem, Types, checksum, mismatches
-from oarlock.machine.pydantic_models import encode_value
+from oarlock.machine.values.calls import UnreadableResult, decode_call, split_result
+from oarlock.machine.values.compatibility import ClassSchema, Node, Problem, Types, checksum, mismatches
+from oarlock.machine.values.pydantic_models import encode_value
 
 
 class SchemaGuard:

@@ -22,8 +22,8 @@ from pathlib import Path
 
 from oarlock.errors import DataDirError, UsageError
 from oarlock.host import keep_from_children
+from oarlock.host.concurrency.threads import unpatched
 from oarlock.host.interpreter import find_interpreter
-from oarlock.host.threads import unpatched
 from oarlock.host.unix import fcntl
 from oarlock.storage import RealFiles
 

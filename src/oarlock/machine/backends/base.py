@@ -6,13 +6,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
-from oarlock.machine.compatibility import Types
+from oarlock.machine.built_in.extensions import Extensions
+from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.extensions import Extensions
 from oarlock.machine.ports import Capture, Command
-from oarlock.machine.sessions import Sessions
-from oarlock.machine.snapshot_format import DecodedSnapshot
-from oarlock.machine.state_sums import Checkable, StateSums
+from oarlock.machine.snapshots.format import DecodedSnapshot
+from oarlock.machine.snapshots.state_sums import Checkable, StateSums
+from oarlock.machine.values.compatibility import Types
 
 T = TypeVar("T")
 Dispatch = Callable[[Sequence[Command], int], list[Any]]

@@ -19,9 +19,9 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine.backends.base import Backend, Dispatch, Returned
-from oarlock.machine.calls import decode_call, encode_call
+from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
+from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.declare import StateMachine, command, kind_of
-from oarlock.machine.extensions import Extensions, StoredExtensions
 from oarlock.machine.ports import (
     Capture,
     CaptureFailed,
@@ -32,9 +32,9 @@ from oarlock.machine.ports import (
     TakesLong,
     run_steps,
 )
-from oarlock.machine.sessions import SessionRecord, Sessions
-from oarlock.machine.snapshot_format import DecodedSnapshot
-from oarlock.machine.state_sums import Checkable, KnownSums, StateSums
+from oarlock.machine.snapshots.format import DecodedSnapshot
+from oarlock.machine.snapshots.state_sums import Checkable, KnownSums, StateSums
+from oarlock.machine.values.calls import decode_call, encode_call
 
 _MAGIC, _EXTENDED_MAGIC = b"\xc1\x01", b"\xc1\x02"
 """The snapshot prefix: a byte that MessagePack never uses, followed by the format number.

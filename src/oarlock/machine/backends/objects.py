@@ -8,16 +8,13 @@ from typing import Any, TypeVar
 
 from oarlock.errors import UsageError, invariant
 from oarlock.machine.backends.base import Backend
-from oarlock.machine.compatibility import Types
+from oarlock.machine.built_in.extensions import Extensions
+from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.extensions import Extensions
-from oarlock.machine.graph import caches_of
 from oarlock.machine.ports import Capture, CaptureFailed
-from oarlock.machine.round_trip import ATOMS
-from oarlock.machine.sessions import Sessions
-from oarlock.machine.snapshot import SnapshotMethods
-from oarlock.machine.snapshot_format import DecodedSnapshot
-from oarlock.machine.state_sums import (
+from oarlock.machine.snapshots.format import DecodedSnapshot
+from oarlock.machine.snapshots.methods import SnapshotMethods
+from oarlock.machine.snapshots.state_sums import (
     LIVE,
     LIVE_VALUES_MAX,
     Checkable,
@@ -27,6 +24,9 @@ from oarlock.machine.state_sums import (
     columns_of,
     part_of,
 )
+from oarlock.machine.values.compatibility import Types
+from oarlock.machine.values.graph import caches_of
+from oarlock.machine.values.round_trip import ATOMS
 
 T = TypeVar("T")
 

@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.machine import Capture, CaptureFailed, Command, InThread, Machine, MachineAdapter, TakesLong
-from oarlock.machine.calls import Call
+from oarlock.machine.values.calls import Call
 
 if TYPE_CHECKING:
     from oarlock.server.kv import Store

@@ -13,8 +13,8 @@ import msgspec
 
 from oarlock.errors import OarlockError
 from oarlock.machine import Command
-from oarlock.machine.calls import Call
-from oarlock.machine.sessions import MANAGEMENT
+from oarlock.machine.built_in.sessions import MANAGEMENT
+from oarlock.machine.values.calls import Call
 from oarlock.machine.versions import SWITCH
 from oarlock.sim.machine_tests.canonical_form import Canonical, differences, digest, show
 

@@ -14,7 +14,7 @@ from typing import Any
 from oarlock.errors import UsageError
 from oarlock.machine import StateMachine
 from oarlock.machine.declare import commands_of, kind_of, queries_of
-from oarlock.machine.generics import hints_of
+from oarlock.machine.values.generics import hints_of
 from oarlock.sim.machine_tests.values import draw_value
 
 Method = Callable[..., Any]

@@ -22,8 +22,9 @@ from typing import Any, Protocol
 import msgspec
 
 from oarlock.errors import OarlockError, OutcomeUnknown
-from oarlock.machine import Machine, calls
-from oarlock.machine.sessions import CLOSE
+from oarlock.machine import Machine
+from oarlock.machine.built_in.sessions import CLOSE
+from oarlock.machine.values import calls
 from oarlock.runtime import Runtime
 from oarlock.sim.checks.history import Call, HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster

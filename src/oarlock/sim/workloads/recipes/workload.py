@@ -19,7 +19,7 @@ from oarlock.library.remote.failover import Endpoints
 from oarlock.library.remote.link import Channel
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
-from oarlock.machine.cleanup import STEP
+from oarlock.machine.built_in.cleanup import STEP
 from oarlock.node.source import SOURCE, read_source
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout

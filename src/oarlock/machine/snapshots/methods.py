@@ -1,0 +1,690 @@
+"""Serializes the state of a `StateMachine` through its `snapshot` and `restore` methods.
+
+The result of `snapshot` is encoded on the event loop, and is immediately decoded again for verification. A
+worker thread would not help, because the encoder does not release the GIL. Only the built-in collections are
+encoded in a worker thread, a small batch of items at a time (`oarlock.machine.snapshots.incremental`).
+Encoding in batches produces the same bytes as encoding all at once.
+"""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
+from functools import cache, partial
+from itertools import islice
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
+from oarlock.machine.built_in.extensions import Extensions
+from oarlock.machine.built_in.sessions import Sessions
+from oarlock.machine.declare import StateMachine, kind_of
+from oarlock.machine.parts import Parts, keeping_parts, parts_of
+from oarlock.machine.ports import CaptureFailed
+from oarlock.machine.snapshots import verification
+from oarlock.machine.snapshots.derived import DerivedPair, OwnPair
+from oarlock.machine.snapshots.format import (
+    ANY_VALUE,
+    FORMAT,
+    LEVEL_FORMATS,
+    VERSIONED_FORMAT,
+    DecodedSnapshot,
+    SnapshotContent,
+    check_header,
+)
+from oarlock.machine.snapshots.incremental import FrozenState, freeze, is_incremental, own_attributes
+from oarlock.machine.snapshots.part_details import details_of_part
+from oarlock.machine.snapshots.state_capture import (
+    CapturedPart,
+    Drop,
+    Inspection,
+    Piece,
+    StateCapture,
+    array_header,
+    joined,
+    map_header,
+)
+from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
+from oarlock.machine.values.compatibility import (
+    SILENT,
+    Types,
+    checksum,
+    may_be_silent,
+    mismatches,
+    names_in,
+    rewritten_field,
+)
+from oarlock.machine.values.details import Details, details_of, with_details
+from oarlock.machine.values.generics import hints_of
+from oarlock.machine.values.graph import (
+    LEAF,
+    Checksums,
+    Comparison,
+    Difference,
+    TooLarge,
+    attributes,
+    layout,
+)
+from oarlock.machine.values.placement import placed
+from oarlock.machine.values.pydantic_models import encode_value, fields_of, from_fields
+from oarlock.machine.values.round_trip import (
+    compare_models,
+    comparison_for,
+    has_annotated_dates,
+    may_lose_zones,
+    with_zones,
+)
+from oarlock.machine.values.schema import Defaults, Schema
+from oarlock.machine.values.unordered_checksum import in_order, unordered
+from oarlock.machine.versions import VersionDeclaration, at_version, declared_by
+
+_SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
+"""Size limits of the batches in which a large collection is encoded.
+
+Encoding one batch holds the GIL for about a millisecond.
+"""
+
+WALKED_BYTES_MAX = 1 << 20
+"""Above this size, a state's checksum covers only its encoding: restoring a twin blocks the event loop."""
+_VALUES_MAX = 20_000_000
+_SHARED_MAX = 20_000
+"""How many objects in batteries are remembered, to find those that several items share."""
+_OMISSIONS_MAX = 5
+OMISSION_ADVICE = (
+    "Annotate it with its type, or store it in `snapshot` and `restore`. If commands still work when it is "
+    'reset at any time, list it in the class statement, as in caches=["name"]'
+)
+
+
+class SnapshotMethods:
+    """Calls a state machine's `snapshot` and `restore`, and encodes and decodes the state.
+
+    Args:
+        path: The dotted attribute path of a nested state machine, or "" for the root state machine.
+        declared: The root machine's declarations.
+        derived: Stands in for the two methods, if the class has none.
+
+    Attributes:
+        key: Identifies the checksum of this state: see `StateSums`.
+        constants: See `Comparison`.
+
+    Raises:
+        UsageError: The methods have wrong parameters or annotations, or the initial state cannot be stored.
+    """
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        path: str = "",
+        declared: VersionDeclaration | None = None,
+        derived: DerivedPair | None = None,
+    ) -> None:
+        self._machine = machine
+        self._name = type(machine).__qualname__
+        self._declared = declared or declared_by(type(machine))
+        self._path, self.is_derived = path, derived is not None
+        self._pair: Any = derived or OwnPair
+        self.snapshot: Callable[[], Any] = partial(self._pair.snapshot, machine)
+        if derived is None:
+            type_ = _type_of_state(machine, _method(machine, "snapshot", 0), _method(machine, "restore", 1))
+        else:
+            type_ = derived.type
+        try:
+            self._decoder = msgpack_decoder(type_, from_fields)
+        except TypeError as error:
+            raise UsageError(f"{self._name}.restore: the annotated type cannot be stored: {error}") from None
+        self._schema = Schema(type_)
+        self._compare = comparison_for(type_) if has_annotated_dates(type_) else None
+        self._checked: set[type] = set()
+        """The model classes already checked for the current snapshot."""
+        self._encode = msgspec.msgpack.Encoder(enc_hook=self._fields_of).encode
+        self._stored = msgpack_decoder(SnapshotContent)
+        self._label = f"{self._name}.snapshot" + (f" of the part {path}" if path else "")
+        parts = parts_of(machine) if isinstance(machine, Parts) else {}
+        self._parts = {
+            name: SnapshotMethods(part, f"{path}.{name}".lstrip("."), self._declared)
+            for name, part in parts.items()
+        }
+        self._incremental = is_incremental(machine)
+        copied = bool(own_attributes(machine)) if self._incremental else not parts
+        self._initial = verification.clone(machine) if copied else None
+        self._initial_sums: dict[str, int] = {}
+        with suppress(Exception):  # the first checksum reports it
+            self._initial_sums = columns_of(
+                self._pair.fill(verification.clone(self._initial)), {}, _VALUES_MAX
+            )
+        self._needs_details = False
+        self.constants: dict[str, Any] = {}
+        try:
+            initial = self.snapshot()
+            self._blank: bytes = self._blank_state()
+            self.blank()
+        except Exception as error:
+            raise UsageError(
+                f"{self._name}.snapshot: the result for the initial state cannot be stored and restored: "
+                f"{type(error).__name__}: {error}"
+            ) from error
+        # The keys of a dict's initial state are treated as fields.
+        named = initial if isinstance(initial, dict) else {}
+        self._fields = {
+            name: crc32(self._encode(each)) for name, each in named.items() if isinstance(name, str)
+        }
+        length = len(initial) if isinstance(initial, tuple) else 0
+        self.key = f"{path}:{checksum((self._schema.shape, sorted(self._fields), length)):08x}"
+
+    @staticmethod
+    def of(machine: StateMachine) -> SnapshotMethods | None:
+        """Wrap a state machine's `snapshot` and `restore`; return None if it has neither.
+
+        Raises `UsageError`.
+        """
+        there = [name for name in ("snapshot", "restore") if _has(machine, name)]
+        if len(there) == 1:
+            raise UsageError(
+                f"{type(machine).__qualname__} has only {there[0]}: it needs both snapshot and restore"
+            )
+        return SnapshotMethods(machine) if there else None
+
+    @staticmethod
+    def derive(machine: StateMachine) -> SnapshotMethods:
+        """Derive both methods from the annotations in the class body. Raises `UsageError` with the reason."""
+        try:
+            pair = DerivedPair(machine, lambda: verification.clone(methods._initial))
+            methods: SnapshotMethods = SnapshotMethods(machine, derived=pair)
+        except NameError as error:
+            raise UsageError(f"{error}: import the type outside `if TYPE_CHECKING`") from None
+        except Exception as error:  # the class works without snapshots, whatever its annotations are
+            raise UsageError(str(error)) from None
+        if methods._initial is None:
+            raise UsageError("it holds a resource that is not one of its caches")
+        return methods
+
+    def _leaves(self) -> list[SnapshotMethods]:
+        return [each for part in self._parts.values() for each in part._leaves()] if self._parts else [self]
+
+    def all_keys(self) -> list[str]:
+        """Return the `key` of each part, or of this state machine if it has none."""
+        return [each.key for each in self._leaves()]
+
+    def whole_parts(self) -> dict[str, StateMachine]:
+        """Return the parts that are encoded all at once, by path."""
+        return {each._path: each._machine for each in self._leaves() if not each._incremental}
+
+    def types(self) -> dict[str, Types]:
+        """Return `ClassSchema.state`."""
+        return {each._path: each._schema.types for each in self._leaves()}
+
+    def classes(self) -> list[type]:
+        return [cls for each in self._leaves() for cls in each._schema.classes]
+
+    def names(self) -> set[tuple[str, str, str]]:
+        """Like `names_in`, but with the fixed keys of a snapshot that is a plain dictionary."""
+        return names_in(self.types()) | {
+            (each._path, "", name) for each in self._leaves() for name in each._fields
+        }
+
+    # ---- Encoding
+
+    def capture(
+        self,
+        sessions: Sessions,
+        version: int,
+        extensions: Extensions,
+        *,
+        whole: bool = False,
+        provisional: Sequence[str] = (),
+    ) -> StateCapture:
+        """Capture the state for a snapshot, and verify that it can be restored.
+
+        Args:
+            whole: Whether to fail if a restore would lose anything, instead of listing it in `omissions`.
+            provisional: The fields and parts that older code may drop, because the majority lacks them too.
+
+        Raises:
+            CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
+        """
+        level = extensions.level
+        head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.stored(level)]
+        tail: list[Any] = []
+        built_in: list[Piece] = []
+        if self._declared.version > 1 or level or provisional:
+            defaults = self._defaults()
+            tail = [version, defaults | {name: [*defaults.get(name, ()), ANY_VALUE] for name in provisional}]
+        if level:
+            head[0] = LEVEL_FORMATS[level]
+            built_in = [*extensions.capture(), encode_value(self.types())]
+        # A derived snapshot never loses anything, because the class would be right without one.
+        inspection = Inspection(level > 1, self._dropping(version, {}), whole or self.is_derived)
+        fields = len(head) + 1 + len(tail) + (2 if built_in else 0) + inspection.detailed
+        first = array_header(fields) + b"".join(map(encode_value, head))
+        pieces = [first, *self._pieces(inspection), *map(encode_value, tail), *built_in]
+        return StateCapture(joined(pieces), inspection)
+
+    def capture_state(self, level: int) -> StateCapture:
+        """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
+        inspection = Inspection(level > 1 or self.is_derived)
+        return StateCapture(self._pieces(inspection), inspection)
+
+    def encoded_state(self) -> bytes:
+        """Encode only the state. Raises `CaptureFailed`."""
+        inspection = Inspection(False)
+        with closing(StateCapture(self._pieces(inspection), inspection)) as capture:
+            return b"".join(capture.chunks())
+
+    def _pieces(self, inspection: Inspection) -> list[Piece]:
+        self._checked.clear()
+        if self._incremental:
+            own, blank = (verification.own_state(each) for each in (self._machine, self._initial))
+            self._omit(Comparison().differences(own, blank, self._path), inspection)
+            return [CapturedPart(self, *freeze(self._machine))]
+        if not self._parts:
+            return [self._encode_whole(inspection)]
+        pieces: list[Piece] = [map_header(len(self._parts))]
+        try:
+            for name, part in self._parts.items():
+                pieces += [encode_value(name), *part._pieces(inspection)]
+        except CaptureFailed:
+            StateCapture(pieces, inspection).close()
+            raise
+        return pieces
+
+    def _encode_whole(self, inspection: Inspection) -> CapturedPart:
+        try:
+            encoded = self._with_zones(state := self.snapshot())
+        except Exception as error:
+            raise self._failed(error) from error
+        for_snapshot, twin, found = inspection.drop is not None, None, list[Difference]()
+        try:
+            if for_snapshot or len(encoded) <= WALKED_BYTES_MAX:
+                twin, found = self._read_back(state, encoded, inspection)
+            if found and for_snapshot and not self.is_derived:
+                self._refuse(verification.distortion(state, self._pair.snapshot(twin), found))
+        except CaptureFailed:
+            raise
+        except Exception as error:
+            if for_snapshot:
+                raise self._unreadable(f"{type(error).__name__}: {error}") from error
+            found = [Difference(self._path, f"the restore would fail with {type(error).__name__}: {error}")]
+        inspection.verified &= twin is not None
+        inspection.uncopyable |= self._initial is None
+        self._omit(found, inspection)
+        changed = {each.path.removeprefix(self._path).lstrip(".") for each in found}
+        local = [
+            name
+            for name, each in attributes(twin).items()
+            if name in changed and layout(type(each)).kind is LEAF
+        ]
+        return CapturedPart(self, encoded, [], twin, local)
+
+    def _read_back(self, state: Any, encoded: bytes, inspection: Inspection) -> tuple[Any, list[Difference]]:
+        """Restore a twin, and return it with its differences. Details are added if it needs them."""
+        decoded = self._decode_state(encoded, inspection.drop or _ignore)
+        if (twin := verification.clone(self._initial)) is None:
+            if inspection.strict:
+                raise TypeError("the state machine cannot be copied for a trial restore")
+            return None, []
+        detailed = inspection.detailed and (self._needs_details or inspection.drop is None)
+        if detailed and (details := details_of(state, decoded)):
+            inspection.details[self._path] = [msgspec.Raw(encode_value(details))]
+            decoded = with_details(decoded, details)
+        self._pair.restore(twin, decoded)
+        comparison = Comparison(self.constants)
+        try:
+            found = comparison.differences(self._machine, twin, self._path)
+        except Exception as error:  # for example, another thread changes an attribute that is not state
+            found = [Difference(self._path, f"it cannot be compared: {error!r}")]
+        if (found or comparison.unset_differs) and inspection.detailed and not detailed:
+            self._needs_details = True  # finding them is slow, and most states have none
+            return self._read_back(state, encoded, inspection)
+        return twin, found
+
+    def _omit(self, found: Iterable[Difference], inspection: Inspection) -> None:
+        for text in map(str, found):
+            if inspection.strict:
+                raise CaptureFailed(
+                    f"a snapshot would not restore {self._name}: {text}. {OMISSION_ADVICE}"
+                ) from ValueError(text)
+            if text not in inspection.omissions and len(inspection.omissions) < _OMISSIONS_MAX:
+                inspection.omissions.append(text)
+
+    def _refuse(self, distortion: str) -> None:
+        if distortion:
+            raise self._unreadable(distortion) from ValueError(distortion)
+
+    def encoded(self, state: bytes | FrozenState, inspection: Inspection) -> Iterator[bytes]:
+        """Yield a captured state as bytes, checking that the items of a large collection round-trip.
+
+        Raises `CaptureFailed`.
+        """
+        if isinstance(state, bytes):
+            yield state
+            return
+        yield _frozen_header(state, state.size)
+        first = 0
+        for items, encoded, decoded in self._slices(state):
+            if found := self._check_items(first, items, decoded, inspection):
+                self._refuse(verification.distortion(items, decoded, found))
+                self._omit(found, inspection)
+            first += len(items)
+            yield encoded
+
+    def _check_items(
+        self, first: int, items: list[Any], decoded: list[Any], inspection: Inspection
+    ) -> list[Difference]:
+        """Give decoded items their details, and return how they still differ."""
+        comparison = inspection.items
+        comparison.forget(_SHARED_MAX)
+        if not (inspection.detailed and self._needs_details):
+            seen = comparison.seen
+            found = comparison.differences(items, decoded, self._path)
+            if not (inspection.detailed and (found or comparison.unset_differs)):
+                return found
+            self._needs_details = True
+            comparison.rewind(seen)
+        inner: dict[str | int, Details] = {}
+        for place, item in enumerate(items):  # one by one, because items must not share objects
+            if details := details_of(item, decoded[place]):
+                inner[first + place], decoded[place] = details, with_details(decoded[place], details)
+        if inner and inspection.drop is not None:
+            inspection.details.setdefault(self._path, []).append(msgspec.Raw(encode_value(Details(inner))))
+        return comparison.differences(items, decoded, self._path)
+
+    def add_checksums(self, part: CapturedPart, sums: StateSums, inspection: Inspection) -> Iterator[None]:
+        """Add the checksums of what a restore would yield, in steps. Raises `CaptureFailed`."""
+        state, columns = part.state, dict[str, int]()
+        try:
+            if isinstance(state, bytes):
+                typed = encode_value(self._decoder.decode(state)) if self._schema.has_decimals else state
+                sums[self.key] = unordered(typed, self._schema.optional)
+                yield
+                if part.twin is not None:
+                    columns = columns_of(self._pair.fill(part.twin), self._initial_sums, _VALUES_MAX) | {
+                        BYTES: crc32(state)
+                    }
+            else:
+                walk, whole = Checksums(_VALUES_MAX), checksum(state.head)
+                walk.add([raw := whole])
+                for items, encoded, decoded in self._slices(state):
+                    if not inspection.detailed:
+                        whole = self._add_whole(decoded, whole)
+                    self._omit(self._check_items(0, items, decoded, inspection), inspection)
+                    walk.add(decoded)
+                    raw = crc32(encoded, raw)
+                    yield
+                if not inspection.detailed:
+                    sums[self.key] = whole
+                columns = walk.by_column() | {BYTES: raw}
+        except TooLarge:
+            pass
+        except CaptureFailed:
+            raise
+        except Exception as error:
+            raise self._failed(error) from error
+        sums |= {f"{self._path}|{name}": each for name, each in columns.items() if name not in part.local}
+
+    def _add_whole(self, decoded: list[Any], total: int) -> int:  # compat: 0.2
+        if self._schema.ordered:
+            return crc32(encode_value(decoded)[len(array_header(len(decoded))) :], total)
+        sums = in_order(encode_value(decoded), self._schema.optional)
+        return crc32(b"".join(each.to_bytes(4) for each in sums), total)
+
+    def _slices(self, state: FrozenState) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
+        """Yield a captured collection's items in batches, each with its encoding and a decoded copy."""
+        left, count = iter(state.items), 1
+        while items := list(islice(left, count)):
+            header = _frozen_header(state, len(items))
+            try:
+                whole = self._with_zones((*state.head, items))
+            except Exception as error:
+                raise self._failed(error) from error
+            try:
+                decoded = msgspec.structs.astuple(self._decoder.decode(whole))[-1]
+            except Exception as error:
+                raise self._unreadable(f"{type(error).__name__}: {error}") from error
+            yield items, whole[len(header) :], decoded
+            count = min(4 * count, _SLICE_ITEMS_MAX, count * _SLICE_BYTES // len(whole) + 1)
+
+    def _with_zones(self, state: Any) -> bytes:
+        """Encode a state in a form that keeps its time zones."""
+        encoded = self._encode(state)
+        if self._compare is None or not may_lose_zones(encoded):
+            return encoded
+        return with_zones(state, encoded, self._decoder.decode, self._compare) or encoded
+
+    def _fields_of(self, value: Any) -> Any:
+        """Return the fields of a model. Raises `ValueError` if the fields do not round-trip."""
+        if type(value) is deque and self.is_derived:
+            return list(value)
+        fields, kind = fields_of(value), type(value)
+        # Check one instance per class, for speed: the cause is usually a field type such as `SecretStr`.
+        if kind not in self._checked:
+            if lost := compare_models(value, from_fields(kind, fields)):
+                raise ValueError(lost)
+            self._checked.add(kind)
+        return fields
+
+    def _defaults(self) -> Defaults:
+        found = {name: [each] for name, each in self._fields.items()}
+        for more in (self._schema.defaults, *(part._defaults() for part in self._parts.values())):
+            for name, values in more.items():
+                found[name] = [*found.get(name, ()), *values]
+        return found
+
+    def _failed(self, error: Exception) -> CaptureFailed:
+        return CaptureFailed(f"{self._name}.snapshot failed: {type(error).__name__}: {error}")
+
+    def _unreadable(self, why: str) -> CaptureFailed:
+        """Return the error for a snapshot that cannot be restored.
+
+        If the error is raised with a `__cause__`, the member backs off before its next snapshot.
+        """
+        return CaptureFailed(
+            f"the result of {self._label} cannot be restored as it is: {why}. Correct the value, `restore` "
+            "or its annotation"
+        )
+
+    def _blank_state(self) -> bytes:
+        """Encode the initial state, before any command has run."""
+        if not self._parts:
+            return self._with_zones(self.snapshot())
+        return encode_value({name: msgspec.Raw(part._blank) for name, part in self._parts.items()})
+
+    # ---- Decoding
+
+    def blank(self) -> DecodedSnapshot:
+        """Return the initial state."""
+        state = self._decode_state(self._blank, _ignore)
+        return DecodedSnapshot(Sessions(), {} if self.is_derived else state)
+
+    def decode(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
+        """Decode a snapshot. Raises `IncompatibleCode` if the snapshot does not match the class."""
+        data = bytearray()
+        for chunk in chunks:
+            data += chunk
+        try:
+            stored = self._stored.decode(data)
+            check_header(stored, self._name, self._declared)
+            with at_version(stored.version):
+                state = self._decode_state(
+                    stored.state, self._dropping(stored.version, stored.defaults), stored
+                )
+        except DECODE_ERRORS as error:
+            raise IncompatibleCode(
+                f"the snapshot does not match {self._name}{'' if self.is_derived else '.restore'}: {error}. "
+                "Run the code that wrote it, or let the annotation accept it"
+            ) from error
+        sessions = Sessions.from_records(stored.now, stored.sessions)
+        written = {name for *_, name in names_in(stored.types)} | stored.defaults.keys()
+        added = frozenset(name for *_, name in self.names() if stored.types and name not in written)
+        return DecodedSnapshot(sessions, state, stored.version, stored.defaults, stored.extensions, added)
+
+    def outdated_settings(self, restored: DecodedSnapshot) -> list[str]:
+        """Return the annotated attributes that were stored with an initial value that they no longer have."""
+        state, written = restored.state if self.is_derived else {}, restored.defaults
+        return [
+            name
+            for name, initial in self._fields.items()
+            if name in state
+            and initial not in written.get(name, ())
+            and checksum(state[name]) in written.get(name, ())
+            and state[name] != self._decoder.decode(self._blank)[name]  # the order of a set varies
+        ]
+
+    def restore(self, restored: DecodedSnapshot, *, used: bool = True) -> None:
+        """Set the state. Raises `StorageError` if `restore` fails or drops a field."""
+        state = restored.state
+        given = dict(state) if self._fields and not self._parts and isinstance(state, dict) else {}
+        try:
+            for each in self._leaves() if used else ():  # an unused machine has no stale caches
+                verification.reset_caches(each._machine, each._initial)
+            with keeping_parts(self._machine):
+                self._pair.restore(self._machine, state)
+            kept = self.snapshot() if given else None
+        except Exception as error:
+            raise StorageError(f"{self._name}.restore failed: {type(error).__name__}: {error}") from error
+        # If new keys appeared as well, `restore` has migrated an old state on purpose.
+        if isinstance(kept, dict) and kept.keys() < given.keys():
+            drop = self._dropping(restored.version, restored.defaults)
+            for name in [name for name in given if name not in kept]:
+                drop(str(name), given[name])
+
+    def _dropping(self, version: int, defaults: Defaults) -> Drop:
+        """Return a function that raises `IncompatibleCode` if dropping an unknown field would lose data."""
+
+        def drop(name: str, value: Any) -> None:
+            harmless = not {checksum(value), ANY_VALUE}.isdisjoint(defaults.get(name, ()))
+            if not (
+                harmless or (self.is_derived and name in self._declared.caches)
+            ) and not self._declared.is_retired(name, version):
+                raise IncompatibleCode(
+                    f"the snapshot has the field or part {name!r:.100}, which {self._name} does not have. "
+                    "Run code that has it, or declare it as retired to delete it permanently"
+                )
+
+        return drop
+
+    def _decode_state(
+        self, encoded: bytes | msgspec.Raw, drop: Drop, content: SnapshotContent | None = None
+    ) -> Any:
+        if not self._parts:
+            if content is not None:
+                self._check_meaning(encoded, content.types.get(self._path))
+            state = self._decoder.decode(encoded)
+            schema = self._schema
+            differs = (
+                (schema.has_fields or schema.validates)
+                and drop is not _ignore
+                and not self._is_complete(state, encoded)
+            )
+            if differs:
+                derived = cache(partial(self._derived_fields, encoded))
+                for name, value in self._schema.unknown_fields(encoded):
+                    try:
+                        drop(name, value)
+                    except IncompatibleCode:
+                        if (name, unordered(encode_value(value))) not in derived():
+                            raise
+            if content is not None:
+                state = self._with_stored_details(state, encoded, content)
+            if differs and schema.validates and content is not None and content.format == LEVEL_FORMATS[2]:
+                self._check_values(encoded, state)
+            return state
+        stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
+        for name in [name for name in stored if name not in self._parts]:
+            drop(name, stored[name])
+        return {
+            name: part._decode_state(stored[name], drop, content) if name in stored else part.blank().state
+            for name, part in self._parts.items()
+            if name in stored or type(self._machine).restore is Parts.restore  # type: ignore[attr-defined]
+        }
+
+    def _with_stored_details(self, state: Any, encoded: bytes | msgspec.Raw, content: SnapshotContent) -> Any:
+        """Return a decoded state with its details. Raises `ValueError` for an unknown time zone."""
+        details, written = details_of_part(content, self._path), content.types.get(self._path, [])
+        if written != self._schema.types:
+            details = placed(details, state, encoded, written)
+        return with_details(state, details)
+
+    def _check_meaning(self, encoded: bytes | msgspec.Raw, written: Types | None) -> None:
+        """Raise `IncompatibleCode` if this code would decode a state, but not as it was meant."""
+        if written is not None and may_be_silent(self._schema.types, written):
+            for each in mismatches(encoded, self._schema.types, written):
+                if each.problem in SILENT:
+                    raise IncompatibleCode(f"this code cannot read the snapshot: {each.text}")
+
+    def _check_values(self, encoded: bytes | msgspec.Raw, state: Any) -> None:
+        """Raise `IncompatibleCode` if a validator or `__post_init__` has changed a stored value."""
+        if field := rewritten_field(encoded, self._with_zones(state)):
+            raise IncompatibleCode(
+                f"this code would change the stored value of {f'{self._path}.{field}'.strip('.'):.100} while "
+                "it reads the snapshot. Validators and `__post_init__` also run on stored values: first "
+                "convert those with a command or an upgrade, and then deploy this code"
+            )
+
+    def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
+        """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
+        twin: Any = None if self._initial is None else verification.clone(self._initial)
+        if twin is None:
+            return set()
+        try:
+            self._pair.restore(twin, self._decoder.decode(encoded))
+            again = encode_value(self._pair.snapshot(twin))
+        except Exception:  # the caller reports the field
+            return set()
+        return {(name, unordered(encode_value(value))) for name, value in self._schema.unknown_fields(again)}
+
+    def _is_complete(self, state: Any, encoded: bytes | msgspec.Raw) -> bool:
+        """Whether decoding is certain to have kept every field.
+
+        This check is faster than searching for unknown fields.
+        """
+        if not self._incremental:
+            return memoryview(encoded) == encode_value(state)
+        *head, items = msgspec.structs.astuple(state)
+        total = crc32(_frozen_header(FrozenState(tuple(head), 0, ()), len(items)))
+        for start in range(0, len(items), _SLICE_ITEMS_MAX):  # in slices, to save memory
+            some = items[start : start + _SLICE_ITEMS_MAX]
+            total = crc32(encode_value(some)[len(array_header(len(some))) :], total)
+        return total == crc32(encoded)
+
+
+def _ignore(name: str, value: Any) -> None:
+    pass
+
+
+def _frozen_header(state: FrozenState, size: int) -> bytes:
+    """Encode the start of a captured collection's state, up to its first item."""
+    return array_header(len(state.head) + 1) + b"".join(map(encode_value, state.head)) + array_header(size)
+
+
+def _has(machine: StateMachine, name: str) -> bool:
+    """Whether the class has a plain method of this name, as opposed to a command or query."""
+    found = getattr(type(machine), name, None)
+    return found is not None and kind_of(found) is None
+
+
+def _method(machine: StateMachine, name: str, parameters: int) -> Callable[..., Any]:
+    """Return a bound method. Raises `UsageError` if the method has the wrong arity."""
+    label = f"{type(machine).__qualname__}.{name}"
+    method = getattr(machine, name)
+    if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
+        raise UsageError(f"{label} cannot be async, because the state must not change while it runs")
+    try:
+        inspect.signature(method).bind(*[None] * parameters)
+    except (TypeError, ValueError):
+        wanted = "no argument" if parameters == 0 else "one argument, the state,"
+        raise UsageError(f"{label} must take {wanted} in addition to self") from None
+    return typing.cast("Callable[..., Any]", method)
+
+
+def _type_of_state(machine: StateMachine, snapshot: Callable[..., Any], restore: Callable[..., Any]) -> Any:
+    """Return the annotation of `restore`'s parameter, or else `snapshot`'s return annotation."""
+    given, taken = hints_of(snapshot, machine), hints_of(restore, machine)
+    parameter = next(iter(inspect.signature(restore).parameters))
+    return taken.get(parameter, given.get("return", Any))

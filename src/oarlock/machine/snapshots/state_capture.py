@@ -1,0 +1,139 @@
+"""`StateCapture`: the state of a `StateMachine` at one log index, which a worker thread can read."""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from oarlock.machine.ports import CaptureFailed
+from oarlock.machine.snapshots.incremental import FrozenState
+from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
+from oarlock.machine.values.graph import Comparison
+from oarlock.machine.values.pydantic_models import encode_value
+
+CHUNK_BYTES = 1 << 20
+Drop = Callable[[str, Any], None]
+
+
+class _Encoder(typing.Protocol):
+    """See `SnapshotMethods`."""
+
+    def encoded(self, state: bytes | FrozenState, inspection: Inspection) -> Iterator[bytes]: ...
+    def add_checksums(
+        self, part: CapturedPart, sums: StateSums, inspection: Inspection
+    ) -> Iterator[None]: ...
+
+
+class Inspection:
+    """The settings and findings of one capture.
+
+    Attributes:
+        detailed: Whether the snapshot may have details.
+        drop: Raises if a restore would refuse to drop a field. None if the capture is only for checksums.
+        strict: Whether an omission fails the capture.
+    """
+
+    def __init__(self, detailed: bool, drop: Drop | None = None, strict: bool = False) -> None:
+        self.detailed, self.drop, self.strict = detailed, drop, strict
+        self.items = Comparison()
+        self.details: dict[str, list[msgspec.Raw]] = {}
+        self.omissions: list[str] = []
+        self.verified, self.uncopyable = True, False
+
+
+class CapturedPart(typing.NamedTuple):
+    """The captured state of one root or nested state machine: encoded bytes, or a copy-on-write view."""
+
+    methods: _Encoder
+    state: bytes | FrozenState
+    reading: list[bool]
+    twin: Any = None
+    local: Sequence[str] = ()
+    """The attributes that `restore` sets to something of its own, such as the time."""
+
+
+Piece = bytes | Iterator[bytes] | CapturedPart
+"""A stretch of a snapshot. The worker thread encodes all but the bytes."""
+
+
+class StateCapture:
+    """The state of a `StateMachine` at one log index, used to write a snapshot or to compute checksums."""
+
+    def __init__(self, pieces: Sequence[Piece], inspection: Inspection) -> None:
+        self._pieces: Sequence[Piece] | None = pieces
+        self._inspection = inspection
+
+    @property
+    def omissions(self) -> list[str]:
+        """What a restore would lose. The list is complete once the chunks or checksums have been read."""
+        return self._inspection.omissions
+
+    @property
+    def verified(self) -> bool:
+        """Whether a restore was tried, and loses nothing."""
+        return self._inspection.verified and not self.omissions
+
+    def chunks(self) -> Iterator[bytes]:
+        inspection = self._inspection
+        for piece in self._open():
+            for data in self._encoded(piece):
+                self._open()  # after `close`, commands may mutate the data being encoded
+                for start in range(0, len(data), CHUNK_BYTES):
+                    yield data[start : start + CHUNK_BYTES]
+        if inspection.detailed:
+            yield map_header(len(inspection.details))
+            for path, batches in inspection.details.items():
+                yield encode_value(path) + array_header(len(batches))
+                yield from map(bytes, batches)
+
+    def _encoded(self, piece: Piece) -> Iterable[bytes]:
+        if isinstance(piece, CapturedPart):
+            return piece.methods.encoded(piece.state, self._inspection)
+        return [piece] if isinstance(piece, bytes) else piece
+
+    def add_checksums(self, sums: StateSums) -> Iterator[None]:
+        """Compute the checksums incrementally, yielding between steps. Raises `CaptureFailed`."""
+        for piece in self._open():
+            if isinstance(piece, CapturedPart):
+                yield from piece.methods.add_checksums(piece, sums, self._inspection)
+        if self.omissions or self._inspection.uncopyable:
+            sums[LOSSY] = 1
+
+    def close(self) -> None:
+        pieces, self._pieces = self._pieces, None
+        for piece in pieces or ():
+            if isinstance(piece, CapturedPart):
+                piece.reading.clear()
+
+    def _open(self) -> Iterator[Piece]:
+        if self._pieces is None:
+            raise CaptureFailed("the captured state was released before it was read")
+        return iter(self._pieces)
+
+
+def joined(pieces: Iterable[Piece]) -> list[Piece]:
+    """Concatenate the leading pieces that are already encoded, so that chunks have their full size."""
+    left = [
+        each.state if isinstance(each, CapturedPart) and isinstance(each.state, bytes) else each
+        for each in pieces
+    ]
+    count = next((place for place, each in enumerate(left) if not isinstance(each, bytes)), len(left))
+    return [b"".join(typing.cast("list[bytes]", left[:count])), *left[count:]]
+
+
+def array_header(size: int) -> bytes:
+    return _header(size, 0x90, 0xDC)
+
+
+def map_header(size: int) -> bytes:
+    return _header(size, 0x80, 0xDE)
+
+
+def _header(size: int, short: int, long: int) -> bytes:
+    """Encode a MessagePack container header."""
+    if size < 16:
+        return bytes([short + size])
+    return bytes([long]) + size.to_bytes(2) if size < 1 << 16 else bytes([long + 1]) + size.to_bytes(4)

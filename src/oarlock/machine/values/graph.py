@@ -1,0 +1,480 @@
+"""Walks the real object graph of a state: its types, every attribute, and the objects that it shares.
+
+`==` sees too little, because it ignores undeclared attributes and identity. Encoded bytes show too much,
+because they depend on the order of sets. So snapshots are verified (`Comparison`) and checksums are computed
+(`Checksums`) on the objects themselves.
+
+Both visit a *column* at a time: all values with the same path, such as `accounts.balance`. That needs no
+recursion, leaves most loops to C, and lets two versions of a class compare the columns that both have.
+"""
+
+from __future__ import annotations
+
+import enum
+import operator
+import re
+import types
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from decimal import Decimal
+from functools import cached_property, lru_cache
+from itertools import chain, count
+from typing import Any, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, is_incremental, own_attributes
+from oarlock.machine.values.pydantic_models import is_model
+from oarlock.machine.values.round_trip import ATOMS
+from oarlock.machine.versions import declared_by
+
+LEAF, SEQUENCE, SET, MAP, OBJECT = "leaf", "sequence", "set", "map", "object"
+ORDER = "#order"
+"""The suffix of the checksum that covers the order of a column's lists and dictionaries."""
+_VALUE_MODULES = frozenset(
+    ["datetime", "decimal", "fractions", "ipaddress", "pathlib", "re", "uuid", "zoneinfo"]
+)
+_RESOURCE_MODULES = frozenset(
+    ["_asyncio", "_io", "_thread", "asyncio", "concurrent", "logging", "socket", "threading"]
+)
+_CODE = (type, types.FunctionType, types.BuiltinFunctionType, types.MethodType, types.ModuleType)
+_NUMBERS = frozenset({bool, int, float, Decimal})
+_EXACT = ATOMS - {float}
+_COLUMNS_MAX = 1000
+"""Checksums are sent to all members. Only a state whose attribute names are data has more columns."""
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class TooLarge(Exception):
+    """A state has more values or columns than a walk may visit."""
+
+
+class Layout(NamedTuple):
+    """How the instances of a class are taken apart."""
+
+    kind: str
+    mutable: bool = False
+    attributes: Callable[[Any], dict[str, Any]] | None = None
+    """Returns an instance's attributes by name, without its caches."""
+
+
+@lru_cache(maxsize=4096)
+def _layout(cls: Any) -> Layout:
+    modules = {base.__module__.partition(".")[0] for base in cls.__mro__}
+    if issubclass(
+        cls, (int, float, str, bytes, type(None), enum.Enum, complex, range, bytearray, count, *_CODE)
+    ):
+        return Layout(LEAF)
+    if cls is object or modules & (_VALUE_MODULES | _RESOURCE_MODULES):
+        return Layout(LEAF)
+    if issubclass(cls, tuple) and hasattr(cls, "_asdict"):
+        return Layout(OBJECT, False, cls._asdict)
+    more = _attributes_of(cls) if cls.__dictoffset__ else None
+    if issubclass(cls, dict):
+        return Layout(MAP, True, _factory if cls is defaultdict else more)
+    if issubclass(cls, set | frozenset):
+        return Layout(SET, issubclass(cls, set), more)
+    if issubclass(cls, list | tuple | deque):
+        return Layout(SEQUENCE, not issubclass(cls, tuple), _maxlen if cls is deque else more)
+    options = getattr(cls, "__dataclass_params__", None) or getattr(cls, "__struct_config__", None)
+    frozen = cls.model_config.get("frozen") if is_model(cls) else getattr(options, "frozen", False)
+    return Layout(OBJECT, not frozen, _attributes_of(cls))
+
+
+layout: Callable[[Any], Layout] = _layout
+
+
+def _factory(value: Any) -> dict[str, Any]:
+    return {"default_factory": value.default_factory is not None}
+
+
+def _maxlen(value: Any) -> dict[str, Any]:
+    return {"maxlen": value.maxlen}
+
+
+def caches_of(cls: type) -> frozenset[str]:
+    """Return the attributes that are not state: the declared caches, and cached properties."""
+    members = (item for base in cls.__mro__ for item in vars(base).items())
+    return declared_by(cls).caches.union(name for name, each in members if isinstance(each, cached_property))
+
+
+def _attributes_of(cls: Any) -> Callable[[Any], dict[str, Any]]:
+    ignored, model = caches_of(cls) | {"__orig_class__"}, is_model(cls)
+    members = (item for base in cls.__mro__ for item in vars(base).items())
+    slots = [name for name, each in members if type(each) is types.MemberDescriptorType and name[:2] != "__"]
+    names = dict.fromkeys([*slots, *getattr(cls, "__dataclass_fields__", ())]).keys()
+    collection, generator = issubclass(cls, CopyOnWriteMachine), cls.__module__ == "random"
+    native = not (cls.__dictoffset__ or names or hasattr(cls, "__slots__"))
+
+    def attributes(value: Any) -> dict[str, Any]:
+        found: dict[str, Any] = getattr(value, "__dict__", {})
+        if collection:  # its heaps and copy-on-write marks differ between equal states
+            found = {name: found[name] for name in own_attributes(value)}
+            found["contents"] = _contents(value)
+        elif model:
+            if value.__pydantic_extra__ or value.__pydantic_private__:
+                found = found | (value.__pydantic_extra__ or {}) | (value.__pydantic_private__ or {})
+        elif not found.keys() >= names:
+            found = {name: getattr(value, name) for name in names if hasattr(value, name)} | found
+        if ignored.isdisjoint(found):
+            return found
+        return {name: each for name, each in found.items() if name not in ignored}
+
+    return _native_state if native or generator else attributes
+
+
+def _contents(battery: Any) -> Any:
+    if is_incremental(battery):
+        return battery.snapshot()
+    return next(vars(base)["snapshot"] for base in type(battery).__mro__ if "_freeze" in vars(base))(battery)
+
+
+def _native_state(value: Any) -> dict[str, Any]:
+    """Return what `copy` would take from an object that is implemented in C, such as an array."""
+    try:
+        return {"state": value.__reduce_ex__(4)[1:3]}
+    except Exception:
+        return {}  # a resource, which also prevents the copy that a comparison needs
+
+
+def attributes(value: Any) -> dict[str, Any]:
+    """Return the attributes of a value by name. The caller must not change the result."""
+    read = layout(type(value)).attributes
+    return {} if read is None else read(value)
+
+
+def holds(value: Any, target: Any) -> bool:
+    """Whether a value contains a mutable object, at any depth."""
+    left, seen = [value] * (layout(type(target)).mutable or type(target) is count), dict[int, Any]()
+    while left:
+        if (value := left.pop()) is target:
+            return True
+        if (kind := layout(type(value)).kind) is not LEAF and id(value) not in seen:
+            seen[id(value)] = value
+            left += attributes(value).values() if kind is OBJECT else value.values() if kind is MAP else value
+    return False
+
+
+def token(leaf: Any) -> Any:
+    """Return plain data that stands for a leaf, and is the same in every process."""
+    cls = type(leaf)
+    if cls in _EXACT:
+        return leaf
+    if cls is float:
+        return int(leaf) if leaf.is_integer() else repr(leaf)
+    if isinstance(leaf, enum.Enum):
+        return leaf.name or leaf.value
+    if cls is Decimal:
+        return int(text) if re.fullmatch(r"-?[0-9]{1,18}", text := str(leaf)) else text
+    if hasattr(cls, "isoformat"):
+        return f"{leaf.isoformat()} {getattr(getattr(leaf, 'tzinfo', None), 'key', '')}".rstrip()
+    if isinstance(leaf, _CODE):
+        return f"<{leaf.__name__}>"
+    if cls is object or any(base.__module__.partition(".")[0] in _RESOURCE_MODULES for base in cls.__mro__):
+        return f"<{cls.__name__}>"
+    return str(leaf)
+
+
+def _below(path: str, name: str) -> str:
+    """Return the path of an attribute. The levels of a recursive type share one path."""
+    names = path.split(".") if path else []
+    return ".".join(names[: names.index(name, 1) + 1] if name in names[1:] else [*names, name])
+
+
+# ---- Comparing
+
+
+class Difference(NamedTuple):
+    """One way in which a copy differs from the original."""
+
+    path: str
+    what: str
+    classes: tuple[type, type] | None = None
+    """The classes of the original and of the copy, if they differ."""
+
+    def __str__(self) -> str:
+        return f"in the attribute {self.path}, {self.what}" if self.path else self.what
+
+
+_Columns = tuple[str, list[Any], list[Any]]
+_VALUE = "a value would change"
+
+
+class Comparison:
+    """Compares objects with their copies. Shared objects are recognized across calls, until `forget`.
+
+    Args:
+        constants: Objects outside the state that are only equal to themselves, by name.
+
+    Attributes:
+        unset_differs: Whether a model and its copy disagree on which fields were set explicitly.
+    """
+
+    def __init__(self, constants: Mapping[str, Any] | None = None) -> None:
+        self._constants = {id(each): name for name, each in (constants or {}).items()}
+        self.unset_differs = False
+        self._copies: dict[int, Any] = {}
+        self._originals: dict[int, Any] = {}
+        """Each side's objects, by the ID of their counterpart. This also keeps the IDs from being reused."""
+        self._found: dict[Difference, None] = {}
+
+    @property
+    def seen(self) -> tuple[int, int]:
+        return len(self._copies), len(self._originals)
+
+    def rewind(self, seen: tuple[int, int]) -> None:
+        """Forget the objects that were compared since `seen` was read."""
+        self.unset_differs = False
+        for known, size in zip((self._copies, self._originals), seen, strict=True):
+            while len(known) > size:
+                known.popitem()
+
+    def forget(self, above: int) -> None:
+        """Release the objects that were seen, if there are more than a number."""
+        if len(self._copies) > above:
+            self._copies, self._originals = {}, {}
+
+    def differences(self, original: Any, copy: Any, path: str = "") -> list[Difference]:
+        self._found = {}
+        both = type(original) is type(copy) is list and len(original) == len(copy)
+        left = deque[_Columns]([(path, original, copy) if both else (path, [original], [copy])])
+        while left:
+            path, ours, theirs = left.popleft()
+            for cls, (some, others) in self._by_class(path, ours, theirs).items():
+                left += self._compare(path, cls, some, others)
+        return list(self._found)
+
+    def _by_class(self, path: str, ours: list[Any], theirs: list[Any]) -> dict[type, tuple[Any, Any]]:
+        classes = {*map(type, ours), *map(type, theirs)}
+        if len(classes) == 1:
+            return {classes.pop(): (ours, theirs)}
+        if classes <= ATOMS and ours == theirs:
+            return {}
+        groups: dict[type, tuple[Any, Any]] = defaultdict(lambda: ([], []))
+        for one, other in zip(ours, theirs, strict=True):
+            if (cls := type(one)) is type(other):
+                groups[cls][0].append(one)
+                groups[cls][1].append(other)
+            elif not (cls in _NUMBERS and type(other) in _NUMBERS and one == other):
+                what = f"{cls.__name__} would become {type(other).__name__}"
+                self._found[Difference(path, what, (cls, type(other)))] = None
+        return groups
+
+    def _compare(self, path: str, cls: type, ours: list[Any], theirs: list[Any]) -> Iterator[_Columns]:
+        kind, mutable, read = layout(cls)
+        if kind is LEAF:
+            if not (cls in ATOMS and ours == theirs) and list(map(token, ours)) != list(map(token, theirs)):
+                self._found[Difference(path, _VALUE)] = None
+            return
+        if kind is OBJECT and self._constants:
+            for name in filter(None, map(self._constants.get, map(id, ours))):
+                self._found[Difference(path, f"{name} would become a copy, unlike an enum member")] = None
+        if mutable or kind is OBJECT:
+            ours, theirs = self._unseen(path, mutable, ours, theirs)
+        if read is not None and ours:
+            yield from self._attributes(path, _read_all(cls, read, ours), _read_all(cls, read, theirs))
+        if kind is OBJECT:
+            if is_model(cls) and not self.unset_differs:
+                given = operator.attrgetter("__pydantic_fields_set__")
+                self.unset_differs = list(map(given, ours)) != list(map(given, theirs))
+            return
+        if cls is defaultdict:
+            ours, theirs = list(map(_written, ours)), list(map(_written, theirs))
+        if list(map(len, ours)) != list(map(len, theirs)):
+            self._found[Difference(path, "the number of items would change")] = None
+            return
+        if kind is SET:
+            ours, theirs = list(map(_sorted, ours)), list(map(_sorted, theirs))
+        items, others = [*chain.from_iterable(ours)], [*chain.from_iterable(theirs)]
+        if kind is MAP and items != others and list(map(set, ours)) == list(map(set, theirs)):
+            self._found[Difference(path, "the order of the keys would change")] = None
+            return
+        yield path, items, others
+        if kind is MAP:
+            values = operator.methodcaller("values")
+            yield path, [*chain.from_iterable(map(values, ours))], [*chain.from_iterable(map(values, theirs))]
+
+    def _unseen(self, path: str, mutable: bool, ours: list[Any], theirs: list[Any]) -> tuple[Any, Any]:
+        """Return the pairs that were not compared yet, and check that both sides share the same objects."""
+        copies, originals = self._copies, self._originals
+        new, back = (
+            dict(zip(map(id, ours), theirs, strict=True)),
+            dict(zip(map(id, theirs), ours, strict=True)),
+        )
+        pairs = ((new, back), (new, copies), (back, originals))
+        if len(new) == len(back) == len(ours) and all(
+            one.keys().isdisjoint(other.keys()) for one, other in pairs
+        ):
+            copies |= new  # the usual case, without a loop
+            originals |= back
+            return ours, theirs
+        some, others = [], []
+        for one, other in zip(ours, theirs, strict=True):
+            known = copies.get(id(one))
+            if known is other or one is other:
+                continue
+            if mutable and (known is not None or id(other) in originals):
+                what = "two objects would become one" if known is None else "a shared object would become two"
+                self._found[Difference(path, what)] = None
+                continue
+            copies[id(one)], originals[id(other)] = other, one
+            some.append(one)
+            others.append(other)
+        return some, others
+
+    def _attributes(self, path: str, ours: list[Any], theirs: list[Any]) -> Iterator[_Columns]:
+        for name in dict.fromkeys(chain.from_iterable(chain(ours, theirs))):
+            get, below = operator.itemgetter(name), _below(path, name)
+            try:
+                yield below, list(map(get, ours)), list(map(get, theirs))
+            except KeyError:
+                pairs = [(one, other) for one, other in zip(ours, theirs, strict=True) if name in one]
+                if all(name in other for _, other in pairs):
+                    yield below, [one[name] for one, _ in pairs], [other[name] for _, other in pairs]
+                else:
+                    self._found[Difference(below, "the value would be lost")] = None
+
+
+def _read_all(cls: Any, read: Callable[[Any], Any], values: list[Any]) -> list[Any]:
+    """Return the attributes of many objects. For most dataclasses, `vars` does that much faster."""
+    fields = getattr(cls, "__dataclass_fields__", None)
+    if fields and cls.__dictoffset__ and read(values[0]) is vars(values[0]):
+        found = list(map(vars, values))
+        if {*map(len, found)} == {len(fields)} and fields.keys() == {*chain.from_iterable(found)}:
+            return found
+    return list(map(read, values))
+
+
+def _written(items: defaultdict[Any, Any]) -> dict[Any, Any]:
+    """Return a `defaultdict` without the items that a query may have added, by reading them."""
+    blank = None
+    if isinstance(factory := items.default_factory, type) or (
+        isinstance(factory, types.FunctionType) and not factory.__code__.co_names and not factory.__closure__
+    ):
+        with suppress(Exception):
+            blank = factory()
+    inner = ((key, _written(each) if type(each) is defaultdict else each) for key, each in items.items())
+    return {key: items[key] for key, each in inner if (each != {} if blank is None else each != blank)}
+
+
+def _sorted(items: Any) -> list[Any]:
+    """Return hashable values in an order that is the same in every process."""
+    return sorted(items) if set(map(type, items)) in ({str}, {int}) else sorted(items, key=_sort_key)
+
+
+def _sort_key(value: Any, depth: int = 4) -> str:
+    kind = layout(type(value)).kind
+    if kind is LEAF or not depth:
+        return repr(token(value)) if kind is LEAF else ""
+    inner = [each for _, each in sorted(attributes(value).items())] if kind is OBJECT else value
+    keys = [_sort_key(each, depth - 1) for each in inner]
+    return ",".join(sorted(keys) if kind is SET else keys)
+
+
+# ---- Checksums
+
+
+class Checksums:
+    """Computes a checksum of each column. The result does not depend on how values are split into calls.
+
+    A dictionary, or a list of distinct leaves, may have been built from a set. So their order has a checksum
+    of its own: see `ORDER`.
+
+    Args:
+        values_max: The number of values above which a call of `add` raises `TooLarge`.
+    """
+
+    def __init__(self, values_max: int) -> None:
+        self._values_max = values_max
+        self._streams: dict[tuple[str, int], int] = {}
+        """The running CRC of each column at each position in the graph."""
+
+    def by_column(self) -> dict[str, int]:
+        sums: dict[str, int] = {}
+        for (path, _), each in self._streams.items():
+            sums[path] = (sums.get(path, 0) + each * each) % 0xFFFFFFFB  # squared, because a CRC is linear
+        if len(sums) > _COLUMNS_MAX:
+            raise TooLarge
+        return sums
+
+    def add(self, values: list[Any]) -> None:
+        budget, outer = self._values_max, set[int]()
+        left: list[Any] = [("", 0, values)]
+        while left:
+            if type(step := left.pop()) is dict:
+                outer.difference_update(step)
+                continue
+            path, place, values = step
+            if (budget := budget - len(values)) < 0:
+                raise TooLarge
+            if _EXACT.issuperset(map(type, values)):
+                self._feed(path, place, values)
+                continue
+            entered, inner = self._split(path, place, values, outer)
+            outer.update(entered)
+            left.append(entered)
+            for name, column in inner.items():
+                below = path if name in (0, 1) else _below(path, name)
+                left.append((below, crc32(str(name).encode(), place), column))
+
+    def _split(self, path: str, place: int, values: list[Any], outer: set[int]) -> tuple[Any, Any]:
+        """Add a column's own checksums. Return its objects by ID, and the columns inside them."""
+        marks: list[Any] = []
+        order: list[Any] = []
+        entered: dict[int, Any] = {}
+        inner: dict[str | int, list[Any]] = defaultdict(list)
+        for value in values:
+            kind, _, read = layout(cls := type(value))
+            if kind is LEAF or id(value) in outer:
+                marks.append(token(value) if kind is LEAF else ("cycle",))
+                continue
+            if cls is not tuple:
+                entered[id(value)] = value
+            if kind is OBJECT:
+                marks.append((kind, cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None))
+                for name, each in read(value).items() if read else ():
+                    inner[name].append(each)
+                continue
+            items = _written(value) if cls is defaultdict else value
+            marks.append((kind, len(items)))
+            if kind is SET or cls is defaultdict:
+                items = _sorted(items)
+            elif (kind is MAP and cls is not OrderedDict) or (cls is list and _could_be_a_set(items)):
+                order += items if _EXACT.issuperset(map(type, items)) else map(_sort_key, items)
+                items = _sorted(items)
+            inner[0] += items
+            if kind is MAP:
+                inner[1] += map(value.__getitem__, items)
+        self._feed(path, place, marks)
+        self._feed(path + ORDER, place, order)
+        return entered, inner
+
+    def _feed(self, path: str, place: int, plain: list[Any]) -> None:
+        if not plain:
+            return
+        try:
+            data = memoryview(_encode(plain))[1 if len(plain) < 16 else 3 if len(plain) < 1 << 16 else 5 :]
+        except (OverflowError, ValueError):
+            data = memoryview(b"".join(map(_encode_any, plain)))
+        self._streams[path, place] = crc32(data, self._streams.get((path, place), place))
+
+
+def _encode_any(plain: Any) -> bytes:
+    try:
+        return _encode(plain)
+    except (OverflowError, ValueError):  # a huge integer, or a lone surrogate
+        return _encode(hex(plain) if type(plain) is int else ascii(plain))
+
+
+def _could_be_a_set(items: Any) -> bool:
+    classes = dict.fromkeys(map(type, items))
+    if classes.keys() <= _NUMBERS:  # their hashes are the same in every process
+        return False
+    try:
+        return all(each is tuple or layout(each).kind is LEAF for each in classes) and len({*items}) == len(
+            items
+        )
+    except TypeError:
+        return False

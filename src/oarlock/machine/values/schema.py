@@ -1,0 +1,229 @@
+"""`Schema`: describes an annotation by name, for `oarlock.machine.values.compatibility`."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Iterator
+from decimal import Decimal
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from typing import Any
+from zlib import crc32
+
+import msgspec
+from msgspec import inspect as types
+
+from oarlock.machine.values.compatibility import Node, Problem, Types, checksum, mismatches
+from oarlock.machine.values.pydantic_models import is_model
+from oarlock.machine.values.round_trip import ATOMS
+
+Defaults = dict[str, list[int]]
+"""Maps the name of each field or nested state machine to the checksums of its default values."""
+
+_RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
+_CONSTRAINTS = ("ge", "gt", "le", "lt", "multiple_of", "pattern", "min_length", "max_length", "tz")
+_VARYING = frozenset(
+    [
+        "__next__",
+        "choice",
+        "getpid",
+        "monotonic",
+        "next",
+        "now",
+        "randint",
+        "random",
+        "time",
+        "time_ns",
+        "today",
+        "token_bytes",
+        "token_hex",
+        "token_urlsafe",
+        "urandom",
+        "utcnow",
+        "uuid1",
+        "uuid4",
+        "uuid7",
+        "ObjectId",
+        "ULID",
+    ]
+)
+"""The names by which a default factory is known to return another value each time."""
+
+
+class Schema:
+    """The structure of the values that match an annotation.
+
+    Attributes:
+        types: The description that is stored and announced.
+        has_details: Whether values usually have details (`oarlock.machine.values.details`).
+        validates: Whether decoding runs the application's code, or checks constraints that `types` omits.
+        shape: A checksum of the structure. Checksums of two values are comparable only if their schemas have
+            the same `shape`.
+        defaults: The default values of all fields.
+        optional: The default values of the fields that may be missing from an encoding. Two equal dataclass
+            instances can have different encodings, because msgspec omits some fields unless they were set.
+        converts: Whether decoding may change how a value is encoded, for example from 0 to 0.0.
+        has_decimals: Whether decoding may turn a number into a string.
+        ordered: Whether equal values have the same encoding in every process. Sets do not.
+    """
+
+    def __init__(self, annotation: Any) -> None:
+        self.defaults: Defaults = {}
+        self.optional: Defaults = {}
+        self.converts = self.has_decimals = self.has_details = self.validates = False
+        self.ordered = True
+        self.types: Types = []
+        self._records: dict[Any, int] = {}
+        self.shape = crc32(self._visit(types.type_info(annotation), Node("")).encode())
+
+    @property
+    def has_fields(self) -> bool:
+        """Whether values may contain objects with fields."""
+        return bool(self._records)
+
+    @property
+    def classes(self) -> list[type]:
+        """The classes with fields that values may contain."""
+        return [getattr(each, "__origin__", each) for each in self._records]
+
+    def unknown_fields(self, encoded: bytes | msgspec.Raw) -> Iterator[tuple[str, Any]]:
+        """Yield the name and plain value of each field in encoded data that decoding would drop."""
+        for each in mismatches(encoded, self.types) if self._records else ():
+            if each.problem is Problem.DROPPED:
+                yield each.field, each.value
+
+    def _visit(self, info: Any, outer: Node) -> str:
+        """Add a type to `types`, inside `outer`. Return the text for `shape`, which never changes."""
+        if isinstance(info, types.Metadata):
+            return self._visit(info.type, outer)
+        cls: Any = getattr(info, "cls", None)
+        outer.inner.append(self._records.get(cls, len(self.types)))
+        if cls in self._records:
+            return "again"
+        self.types.append(node := _node(info))
+        self.converts |= isinstance(info, types.FloatType | types.DecimalType)
+        self.has_decimals |= isinstance(info, types.DecimalType)
+        has_code = is_model(cls) or hasattr(cls, "__post_init__")
+        self.has_details |= has_code or isinstance(info, types.DateTimeType)
+        self.validates |= has_code or any(getattr(info, name, None) is not None for name in _CONSTRAINTS)
+        if isinstance(info, types.AnyType | types.CustomType | types.SetType | types.FrozenSetType):
+            self.ordered = False
+        if isinstance(info, _RECORDS):
+            return self._visit_record(info, node, info.fields)
+        if isinstance(info, types.CustomType) and is_model(cls) and _has_plain_fields(cls):
+            node.closed = cls.model_config.get("extra") == "forbid"
+            return self._visit_record(info, node, _model_fields(cls))
+        inner = [getattr(info, name, None) for name in ("key_type", "value_type", "item_type")]
+        inner += [*getattr(info, "item_types", ()), *getattr(info, "types", ())]
+        shapes = [self._visit(each, node) for each in inner if each is not None]
+        return f"{type(info).__name__}[{','.join(shapes)}]"
+
+    def _visit_record(self, info: Any, node: Node, fields: Iterable[types.Field]) -> str:
+        self._records[info.cls] = len(self.types) - 1
+        is_tuple = isinstance(info, types.NamedTupleType)
+        node.kind = "array" if is_tuple or getattr(info, "array_like", False) else "record"
+        node.closed |= is_tuple or getattr(info, "forbid_unknown_fields", False)
+        if (tag := getattr(info, "tag", None)) is not None:
+            node.tag, node.names, node.values = tag, [info.tag_field], [[]]
+            self._visit(types.StrType() if isinstance(tag, str) else types.IntType(), node)
+        shapes = []
+        for field in fields:
+            name, factory = field.encode_name, field.default_factory
+            key = len(node.names) if node.kind == "array" else name
+            shapes.append(f"{key}:{self._visit(field.type, node)}")
+            node.names.append(name)
+            node.values.append(sums := _default_checksums(field))
+            node.required += [name] * field.required
+            node.fresh += [name] * _varies(factory)
+            if not sums:
+                continue
+            self.defaults.setdefault(name if key == name else f"#{key}", []).extend(sums)
+            if isinstance(info, types.DataclassType) and factory is msgspec.NODEFAULT:
+                self.optional.setdefault(name, []).append(sums[0])
+                self.converts, self.ordered = True, False
+        return f"{{{','.join(shapes)}}}"
+
+
+def _node(info: Any) -> Node:
+    label = getattr(getattr(info, "cls", None), "__name__", "")
+    if isinstance(info, types.EnumType):
+        members = {name: each.value for name, each in info.cls.__members__.items()}
+        if not ATOMS.issuperset(map(type, members.values())) or _is_open(info.cls):
+            return Node("any")
+        kind = "flag" if issubclass(info.cls, enum.Flag) else "enum"
+        return Node(kind, names=[*members], values=[*members.values()], label=label)
+    if isinstance(info, types.LiteralType):
+        return Node("literal", values=[getattr(each, "value", each) for each in info.values])
+    if isinstance(info, types.CustomType | types.RawType):
+        return Node("any", label=label)
+    kind = (
+        "list" if isinstance(info, types.CollectionType) else type(info).__name__.removesuffix("Type").lower()
+    )
+    return Node("map" if kind == "dict" else kind, label=label)
+
+
+def _is_open(cls: Any) -> bool:
+    """Whether an enum of texts accepts unknown values."""
+    return cls._missing_.__module__ != "enum" and all(isinstance(each.value, str) for each in cls)
+
+
+def _varies(factory: Any) -> bool:
+    """Whether a default factory depends on the time or on chance. Calling it could have side effects."""
+    factory = getattr(factory, "func", factory)
+    if isinstance(factory, type):
+        fields = getattr(factory, "__dataclass_fields__", None) or getattr(factory, "__pydantic_fields__", {})
+        if any(_varies(each.default_factory) for each in fields.values()):
+            return True
+    names, scope = _names_in(getattr(factory, "__code__", None)), getattr(factory, "__globals__", {})
+    # A factory that calls into a module or another function is not known to be constant.
+    if any(
+        type(scope.get(name)) in (ModuleType, FunctionType, BuiltinFunctionType, MethodType)
+        for name in names
+        if name not in ("collections", "decimal")
+    ):
+        return True
+    return not _VARYING.isdisjoint((getattr(factory, "__name__", ""), *names))
+
+
+def _names_in(code: Any) -> list[str]:
+    inner = (name for each in getattr(code, "co_consts", ()) for name in _names_in(each))
+    return [*getattr(code, "co_names", ()), *inner]
+
+
+def _default_checksums(field: types.Field) -> list[int]:
+    """Return the checksums of a field's default, before and after a round trip; none if it is unknown."""
+    factory, default = field.default_factory, field.default
+    code = getattr(factory, "__code__", None)
+    is_data = any(hasattr(factory, f"__{each}_fields__") for each in ("dataclass", "struct", "pydantic"))
+    try:
+        if factory in (list, dict, set, frozenset, tuple, int, float, str, Decimal) or (
+            not _varies(factory) and (is_data or (code and not code.co_names and not code.co_freevars))
+        ):
+            default = factory()
+        is_whole = type(default) is int and isinstance(field.type, types.FloatType)
+        return [checksum(default), *([checksum(float(default))] if is_whole else [])]
+    except Exception:  # there is no default, or it cannot be stored
+        return []
+
+
+def _has_plain_fields(model: Any) -> bool:
+    """Whether a Pydantic model is stored as exactly the fields that it declares."""
+    return not (
+        model.__pydantic_root_model__
+        or model.__pydantic_decorators__.model_serializers
+        or model.model_config.get("extra") == "allow"
+    )
+
+
+def _model_fields(model: Any) -> list[types.Field]:
+    fields = []
+    for name, field in model.model_fields.items():
+        kind: types.Type = types.AnyType()
+        if not field.metadata and not model.__pydantic_decorators__.field_serializers:
+            try:
+                kind = types.type_info(field.annotation)
+            except (TypeError, NameError, RecursionError):
+                pass  # only Pydantic knows this type
+        fields.append(
+            types.Field(name, name, kind, field.is_required(), field.default, field.default_factory)
+        )
+    return fields

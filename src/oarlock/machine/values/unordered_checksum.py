@@ -1,0 +1,112 @@
+"""Order-independent checksums of encoded values, which match on all members whose values are equal.
+
+Equal values may have different encodings. A set, or a list built from a set, has a different order in each
+process. A member restored from a snapshot may have 1.0 where others have 1, or omit a field that has its
+default value.
+"""
+
+from __future__ import annotations
+
+from operator import mul
+from typing import Any, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.compatibility import checksum
+from oarlock.machine.values.schema import Defaults
+
+_SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
+"""Values above this size are decoded incrementally, so that other threads can acquire the GIL."""
+_EXACT = frozenset({int, str, bytes, bool, type(None)})
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder().decode
+_split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
+
+def unordered(encoded: bytes | msgspec.Raw, optional: Defaults | None = None) -> int:
+    """Return a checksum of an encoded value that ignores list order.
+
+    Args:
+        optional: Fields to ignore when they have these values.
+    """
+    sums = _Checksummer(optional or {})
+    try:
+        return sums.of(sums.decode(encoded))
+    except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
+        return crc32(bytes(sorted(bytes(encoded))))
+
+
+def in_order(encoded: bytes, optional: Defaults) -> list[int]:
+    """Return the result of `unordered` for each item of an encoded list."""
+    return [unordered(item, optional) for item in _split(encoded)]
+
+
+class _ContainerChecksum(NamedTuple):
+    """A large container, represented only by its checksum."""
+
+    is_map: bool
+    total: int
+
+
+class _Checksummer(NamedTuple):
+    """Computes the checksums of plain values."""
+
+    optional: Defaults
+
+    def of(self, value: Any) -> int:
+        return crc32(_encode(self._reduced(value)))
+
+    def decode(self, encoded: bytes | msgspec.Raw) -> Any:
+        """Decode a value. For a large container, return only its checksum."""
+        view = memoryview(encoded)
+        kind = view[0]
+        is_map = kind >> 4 == 0x8 or kind in (0xDE, 0xDF)
+        if len(view) <= _SLICE_BYTES or not (is_map or kind >> 4 == 0x9 or kind in (0xDC, 0xDD)):
+            return _decode(view)
+        start = 1 if kind < 0xDC else 3 if kind in (0xDC, 0xDE) else 5
+        count = kind & 0xF if start == 1 else int.from_bytes(view[1:start])
+        # A map's body is that of an array of alternating keys and values.
+        items = _split(_container(False, 2 * count, [view[start:]]) if is_map else view)
+        total, step = 0, 2 if is_map else 1
+        for first in range(0, len(items), _SLICE_ITEMS):
+            some = items[first : first + _SLICE_ITEMS]
+            if sum(map(len, some)) <= _SLICE_BYTES:
+                total += self._total(_decode(_container(is_map, len(some) // step, some)))
+            elif is_map:
+                for key, item in zip(some[::2], some[1::2], strict=True):
+                    [plain] = _decode(_container(True, 1, [key, b"\xc0"]))  # array keys decode as tuples
+                    total += self._total({plain: self.decode(item)})
+            else:
+                total += sum(self._total([self.decode(item)]) for item in some)
+        return _ContainerChecksum(is_map, total)
+
+    def _total(self, items: Any) -> int:
+        """Add up the checksums of the items of a list or a dictionary."""
+        if type(items) is list:
+            exact = _EXACT.issuperset(map(type, items))
+            sums = list(map(crc32, map(_encode, items)) if exact else map(self.of, items))
+        else:
+            for name in self.optional.keys() & items.keys():
+                if checksum(items[name]) in self.optional[name]:
+                    del items[name]
+            pairs = items.items()
+            if not (_EXACT.issuperset(map(type, items.values())) and _EXACT.issuperset(map(type, items))):
+                pairs = [(self._reduced(key), self._reduced(item)) for key, item in pairs]
+            sums = list(map(crc32, map(_encode, pairs)))
+        # Sum the squares: CRC is linear, so a plain sum would often miss two swapped values.
+        return sum(map(mul, sums, sums))
+
+    def _reduced(self, value: Any) -> Any:
+        """Normalize a value: a float such as 1.0 becomes an int, and a container becomes `[checksum]`."""
+        kind = type(value)
+        if kind is list or kind is dict:
+            value, kind = _ContainerChecksum(kind is dict, self._total(value)), _ContainerChecksum
+        if kind is _ContainerChecksum:
+            return [crc32(b"%d %d" % value)]
+        return int(value) if kind is float and value.is_integer() and abs(value) < 2**63 else value
+
+
+def _container(is_map: bool, count: int, items: list[Any]) -> bytes:
+    return b"".join([b"\xdf" if is_map else b"\xdd", count.to_bytes(4), *items])
