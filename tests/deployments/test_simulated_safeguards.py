@@ -13,7 +13,8 @@ from msgspec.structs import replace
 
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
-from oarlock.machine import MachineAdapter, state_sums
+from oarlock.machine import MachineAdapter
+from oarlock.machine.snapshots import state_sums
 from oarlock.machine.values.graph import Checksums
 from oarlock.sim.plan import draw
 from oarlock.sim.simulation import Report, Simulation

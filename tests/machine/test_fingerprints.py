@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.machine import unordered_checksum as module
 from oarlock.machine.fingerprints import REMEMBERED, Fingerprints, first_conflict
+from oarlock.machine.values import unordered_checksum as module
 from oarlock.machine.values.pydantic_models import encode_value as encode
 from oarlock.machine.values.unordered_checksum import unordered
 from tests.settings import scaled

@@ -21,8 +21,8 @@ from oarlock.machine import (
     encode_close,
     encode_keep_alive,
     encode_open,
-    sessions,
 )
+from oarlock.machine.built_in import sessions
 from oarlock.machine.values.calls import Call
 from tests.settings import scaled
 

@@ -1,7 +1,8 @@
 """`Features`: logs the feature level and the epoch, before the commands that depend on them.
 
 A new cluster starts at this release's level, and a restored or recovered one with a new epoch. A cluster that
-has run 0.2 stays at that level, and can roll back, until a call needs more or an operator calls `upgrade`.
+has run an earlier release stays at its level, and can roll back, until a call needs more or an operator calls
+`upgrade`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 
 from oarlock.machine import MachineAdapter
-from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LEVEL, LOCKS, encode_enable
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LEVEL, LOCKS, RELEASES, encode_enable
 from oarlock.machine.versions import SWITCH
 from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name
@@ -73,11 +74,9 @@ class Features:
                 ENABLE,
                 SWITCH,
             }
-            level = (
-                LEVEL
-                if is_new and extensions.level < LEVEL and await self._none_is_older()
-                else machine.commands.lowest_level
-            )
+            level = machine.commands.lowest_level
+            if is_new and extensions.level < 2 and (common := await self._common_level()) > 1:
+                level = common
             if extensions.level < level:
                 await runtime.submit(encode_enable(level))
             self._prepared = True
@@ -88,41 +87,52 @@ class Features:
         self._restored, self._prepared = None, True
         await asyncio.sleep(_NOTICE_SECONDS)
 
-    async def enable(self, timeout: float, *, by_operator: bool = False) -> str:
-        """Raise the level to this release's, if all members have it. Return the obstacle, or ""."""
+    async def upgrade(self, timeout: float) -> str:
+        """Raise the level as far as all members allow. Return the obstacle to this release's, or ""."""
+        if obstacle := await self.enable(LEVEL, timeout, by_operator=True):
+            common = min(self._rollout.levels().values())
+            if max(self._machine.extensions.level, 1) < common:
+                await self.enable(common, timeout, by_operator=True)
+        return obstacle
+
+    async def enable(self, level: int, timeout: float, *, by_operator: bool = False) -> str:
+        """Raise the cluster to a level, if all members have it. Return the obstacle, or ""."""
         await self._runtime.barrier(timeout)
         deadline = self._clock() + min(timeout, _ANNOUNCE_SECONDS)
-        while self._machine.extensions.level < LEVEL:
-            if not (obstacle := self._obstacle(by_operator)):
-                await self._runtime.submit(encode_enable(LEVEL), None, timeout)
+        while self._machine.extensions.level < level:
+            if not (obstacle := self._obstacle(level, by_operator)):
+                await self._runtime.submit(encode_enable(level), None, timeout)
             elif self._clock() + _POLL_SECONDS >= deadline:
                 return obstacle
             else:
                 await asyncio.sleep(_POLL_SECONDS)
         return ""
 
-    def _obstacle(self, by_operator: bool) -> str:
-        raft, up = self._runtime.raft, self._rollout.versions()
+    def _obstacle(self, needed: int, by_operator: bool) -> str:
+        raft, up, older = self._runtime.raft, self._rollout.versions(), RELEASES[max(needed - 1, 1)]
         levels = {member_name(raft, member): level for member, level in self._rollout.levels().items()}
-        if late := sorted(name for name, level in levels.items() if level < LEVEL or not up[name]):
-            return f"these members are down or run 0.2: {', '.join(late)}"
+        if late := sorted(name for name, level in levels.items() if level < needed or not up[name]):
+            oldest = min(filter(None, map(levels.get, late)), default=needed)
+            release = RELEASES[oldest] if oldest < needed else older
+            return f"these members are down or run {release}: {', '.join(late)}"
         if self._rollout.manual and not by_operator:
-            return "with auto_upgrade=False, call `upgrade` first, which ends the option to roll back to 0.2"
+            rollback = f"the option to roll back to {older}"
+            return f"with auto_upgrade=False, call `upgrade` first, which ends {rollback}"
         return ""
 
-    async def _none_is_older(self) -> bool:
-        """Return whether no member is known to run 0.2. A new cluster does not wait for absent members."""
+    async def _common_level(self) -> int:
+        """Return the lowest level that is announced. A new cluster does not wait for absent members."""
         began = self._clock()
         while silent := [member for member, level in self._rollout.levels().items() if not level]:
             connected = any(map(self._runtime.is_connected, silent))
             if self._clock() >= began + (_STARTING_SECONDS if connected else _ABSENT_SECONDS):
                 break
             await asyncio.sleep(_POLL_SECONDS)
-        return not any(0 < level < LEVEL for level in self._rollout.levels().values())
+        return min(filter(None, self._rollout.levels().values()), default=LEVEL)
 
     async def _begin_epoch(self, restored: Restored) -> None:
         runtime, encode = self._runtime, msgspec.msgpack.encode
-        known, microseconds = await self._none_is_older(), int(restored.wall_clock() * 1e6)
+        known, microseconds = await self._common_level() > 1, int(restored.wall_clock() * 1e6)
         if known:
             await runtime.submit(encode((BEGIN_EPOCH, (runtime.cluster_id, restored.source, microseconds))))
             return

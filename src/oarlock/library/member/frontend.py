@@ -19,7 +19,7 @@ from oarlock.library.member.reads import Reads
 from oarlock.library.member.retries import Retries
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter
-from oarlock.machine.built_in.extensions import LEVEL, NotEnabled
+from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.values.calls import Call, decode_call
 from oarlock.runtime import Runtime
 from oarlock.runtime.proposals import settle
@@ -115,7 +115,7 @@ class Frontend:
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
         machine, proposer = self.machine, self.proposer
-        if self._versioned or (self._leveled and machine.extensions.level < LEVEL):
+        if self._versioned or (self._leveled and machine.extensions.level < 2):
             try:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:
@@ -150,7 +150,7 @@ class Frontend:
             except NotEnabled as rejection:
                 if not self._prepared.is_set():
                     await self.wait_for_leader(timeout)
-                elif obstacle := await self.features.enable(timeout):
+                elif obstacle := await self.features.enable(rejection.level, timeout):
                     raise WrongVersion(f"{rejection}: {obstacle}") from None
             except WrongVersion as rejection:
                 if not rejection.needed:

@@ -253,7 +253,7 @@ class LocalAccess(MemberAccess):
     async def upgrade(self, timeout: float) -> int:
         self.running()
         version = await self._safeguards.rollout.switch(timeout)
-        if obstacle := await self.frontend.features.enable(timeout, by_operator=True):
+        if obstacle := await self.frontend.features.upgrade(timeout):
             _log.warning("cannot enable the features of this release: %s", obstacle)
         return version
 

@@ -38,14 +38,17 @@ BUILT_IN = "oarlock/"
 LOCKS = f"{BUILT_IN}locks."
 ENABLE, BEGIN_EPOCH = f"{BUILT_IN}enable", f"{BUILT_IN}begin_epoch"
 """The commands that only a member may propose."""
-LEVEL = 2
+LEVEL = 3
 """The feature level of this release.
 
 - 0: what 0.1 has.
 - 1: the built-in locks, TTLs, delays and dead letters of 0.2.
 - 2: epochs, commands for a part of a part, derived snapshots, details (`oarlock.machine.values.details`) and
   loans (`oarlock.machine.values.loans`).
+- 3: values with tags, and the gate for what commands store in batteries.
 """
+RELEASES = {1: "0.2", 2: "0.3", 3: "0.4"}
+"""The release that has introduced each feature level."""
 _SLICE_KEYS = 1024
 """How many keys or deadlines a snapshot's thread encodes at a time, while it holds the GIL."""
 _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
@@ -53,6 +56,10 @@ _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 class NotEnabled(WrongVersion):
     """A call needs a feature level that the cluster does not have yet."""
+
+    def __init__(self, message: str, level: int = 2) -> None:
+        self.level = level
+        super().__init__(message)
 
 
 class Epoch(msgspec.Struct, array_like=True, frozen=True):

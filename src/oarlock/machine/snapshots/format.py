@@ -17,7 +17,7 @@ FORMAT = 1
 """The format of `SnapshotContent` while the cluster is at version 1 of its state machine."""
 VERSIONED_FORMAT = 2
 """The snapshot format for state machine versions 2 and later. Oarlock 0.1 rejects this format."""
-LEVEL_FORMATS = {1: 3, 2: 4}
+LEVEL_FORMATS = {1: 3, 2: 4, 3: 5}
 """The snapshot format of each feature level, which releases without that level reject."""
 ANY_VALUE = -1
 """In `SnapshotContent.defaults`: older code may drop the field whatever its value is."""

@@ -592,7 +592,7 @@ class SnapshotMethods:
                             raise
             if content is not None:
                 state = self._with_stored_details(state, encoded, content)
-            if differs and schema.validates and content is not None and content.format == LEVEL_FORMATS[2]:
+            if differs and schema.validates and content is not None and content.format >= LEVEL_FORMATS[2]:
                 self._check_values(encoded, state)
             return state
         stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
