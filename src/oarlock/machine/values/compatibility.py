@@ -118,22 +118,30 @@ def mismatches(
                     Problem.REJECTED, f"{value!r:.40} is not of the type {ours.label or ours.kind}"
                 )
         elif node.kind in ("record", "array"):
-            yield from _check_fields(value, node, meant)
-            fields, written = _fields(node, reader), _fields(meant, writer)
-            left += [
-                (each, fields[key], written.get(key, _ANY)) for key, each in _pairs(value) if key in fields
-            ]
+            yield from _check_stored_fields(value, node, meant)
+            yield from _check_missing_fields(value, node, meant)
+            left += _field_values(value, _fields(node, reader), _fields(meant, writer))
         elif node.kind in ("enum", "flag", "literal"):
             yield from _check_member(value, node, meant)
         elif node.kind == "tuple" and len(value) != len(node.inner):
             yield Mismatch(Problem.REJECTED, f"a tuple has {len(node.inner)} items, not {len(value)}")
         elif node.inner:
             items = [each for pair in value.items() for each in pair] if node.kind == "map" else value
-            inner, others = (
-                [reader[each] for each in node.inner],
-                [writer[each] for each in meant.inner] or [_ANY],
-            )
-            left += [(each, inner[n % len(inner)], others[n % len(others)]) for n, each in enumerate(items)]
+            left += _item_values(items, _inner(node, reader), _inner(meant, writer))
+
+
+def _field_values(value: Any, ours: dict[Any, Node], theirs: dict[Any, Node]) -> list[tuple[Any, Node, Node]]:
+    """Return the value of each field that the reader has, with the reader's and the writer's type."""
+    return [(each, ours[key], theirs.get(key, _ANY)) for key, each in _pairs(value) if key in ours]
+
+
+def _item_values(items: Any, ours: list[Node], theirs: list[Node]) -> list[tuple[Any, Node, Node]]:
+    """Return each item of a container, with the reader's and the writer's type."""
+    return [(each, ours[n % len(ours)], theirs[n % len(theirs)]) for n, each in enumerate(items)]
+
+
+def _inner(node: Node, types: Types) -> list[Node]:
+    return [types[each] for each in node.inner] or [_ANY]
 
 
 def _alternative(value: Any, node: Node, types: Types) -> Node | None:
@@ -165,7 +173,7 @@ def _fields(node: Node, types: Types) -> dict[Any, Node]:
     return {key: types[each] for key, each in zip(keys, node.inner, strict=False)}
 
 
-def _check_fields(value: Any, node: Node, meant: Node) -> Iterator[Mismatch]:
+def _check_stored_fields(value: Any, node: Node, meant: Node) -> Iterator[Mismatch]:
     label, by_position = node.label, node.kind == "array"
     defaults = dict(zip(meant.names, meant.values, strict=False))
     for key, each in _pairs(value):
@@ -177,6 +185,10 @@ def _check_fields(value: Any, node: Node, meant: Node) -> Iterator[Mismatch]:
             field = key if type(key) is str else f"#{key}"
             if node.closed or checksum(each) not in defaults.get(name, ()):
                 yield Mismatch(problem, f"{label} has no {name!r:.100}", field, each, label)
+
+
+def _check_missing_fields(value: Any, node: Node, meant: Node) -> Iterator[Mismatch]:
+    label, by_position = node.label, node.kind == "array"
     for name in (
         node.names[len(value) :] if by_position else [each for each in node.names if each not in value]
     ):
