@@ -1,25 +1,25 @@
 """`Structures`: the state machine of a ready member, which keeps batteries by name.
 
-Each method of a battery becomes a method that takes the name first: `Dict.set(key, value)` is
-`dict_set(name, key, value)`. Values are opaque bytes, so members never need the code of their clients.
+The methods are those of the batteries, with the name first: `Dict.set(key, value)` is
+`dict_set(name, key, value)`. Their names, parameters and defaults are a stored format, because the log has
+them. Values are opaque bytes, so members never need the code of their clients.
 """
 
 from __future__ import annotations
 
-import inspect
 import math
 import struct
 import weakref
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
 from oarlock.batteries import Counter, Dict, Full, PriorityQueue, Set
 from oarlock.batteries.battery import Stored as StoredItems
-from oarlock.batteries.queue import Entry
+from oarlock.batteries.queue import Entry, Task
 from oarlock.batteries.queue import Stored as StoredQueue
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
@@ -28,10 +28,8 @@ from oarlock.machine.built_in.cleanup import running_cleanup
 from oarlock.machine.built_in.deadlines import Deadlines
 from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.clock import query_clock
-from oarlock.machine.declare import kind_of
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, freeze
-from oarlock.machine.topics import claims, scope_of, supplies, topics
-from oarlock.machine.values.generics import hints_of
+from oarlock.machine.topics import claims, supplies, topics
 
 NAMES_MAX = 20_000
 """Limit on the structures, each of which a snapshot has to visit on the event loop."""
@@ -50,31 +48,14 @@ _encode = msgspec.msgpack.Encoder().encode
 class _Kind(NamedTuple):
     battery: Any
     decode_item: Callable[[bytes], Any]
-    growing: str
-    """The commands that create a structure, and that a full cluster refuses."""
-    others: str
 
 
-# These tables define logged commands, so they may only grow.
 _KINDS = {
-    "dict": _Kind(
-        Dict[str, bytes],
-        msgpack_decoder(tuple[str, bytes]).decode,
-        "set setdefault replace update",
-        "pop get keys copy",
-    ),
-    "counter": _Kind(
-        Counter[str], msgpack_decoder(tuple[str, int]).decode, "add", "pop get copy most_common"
-    ),
-    "set": _Kind(Set[str], msgpack_decoder(str).decode, "add update", "discard contains copy"),
-    "queue": _Kind(
-        PriorityQueue[bytes],
-        msgpack_decoder(Entry[bytes]).decode,
-        "put",
-        "get done extend give_back bury retry_dead clear_dead waiting dead_letters",
-    ),
+    "dict": _Kind(Dict[str, bytes], msgpack_decoder(tuple[str, bytes]).decode),
+    "counter": _Kind(Counter[str], msgpack_decoder(tuple[str, int]).decode),
+    "set": _Kind(Set[str], msgpack_decoder(str).decode),
+    "queue": _Kind(PriorityQueue[bytes], msgpack_decoder(Entry[bytes]).decode),
 }
-_COMMON = "clear limit size"
 
 
 class StructureInfo(msgspec.Struct, frozen=True):
@@ -163,44 +144,27 @@ class _Structure:
         )
 
 
-def _delegate(kind: str, method: str) -> Callable[..., Any]:
-    """Create the method of `Structures` that calls a battery's method."""
-    sample = _KINDS[kind].battery()
-    original, keys_of = getattr(type(sample), method), scope_of(sample, method)
-    is_command, grows = kind_of(original) == "command", method in _KINDS[kind].growing.split()
-
-    def call(self: Structures, name: str, *arguments: Any) -> Any:
-        if is_command:
-            return self._run(kind, name, method, arguments, grows)
-        return original((self._find(kind, name) or _Structure(kind)).battery, *arguments)
-
-    def topics_of(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
-        name, keys = arguments[0], keys_of and keys_of(sample, arguments[1:])
-        if not keys:
-            return _everything(machine, arguments) if is_command else [(name, "any key")]
-        return [(name, keys[0]), (name, "any key" if is_command else "all keys")]
-
-    this, *others = inspect.signature(original).parameters.values()
-    call.__name__, call.__qualname__ = f"{kind}_{method}", f"{kind}.{method}"
-    call.__annotations__ = {"name": str, **hints_of(original, sample)}
-    vars(call)["__signature__"] = inspect.Signature([this, this.replace(name="name"), *others])
-    if kind == "queue" and method in ("put", "get"):
-        (supplies if method == "put" else claims)(call)
-    return command(topics(topics_of)(call)) if is_command else query(topics(topics_of)(call))
+# The topics of a call, whose first argument is the name of a structure, and whose second one may be a key.
 
 
-def _everything(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+def _changes_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    return [(arguments[0], (arguments[1],)), (arguments[0], "any key")]
+
+
+def _changes_all(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
     return [(arguments[0], "any key"), (arguments[0], "all keys")]
+
+
+def _reads_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    return [(arguments[0], (arguments[1],)), (arguments[0], "all keys")]
+
+
+def _reads_all(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    return [(arguments[0], "any key")]
 
 
 class Structures(StateMachine, CopyOnWriteMachine):
     """Dictionaries, counters, sets and queues by name. A structure exists from its first write."""
-
-    vars().update(
-        (f"{kind}_{method}", _delegate(kind, method))
-        for kind, each in _KINDS.items()
-        for method in f"{each.growing} {each.others} {_COMMON}".split()
-    )
 
     def __init__(self) -> None:
         self._structures: dict[str, _Structure] = {}
@@ -215,7 +179,7 @@ class Structures(StateMachine, CopyOnWriteMachine):
         return [self._structures[name].info(name) for name in sorted(self._structures)]
 
     @command
-    @topics(_everything)
+    @topics(_changes_all)
     def delete(self, name: str) -> bool:
         """Delete a structure with its contents, and return whether it existed."""
         if (found := self._structures.pop(name, None)) is not None:
@@ -233,13 +197,232 @@ class Structures(StateMachine, CopyOnWriteMachine):
             raise ValueError(f"the limit must not be negative: {total_bytes}")
         self._bytes_max = total_bytes
 
+    # ---- Dictionaries
+
+    @command
+    @topics(_changes_key)
+    def dict_set(self, name: str, key: str, value: bytes, ttl: float | None = None) -> None:
+        self._run("dict", name, "set", key, value, ttl, grows=True)
+
+    @command
+    @topics(_changes_key)
+    def dict_setdefault(self, name: str, key: str, value: bytes, ttl: float | None = None) -> bytes:
+        return cast("bytes", self._run("dict", name, "setdefault", key, value, ttl, grows=True))
+
+    @command
+    @topics(_changes_key)
+    def dict_replace(self, name: str, key: str, expected: bytes | None, value: bytes | None) -> bool:
+        return bool(self._run("dict", name, "replace", key, expected, value, grows=True))
+
+    @command
+    @topics(_changes_all)
+    def dict_update(self, name: str, items: dict[str, bytes]) -> None:
+        self._run("dict", name, "update", items, grows=True)
+
+    @command
+    @topics(_changes_key)
+    def dict_pop(self, name: str, key: str, default: bytes | None = None) -> bytes | None:
+        return cast("bytes | None", self._run("dict", name, "pop", key, default))
+
+    @command
+    @topics(_changes_all)
+    def dict_clear(self, name: str) -> None:
+        self._run("dict", name, "clear")
+
+    @command
+    @topics(_changes_all)
+    def dict_limit(self, name: str, maxsize: int) -> None:
+        self._run("dict", name, "limit", maxsize)
+
+    @query
+    @topics(_reads_key)
+    def dict_get(self, name: str, key: str, default: bytes | None = None) -> bytes | None:
+        return cast("bytes | None", self._read("dict", name, "get", key, default))
+
+    @query
+    @topics(_reads_all)
+    def dict_keys(self, name: str) -> list[str]:
+        return cast("list[str]", self._read("dict", name, "keys"))
+
+    @query
+    @topics(_reads_all)
+    def dict_copy(self, name: str) -> dict[str, bytes]:
+        return cast("dict[str, bytes]", self._read("dict", name, "copy"))
+
+    @query
+    @topics(_reads_all)
+    def dict_size(self, name: str) -> int:
+        return int(self._read("dict", name, "size"))
+
+    # ---- Counters
+
+    @command
+    @topics(_changes_key)
+    def counter_add(self, name: str, key: str, amount: int = 1, ttl: float | None = None) -> int:
+        return int(self._run("counter", name, "add", key, amount, ttl, grows=True))
+
+    @command
+    @topics(_changes_key)
+    def counter_pop(self, name: str, key: str) -> int:
+        return int(self._run("counter", name, "pop", key))
+
+    @command
+    @topics(_changes_all)
+    def counter_clear(self, name: str) -> None:
+        self._run("counter", name, "clear")
+
+    @command
+    @topics(_changes_all)
+    def counter_limit(self, name: str, maxsize: int) -> None:
+        self._run("counter", name, "limit", maxsize)
+
+    @query
+    @topics(_reads_key)
+    def counter_get(self, name: str, key: str) -> int:
+        return int(self._read("counter", name, "get", key))
+
+    @query
+    @topics(_reads_all)
+    def counter_copy(self, name: str) -> dict[str, int]:
+        return cast("dict[str, int]", self._read("counter", name, "copy"))
+
+    @query
+    @topics(_reads_all)
+    def counter_most_common(self, name: str, count: int) -> list[tuple[str, int]]:
+        return cast("list[tuple[str, int]]", self._read("counter", name, "most_common", count))
+
+    @query
+    @topics(_reads_all)
+    def counter_size(self, name: str) -> int:
+        return int(self._read("counter", name, "size"))
+
+    # ---- Sets
+
+    @command
+    @topics(_changes_key)
+    def set_add(self, name: str, item: str) -> bool:
+        return bool(self._run("set", name, "add", item, grows=True))
+
+    @command
+    @topics(_changes_all)
+    def set_update(self, name: str, items: list[str]) -> None:
+        self._run("set", name, "update", items, grows=True)
+
+    @command
+    @topics(_changes_key)
+    def set_discard(self, name: str, item: str) -> bool:
+        return bool(self._run("set", name, "discard", item))
+
+    @command
+    @topics(_changes_all)
+    def set_clear(self, name: str) -> None:
+        self._run("set", name, "clear")
+
+    @command
+    @topics(_changes_all)
+    def set_limit(self, name: str, maxsize: int) -> None:
+        self._run("set", name, "limit", maxsize)
+
+    @query
+    @topics(_reads_key)
+    def set_contains(self, name: str, item: str) -> bool:
+        return bool(self._read("set", name, "contains", item))
+
+    @query
+    @topics(_reads_all)
+    def set_copy(self, name: str) -> set[str]:
+        return cast("set[str]", self._read("set", name, "copy"))
+
+    @query
+    @topics(_reads_all)
+    def set_size(self, name: str) -> int:
+        return int(self._read("set", name, "size"))
+
+    # ---- Queues
+
+    @command
+    @topics(_changes_all)
+    @supplies
+    def queue_put(self, name: str, item: bytes, priority: int = 0, delay: float = 0.0) -> None:
+        self._run("queue", name, "put", STAMP.pack(now() + delay) + item, priority, delay, grows=True)
+
+    @command
+    @topics(_changes_all)
+    @claims
+    def queue_get(self, name: str, seconds: float = 60.0, attempts: int | None = None) -> Task[bytes] | None:
+        return cast("Task[bytes] | None", self._run("queue", name, "get", seconds, attempts))
+
+    @command
+    @topics(_changes_all)
+    def queue_done(self, name: str, token: int) -> bool:
+        return bool(self._run("queue", name, "done", token))
+
+    @command
+    @topics(_changes_all)
+    def queue_extend(self, name: str, token: int, seconds: float = 60.0) -> bool:
+        return bool(self._run("queue", name, "extend", token, seconds))
+
+    @command
+    @topics(_changes_all)
+    def queue_give_back(
+        self, name: str, token: int, delay: float | None = None, refund: bool = False
+    ) -> bool:
+        return bool(self._run("queue", name, "give_back", token, delay, refund))
+
+    @command
+    @topics(_changes_all)
+    def queue_bury(self, name: str, token: int) -> bool:
+        return bool(self._run("queue", name, "bury", token))
+
+    @command
+    @topics(_changes_all)
+    def queue_retry_dead(self, name: str) -> int:
+        return int(self._run("queue", name, "retry_dead"))
+
+    @command
+    @topics(_changes_all)
+    def queue_clear_dead(self, name: str) -> int:
+        return int(self._run("queue", name, "clear_dead"))
+
+    @command
+    @topics(_changes_all)
+    def queue_clear(self, name: str) -> None:
+        self._run("queue", name, "clear")
+
+    @command
+    @topics(_changes_all)
+    def queue_limit(self, name: str, maxsize: int) -> None:
+        self._run("queue", name, "limit", maxsize)
+
+    @query
+    @topics(_reads_all)
+    def queue_waiting(self, name: str) -> int:
+        return int(self._read("queue", name, "waiting"))
+
+    @query
+    @topics(_reads_all)
+    def queue_dead_letters(self, name: str, count: int = 100) -> list[bytes]:
+        return cast("list[bytes]", self._read("queue", name, "dead_letters", count))
+
+    @query
+    @topics(_reads_all)
+    def queue_size(self, name: str) -> int:
+        return int(self._read("queue", name, "size"))
+
+    # ---- Running the methods of batteries
+
     def _find(self, kind: str, name: str) -> _Structure | None:
         found = self._structures.get(name)
         if found is not None and found.kind != kind:
             raise UsageError(f"{name!r} is a {found.kind}, not a {kind}: choose another name, or delete it")
         return found
 
-    def _run(self, kind: str, name: str, method: str, arguments: Sequence[Any], grows: bool) -> Any:
+    def _read(self, kind: str, name: str, method: str, *arguments: Any) -> Any:
+        """Run a query of a battery. A structure that does not exist is empty."""
+        return getattr((self._find(kind, name) or _Structure(kind)).battery, method)(*arguments)
+
+    def _run(self, kind: str, name: str, method: str, *arguments: Any, grows: bool = False) -> Any:
+        """Run a command of a battery. One that `grows` creates the structure, and fails at a limit."""
         found = self._find(kind, name)
         if grows and self._bytes >= self._bytes_max and not (method == "replace" and arguments[2] is None):
             raise Full(
@@ -254,8 +437,6 @@ class Structures(StateMachine, CopyOnWriteMachine):
             found = _Structure(kind)
             if kind == "queue":
                 found.battery._last_token = self._last_token
-        if method == "put":
-            arguments = STAMP.pack(now() + sum(arguments[2:])) + arguments[0], *arguments[1:]
         before = self._before_change(name, found)
         result = found.run(method, arguments)
         if creates:
@@ -278,7 +459,7 @@ class Structures(StateMachine, CopyOnWriteMachine):
             schedule: Callable[..., None] = prepare_expiry(self, due - now() + 1)
             schedule(name, until=due)
 
-    @topics(_everything)
+    @topics(_changes_all)
     def __oarlock_expire__(self, key: str) -> None:
         found = self._structures[key]
         before, weight, cleanup = self._before_change(key, found), found.deadlines.weight, running_cleanup()

@@ -1,0 +1,66 @@
+"""The methods of named structures are a stored format: logs and clients of earlier releases use them."""
+
+from __future__ import annotations
+
+import inspect
+
+from oarlock.library.named.structures import Structures
+from oarlock.machine.declare import commands_of, queries_of
+
+COMMANDS = """
+counter_add(name: str, key: str, amount: int = 1, ttl: float | None = None) -> int
+counter_clear(name: str) -> None
+counter_limit(name: str, maxsize: int) -> None
+counter_pop(name: str, key: str) -> int
+delete(name: str) -> bool
+dict_clear(name: str) -> None
+dict_limit(name: str, maxsize: int) -> None
+dict_pop(name: str, key: str, default: bytes | None = None) -> bytes | None
+dict_replace(name: str, key: str, expected: bytes | None, value: bytes | None) -> bool
+dict_set(name: str, key: str, value: bytes, ttl: float | None = None) -> None
+dict_setdefault(name: str, key: str, value: bytes, ttl: float | None = None) -> bytes
+dict_update(name: str, items: dict[str, bytes]) -> None
+limit(total_bytes: int) -> None
+queue_bury(name: str, token: int) -> bool
+queue_clear(name: str) -> None
+queue_clear_dead(name: str) -> int
+queue_done(name: str, token: int) -> bool
+queue_extend(name: str, token: int, seconds: float = 60.0) -> bool
+queue_get(name: str, seconds: float = 60.0, attempts: int | None = None) -> Task[bytes] | None
+queue_give_back(name: str, token: int, delay: float | None = None, refund: bool = False) -> bool
+queue_limit(name: str, maxsize: int) -> None
+queue_put(name: str, item: bytes, priority: int = 0, delay: float = 0.0) -> None
+queue_retry_dead(name: str) -> int
+set_add(name: str, item: str) -> bool
+set_clear(name: str) -> None
+set_discard(name: str, item: str) -> bool
+set_limit(name: str, maxsize: int) -> None
+set_update(name: str, items: list[str]) -> None
+"""
+QUERIES = """
+counter_copy(name: str) -> dict[str, int]
+counter_get(name: str, key: str) -> int
+counter_most_common(name: str, count: int) -> list[tuple[str, int]]
+counter_size(name: str) -> int
+dict_copy(name: str) -> dict[str, bytes]
+dict_get(name: str, key: str, default: bytes | None = None) -> bytes | None
+dict_keys(name: str) -> list[str]
+dict_size(name: str) -> int
+queue_dead_letters(name: str, count: int = 100) -> list[bytes]
+queue_size(name: str) -> int
+queue_waiting(name: str) -> int
+set_contains(name: str, item: str) -> bool
+set_copy(name: str) -> set[str]
+set_size(name: str) -> int
+structures() -> list[StructureInfo]
+"""
+
+
+def signatures(methods):
+    lines = (f"{each.__name__}{inspect.signature(each)}" for each in methods)
+    return sorted(line.replace("'", "").replace("self, ", "").replace("self", "") for line in lines)
+
+
+def test_the_methods_keep_their_names_parameters_and_defaults():
+    assert signatures(commands_of(Structures).values()) == COMMANDS.strip().splitlines()
+    assert signatures(queries_of(Structures)) == QUERIES.strip().splitlines()
