@@ -11,8 +11,8 @@ import sys
 import pytest
 from msgspec.structs import replace
 
+from oarlock.library.consistency import replica_rules
 from oarlock.library.consistency.repair import Repair
-from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.machine import MachineAdapter
 from oarlock.machine.snapshots import state_sums
 from oarlock.machine.values.graph import Checksums
@@ -59,11 +59,11 @@ PLANTED = [
     Mutation(
         "majority_repaired",
         "only the minority is repaired",
-        ReplicaCheck._add_state,
-        "if verdict is Verdict.WRONG:",
-        "if differing and sources:",
+        replica_rules.judge_state,
+        "verdict = judge(configuration, member, checksums)",
+        "verdict = Verdict.WRONG if key in differing else Verdict.RIGHT",
     ),
-    Mutation("source_in_the_minority", "the majority is the source", ReplicaCheck._majority, "==", "!="),
+    Mutation("source_in_the_minority", "the majority is the source", replica_rules.majority, "==", "!="),
     Mutation(
         "no_newer_snapshot",
         "the offer is newer than the state",

@@ -21,7 +21,7 @@ from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.snapshots.methods import WALKED_BYTES_MAX
-from oarlock.machine.snapshots.state_sums import comparable
+from oarlock.machine.snapshots.state_sums import comparable, parse_sums
 from oarlock.machine.values.calls import decode_call, encode_decoded
 from oarlock.machine.values.details import Details
 from oarlock.machine.values.schema import Schema
@@ -188,7 +188,9 @@ def test_a_query_causes_no_difference_in_a_large_state_or_a_part(make: type, siz
 
     (asked, till), (other, _) = member(), member()
     asked.read(lambda: till.memo.setdefault("a", 1), QueryClock(0))
-    ours, theirs = comparable({0: state_sums(asked), 1: state_sums(other)}, ordered=False).values()
+    ours, theirs = comparable(
+        {0: parse_sums(state_sums(asked)), 1: parse_sums(state_sums(other))}, ordered=False
+    ).values()
     assert [key for key in ours if theirs.get(key, ours[key]) != ours[key]] == []
     assert "memo" in str(asked.backend.surprises)
 

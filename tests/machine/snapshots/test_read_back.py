@@ -16,7 +16,7 @@ from oarlock import StateMachine, UsageError
 from oarlock.batteries import Dict
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call
-from oarlock.machine.snapshots.state_sums import comparable
+from oarlock.machine.snapshots.state_sums import comparable, parse_sums
 from oarlock.machine.values.calls import DEPTH_MAX
 
 
@@ -27,7 +27,7 @@ class User:
 
 
 def agree(*sums: dict[str, int]) -> bool:
-    one, other = comparable(dict(enumerate(sums)), ordered=True).values()
+    one, other = comparable(dict(enumerate(map(parse_sums, sums))), ordered=True).values()
     return bool(one) and one == other
 
 

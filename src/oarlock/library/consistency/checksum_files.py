@@ -127,7 +127,11 @@ class ChecksumFiles:
         self._append(_record(_STATE, index, msgspec.msgpack.encode(sums)))
 
     def set_canary_of(self, sources: int) -> None:
-        """Store `RecordedChecksums.canary_of`."""
+        """Record that this member is a canary, so that a rollback discards the checksums of its new code.
+
+        Args:
+            sources: The `Code.sources` of its previous code while a majority still runs that. Otherwise, 0.
+        """
         before, self._canary = self._canary, _record(_CANARY, sources, b"")
         if self._canary != before and self._file is not None:
             self._append(self._canary)
@@ -160,7 +164,7 @@ class ChecksumFiles:
             if os.write(self._file, record) < len(record):
                 raise OSError("the disk is full")
         except OSError as error:
-            self.close()  # nothing after a torn record would be read
+            self.close()  # Readers stop at a torn record, so the next record needs a new file.
             if not self._failing:
                 _log.warning(
                     "%s: cannot store checksums, so log replay cannot be verified: %s", self._path, error
@@ -175,7 +179,7 @@ class ChecksumFiles:
         self._directory.mkdir(exist_ok=True)
         self._path, self._size = self._directory / f"{self._last + 1:016x}.sums", 0
         for path in _files(self._directory):
-            if path > self._path:  # left by an earlier member
+            if path > self._path:  # An earlier member has left this file.
                 path.unlink()
         self._unsynced.add(self._directory)
         return os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from zlib import crc32
 
 import msgspec
@@ -9,7 +10,7 @@ import msgspec
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.parts import by_prefix
-from oarlock.machine.snapshots.state_sums import StateSums
+from oarlock.machine.snapshots.state_sums import ParsedSums, StateSums, parse_key
 from oarlock.raft import NodeId
 
 _LOCKS = f"{BUILT_IN}locks"
@@ -32,12 +33,13 @@ def extension_sums(adapter: MachineAdapter) -> StateSums:
     return sums
 
 
-def mark_disabled(stated: dict[NodeId, StateSums]) -> dict[NodeId, StateSums]:
+def mark_disabled(stated: Mapping[NodeId, ParsedSums]) -> Mapping[NodeId, ParsedSums]:
     """Add placeholder checksums, so that members mismatch if only some have enabled the built-in locks.
 
     The receiver adds the placeholder. If members sent it themselves, members that run 0.1 would never report
     a matching checksum.
     """
-    if not any(_LOCKS in sums for sums in stated.values()):
+    locks = parse_key(_LOCKS)
+    if not any(locks in sums for sums in stated.values()):
         return stated
-    return {member: {_LOCKS: _DISABLED} | sums for member, sums in stated.items()}
+    return {member: {locks: _DISABLED} | sums for member, sums in stated.items()}

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from oarlock.errors import RequestTimeout, WrongVersion
+from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code
 from oarlock.library.peer_messages import send, subscribe
@@ -23,6 +24,7 @@ from oarlock.runtime.startup import Step
 
 _TICK_SECONDS = 0.1
 _ANNOUNCE_TICKS = 10
+_CONNECT_TICKS = 2
 
 
 class CodeReport(msgspec.Struct, frozen=True, tag="code"):
@@ -33,11 +35,13 @@ class CodeReport(msgspec.Struct, frozen=True, tag="code"):
     knows: int
     """The checksum of the receiver's schema, as far as the sender knows."""
     code: int
+    """The sender's `Code.whole`."""
     python: str
     halted: bool
     schema: ClassSchema | None = None
-    """Only in reply to a member that does not know it."""
+    """The sender's schema, which is only sent to a member that does not know it."""
     sources: int = 0
+    """The sender's `Code.sources`."""
 
 
 class PeerCode:
@@ -65,6 +69,7 @@ class PeerCode:
         self._reports: dict[NodeId, CodeReport] = {}
         self._schemas: dict[NodeId, ClassSchema] = {}
         self._differing: set[str] = set()
+        """The commands whose parameters differ on some member."""
         self.unsure: dict[str, list[NodeId]] = {}
         self.on_majority: Callable[[int], None] = lambda sources: None
         self._probes = CallProbes(runtime, machine)
@@ -110,43 +115,37 @@ class PeerCode:
             self._announce(sender, None if schema is machine.schema else machine.schema)
 
     def _update(self) -> None:
-        runtime, own, levels = self._runtime, self._machine.schema, self._levels()
+        """Draw the conclusions from what the current members have announced."""
+        configuration, own = self._runtime.configuration, self._machine.schema
+        self._follow_membership()
+        sources = {member: report.sources for member, report in self._reports.items()}
+        if configuration.voters:
+            self.on_majority(agreed_value(configuration, sources) or 0)
+        edited = {each: self._schemas[each] for each in sources if sources[each] != self._code.sources}
+        self._differing = rules.differing_commands(own, self._schemas)
+        self.unsure = rules.commands_to_probe(own, edited)
+        self.known |= self._is_quorum(self._schemas) and self._ticks_with_quorum >= self._ticks_to_wait()
+        self.uniform = self.known and not (self._differing or self.unsure)
+        self._machine.backend.provisional = rules.provisional_names(configuration, own, self._schemas)
+
+    def _follow_membership(self) -> None:
+        """Forget the members that were removed, and fill in the schemas that nobody announces."""
+        levels = self._levels()
         self._reports = {member: each for member, each in self._reports.items() if member in levels}
         self._schemas = {member: self._schemas[member] for member in self._reports}
         for member, level in levels.items():
-            if member == runtime.node_id or level == 1:  # compat: 0.2
-                self._schemas.setdefault(member, own)
-        others = [each for each in self._schemas.values() if each is not own]
-        self._differing = {
-            name
-            for name, types in own.parameters.items()
-            for each in others
-            if each.parameters.get(name) != types
-        }
-        sources = {member: each.sources for member, each in self._reports.items()}
-        if runtime.configuration.voters:
-            self.on_majority(agreed_value(runtime.configuration, sources) or 0)
-        self.unsure = {}
-        for member, report in self._reports.items():
-            if report.sources != self._code.sources:
-                for name in dict.fromkeys([*own.validated, *self._schemas[member].validated]):
-                    self.unsure.setdefault(name, []).append(member)
-        silent = [each for each in runtime.others if each not in self._schemas]
-        patience = _ANNOUNCE_TICKS if any(map(runtime.is_connected, silent)) else 2 * bool(silent)
-        self.known |= self._is_quorum(self._schemas) and self._ticks_with_quorum >= patience
-        self.uniform = self.known and not (self._differing or self.unsure)
-        names = {
-            member: {*each.names} for member, each in self._schemas.items() if each is not own and each.state
-        }
-        self._machine.backend.provisional = [
-            name[-1]
-            for name in own.names
-            if self._is_quorum(each for each in names if name not in names[each])
-        ]
+            if member == self._runtime.node_id or level == 1:  # compat: 0.2
+                self._schemas.setdefault(member, self._machine.schema)
+
+    def _ticks_to_wait(self) -> int:
+        """Return how long the members whose class is unknown get to announce it, once a quorum is known."""
+        silent = [each for each in self._runtime.others if each not in self._schemas]
+        if any(map(self._runtime.is_connected, silent)):
+            return _ANNOUNCE_TICKS
+        return _CONNECT_TICKS if silent else 0
 
     def _is_quorum(self, members: Iterable[NodeId]) -> bool:
-        configuration = self._runtime.configuration
-        return bool(configuration.voters and agreed_value(configuration, dict.fromkeys(members, True)))
+        return rules.is_quorum(self._runtime.configuration, members)
 
     def _is_running(self, member: NodeId) -> bool:
         report = self._reports.get(member)
@@ -208,39 +207,21 @@ class PeerCode:
                 return each.text
         return ""
 
-    def sources(self, *, replaying: bool) -> list[NodeId]:
-        """Return the members whose state this halted member may take.
-
-        Args:
-            replaying: Whether this member's new code is the cause. If not, the cause may be a peer's new
-                code, whose snapshot could stop this member, so a peer with other code needs a majority.
-        """
-        names = {*self._machine.schema.names}
-        running = [each for each in self._runtime.others if each in self._schemas and self._is_running(each)]
-        alike = [
-            each for each in running if each in self._reports and self._reports[each].code == self._code.whole
-        ]
-        if not (replaying or self._is_quorum(running)):
-            return alike
-        readable = [
-            each
-            for each in running
-            if each not in alike and self._schemas[each].state and names.issuperset(self._schemas[each].names)
-        ]
-        return readable + alike  # the previous code has acknowledged the entries in question
-
-    def majority_alike(self) -> list[NodeId]:
-        """Return the running members with this member's schema, if they are a majority without it."""
-        own = self._machine.schema
-        alike = [
-            each for each in self._runtime.others if self._schemas.get(each) is own and self._is_running(each)
-        ]
-        return alike if self._is_quorum(alike) else []
+    def state_sources(self, obstacle: rules.Obstacle) -> list[NodeId]:
+        """Return the members whose state this halted member may take."""
+        checksums = {member: report.code for member, report in self._reports.items()}
+        running = {
+            member: rules.MemberCode(self._schemas[member], checksums.get(member))
+            for member in self._runtime.others
+            if member in self._schemas and self._is_running(member)
+        }
+        own = rules.MemberCode(self._machine.schema, self._code.whole)
+        return rules.state_sources(self._runtime.configuration, obstacle, own, running)
 
     def all_halted(self) -> bool:
         return all(each in self._reports and self._reports[each].halted for each in self._runtime.others)
 
-    def pythons(self) -> str:
+    def describe_pythons(self) -> str:
         """Return a sentence that names the members' versions of Python if they differ, or ""."""
         runtime = self._runtime
         found = {runtime.node_id: self._code.python} | {

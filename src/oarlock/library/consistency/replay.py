@@ -14,7 +14,8 @@ from oarlock.errors import DECODE_ERRORS, DataDirError, IncompatibleCode
 from oarlock.library.backups import ReadOnlyFiles, read_backup
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import DIRECTORY, RecordedChecksums, read_checksums
-from oarlock.library.consistency.replay_check import ReplayCheck, ReplayDiffers
+from oarlock.library.consistency.code_rules import ReplayDiffers
+from oarlock.library.consistency.replay_check import ReplayCheck
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.fingerprints import SUM_BYTES

@@ -21,15 +21,16 @@ import logging
 from collections.abc import Sequence
 from contextlib import closing
 
-from oarlock.errors import DECODE_ERRORS, IncompatibleCode
+from oarlock.errors import DECODE_ERRORS
 from oarlock.host.clock import monotonic
 from oarlock.library.consistency.checksum_files import RecordedChecksums
 from oarlock.library.consistency.code_identity import Code
+from oarlock.library.consistency.code_rules import ReplayDiffers
 from oarlock.library.consistency.extension_checksums import extension_sums
 from oarlock.machine import CaptureFailed, Command, MachineAdapter
 from oarlock.machine.built_in.extensions import ENABLE
 from oarlock.machine.fingerprints import SUM_BYTES, first_conflict
-from oarlock.machine.snapshots.state_sums import LIVE, LOSSY, StateSums, comparable, describe
+from oarlock.machine.snapshots.state_sums import LIVE, LOSSY, StateSums, comparable, parse_sums, paths_of
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.values.compatibility import SILENT, checksum, may_be_silent, mismatches
 from oarlock.machine.values.pydantic_models import encode_value
@@ -42,19 +43,6 @@ _STATE_SECONDS = 1.0
 """Time budget for verifying state checksums during replay. The last checksum is always verified."""
 NAMES_MAX = 5
 """Maximum number of commands or attributes that the report of a mismatch lists."""
-
-
-class ReplayDiffers(IncompatibleCode):
-    """Replaying a command had, or may have had, a different effect than its original execution.
-
-    Attributes:
-        difference: A description of the command and its index, without the advice in the error message.
-        index: The index of that command; 0 if only the state differs.
-    """
-
-    def __init__(self, difference: str, advice: str = "", index: int = 0) -> None:
-        self.difference, self.index = difference, index
-        super().__init__(f"{difference}. {advice}" if advice else difference)
 
 
 class ReplayCheck:
@@ -160,7 +148,7 @@ class ReplayCheck:
                 and not self._lossy
             ):
                 self._differs(text)
-            self._report(text)  # a refusal would have no way out
+            self._report(text)  # The previous code cannot write the snapshot that a refusal would ask for.
 
     def _ran(self) -> list[str]:
         """Return the commands that have run since the state was last known to be right."""
@@ -178,13 +166,14 @@ class ReplayCheck:
         try:
             sums = state_sums(self._adapter)
         except CaptureFailed:
-            return  # the next snapshot reports it
+            return  # The next attempt to write a snapshot reports this failure.
         self._seconds += monotonic() - began
-        before, now = comparable({0: recorded, 1: sums}, ordered=bool(self._changed())).values()
+        stated = {0: parse_sums(recorded), 1: parse_sums(sums)}
+        before, now = comparable(stated, ordered=bool(self._changed())).values()
         if keys := [key for key, value in before.items() if now.get(key, value) != value]:
             if LIVE in recorded and not (self._is_edited and self._changed()):
-                return  # a query may have filled a cache
-            where = ", ".join([*filter(None, dict.fromkeys(map(describe, keys)))][:NAMES_MAX])
+                return  # These checksums include caches, which a query may have filled.
+            where = ", ".join(paths_of(keys)[:NAMES_MAX])
             names = ", ".join(self._ran()[:NAMES_MAX])
             text = (
                 f"the commands from index {self._equal_at + 1} to {index} ({names}) leave another state than "

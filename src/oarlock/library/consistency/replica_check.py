@@ -5,7 +5,7 @@ after a mismatch, the leader picks an index, and all members exchange checksums 
 Comparing results is not enough, because a command can change the state differently on two members and still
 return the same result.
 
-Each member determines independently which checksum has a majority (`oarlock.runtime.divergence`). If a
+Each member reaches its own verdict, by the rules in `oarlock.library.consistency.replica_rules`. If a
 member's state checksum differs from the majority's, the member fetches the majority's state
 (`oarlock.library.consistency.repair`). If one of a member's results differs from the majority's, queries on
 that member wait until its state is verified. If no checksum has a majority, all members report the mismatch
@@ -21,26 +21,41 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from array import array
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from typing import NamedTuple
 
 import msgspec
 
 from oarlock.host.clock import monotonic
+from oarlock.library.consistency import replica_rules as rules
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.checksum_messages import (
+    ChecksumRequest,
+    Message,
+    ResultChecksums,
+    StateChecksums,
+)
 from oarlock.library.consistency.extension_checksums import extension_sums, mark_disabled
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replay_check import NAMES_MAX, state_sums
 from oarlock.library.in_thread import in_thread
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import CaptureFailed
-from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, conflict, first_conflict
-from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums, comparable, describe, part_of
+from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES
+from oarlock.machine.snapshots.state_sums import (
+    Checkable,
+    ParsedSums,
+    StateSums,
+    SumKey,
+    comparable,
+    parse_sums,
+    paths_of,
+)
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
-from oarlock.runtime.divergence import Verdict, agreed_value, judge
+from oarlock.runtime.divergence import Verdict
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.pacing import throttled
 from oarlock.runtime.status import Difference
@@ -54,6 +69,7 @@ STATE_INTERVAL = 2.0
 _STATE_SHARE = 100
 """Checksums of the state take at most 1/_STATE_SHARE of a member's time, unless results differ."""
 _URGENT_SHARE = 5
+"""The same limit after results have differed."""
 _SMALL_SECONDS = 0.05
 """A state is small if its checksums take no more CPU time than this."""
 _DISPUTE_INTERVALS = 4
@@ -64,44 +80,21 @@ _REPORTS_MAX = 20
 """Maximum number of commands for which a mismatch is logged."""
 
 
-class ResultChecksums(msgspec.Struct, frozen=True, tag="results"):
-    """An out-of-band message with the checksums of the results, starting at index `first`."""
+class _Suspicion(NamedTuple):
+    """A result of this member that differs from the majority's, while its state is not verified yet."""
 
-    first: int
-    sums: bytes
-
-    def between(self, first: int, last: int) -> bytes:
-        return self.sums[SUM_BYTES * (first - self.first) : SUM_BYTES * (last + 1 - self.first)]
-
-    @property
-    def last(self) -> int:
-        return self.first + len(self.sums) // SUM_BYTES - 1
-
-
-class ChecksumRequest(msgspec.Struct, frozen=True, tag="compare"):
-    """The leader's out-of-band request for the checksums of the state at an index."""
-
-    index: int
-
-
-class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
-    """The response to a `ChecksumRequest`, which is broadcast to all members."""
-
-    index: int
-    sums: StateSums
-    schema: int = 0
-    since: int = 0
-    """The index from which the sender has run new code; 0 if that cannot explain a difference."""
-    sources: int = 0
-    ran_new_logic: bool = False
-    """Whether the sender has run a command that its latest deployment has changed."""
-
-
-Message = ResultChecksums | ChecksumRequest | StateChecksums
+    result_index: int
+    deadline: float
+    """If no comparison of the state has cleared the member by then, it is repaired."""
+    majority: list[NodeId]
 
 
 class ReplicaCheck:
     """Compares one replica of a state machine with the others.
+
+    Args:
+        describe_pythons: Returns a sentence about the members' versions of Python, for a report.
+        cpu_time: The clock that measures what the checksums cost.
 
     Attributes:
         trusted: Cleared when one of this member's results differs from the majority's, until the state has
@@ -115,10 +108,10 @@ class ReplicaCheck:
         runtime: Runtime,
         machine: CheckedMachine,
         repair: Repair,
-        pythons: Callable[[], str],
+        describe_pythons: Callable[[], str],
         cpu_time: Callable[[], float],
     ) -> None:
-        self._pythons, self._cpu_time = pythons, cpu_time
+        self._describe_pythons, self._cpu_time = describe_pythons, cpu_time
         self._runtime = runtime
         self._checked = machine
         self._machine = machine.adapter
@@ -131,7 +124,9 @@ class ReplicaCheck:
         """The last log index whose result checksum was sent, and the last one that was compared."""
         self._results: dict[NodeId, deque[ResultChecksums]] = {}
         self._waited = 0
-        self._states: dict[int, dict[NodeId, StateSums]] = {}
+        """For how many intervals a dispute about a result has waited for missing checksums."""
+        self._states: dict[int, dict[NodeId, ParsedSums]] = {}
+        """The members' checksums of the state, at the latest indexes."""
         self._latest_of: dict[NodeId, StateChecksums] = {}
         self._equal_at = 0
         """The latest index at which all running members had the same state."""
@@ -148,15 +143,15 @@ class ReplicaCheck:
         self._requested_at = self._summed_at = self._clock()
         self.restorable = 0
         self._urgent = False
-        self._unverified: tuple[int, float, list[NodeId]] | None = None
-        """After a result mismatch: its index, the deadline for verifying the state, and the majority."""
-        self._wrong: list[NodeId] = []
-        """The members of the majority whose state checksum differs from this member's."""
+        """Whether results have differed since the state was last compared."""
+        self._suspicion: _Suspicion | None = None
+        self._sources: list[NodeId] = []
+        """The members whose state is to replace this member's. Empty unless that has been decided."""
         self._follows = False
-        """Whether `_wrong` is no majority, but has run the new code for longer than this member."""
+        """Whether `_sources` is no majority, but has run the new code for longer than this member."""
         self._awake = asyncio.Event()
-        self._latest = ""
-        self._known: set[str] = set()
+        self._latest_mismatch = ""
+        self._logged: set[str] = set()
         """Commands whose mismatch has been logged."""
         subscribe(runtime, Message, self._receive)
 
@@ -173,9 +168,9 @@ class ReplicaCheck:
                     continue
                 self._send_results()
                 self._compare_results()
-                if self._unverified is not None and self._clock() > self._unverified[1]:
-                    self._wrong, self._follows = self._unverified[2], False
-                if self._wrong:
+                if self._suspicion is not None and self._clock() > self._suspicion.deadline:
+                    self._sources, self._follows = self._suspicion.majority, False
+                if self._sources:
                     await self._get_repaired()
                 else:
                     self._request_if_due()
@@ -183,14 +178,14 @@ class ReplicaCheck:
     async def _get_repaired(self) -> None:
         self._mark(wrong=True)
         if self._follows:
-            source = self._wrong[0]
+            source = self._sources[0]
             async with self.holding():
                 if self._runtime.halted is None:
                     await self._repair.follow(source)
-            self._end_rollout()  # one attempt, because the member does not serve meanwhile
+            self._end_rollout()  # There is only one attempt, because the member does not serve meanwhile.
         else:
-            await self._repair.replace_state(self._latest, self._wrong)
-        self._wrong, self._follows = [], False
+            await self._repair.replace_state(self._latest_mismatch, self._sources)
+        self._sources, self._follows = [], False
         self._states.clear()
         self._trust()
         if self._runtime.halted is None:
@@ -227,36 +222,27 @@ class ReplicaCheck:
         self._results = {
             each: messages for each, messages in self._results.items() if each in configuration.ids
         }
-        conflicts = []
-        for message in [message for messages in self._results.values() for message in messages]:
-            first, last = max(message.first, own.first, self._compared + 1), min(message.last, own.last)
-            place = first_conflict(own.between(first, last) or b"", message.between(first, last))
-            if place is not None:
-                conflicts.append(first + place)
-        if not conflicts:
+        found = rules.judge_results(configuration, runtime.node_id, own, self._results, self._compared)
+        if found is None:
             return
-        index = min(conflicts)
-        [ours] = array("I", own.between(index, index) or b"")
-        values = {runtime.node_id: ours}
-        for member, messages in self._results.items():
-            for message in [message for message in messages if message.first <= index <= message.last]:
-                [theirs] = array("I", message.between(index, index))
-                values[member] = theirs if conflict(ours, theirs) else ours
-        verdict = judge(configuration, runtime.node_id, values)
         self._urgent, self._waited = True, self._waited + waiting
-        if verdict is Verdict.DISPUTED and self._waited < _DISPUTE_INTERVALS and self._awaits_others(values):
+        may_wait = self._waited < _DISPUTE_INTERVALS and self._awaits_others(found.checksums)
+        if found.verdict is Verdict.DISPUTED and may_wait:
             return
         self._waited, self._compared = 0, own.last
-        self._report("".join(own.names(index, index)), index, values)
-        if verdict is Verdict.WRONG and self._unverified is None:
-            seconds = (
-                _DISPUTE_INTERVALS * (STATE_INTERVAL + _URGENT_SHARE * self._cost)
-                if self._machine.has_sums or self._sums is not None
-                else -1
-            )
-            self._unverified = index, self._clock() + seconds, self._majority(values)
-            self._mark(wrong=True)
-            self.trusted.clear()
+        self._report("".join(own.names(found.index, found.index)), found.index, found.checksums)
+        if found.verdict is Verdict.WRONG and self._suspicion is None:
+            self._suspect(found.index, rules.majority(configuration, found.checksums))
+
+    def _suspect(self, index: int, majority: list[NodeId]) -> None:
+        """Hold queries back until a comparison of the state clears this member, or it is repaired."""
+        if self._machine.has_sums or self._sums is not None:
+            seconds = _DISPUTE_INTERVALS * (STATE_INTERVAL + _URGENT_SHARE * self._cost)
+        else:
+            seconds = -1  # Nothing can clear a member whose state has no checksums.
+        self._suspicion = _Suspicion(index, self._clock() + seconds, majority)
+        self._mark(wrong=True)
+        self.trusted.clear()
 
     # ---- State
 
@@ -326,8 +312,8 @@ class ReplicaCheck:
             try:
                 sums = self._machine.without_local(await in_thread(self._sum, capture)) | built_in
             except CaptureFailed as error:
-                if str(error) not in self._known and len(self._known) < _REPORTS_MAX:
-                    self._known.add(str(error))
+                if str(error) not in self._logged and len(self._logged) < _REPORTS_MAX:
+                    self._logged.add(str(error))
                     _log.warning("cannot compare this member's state: %s", error)
                 continue
             finally:
@@ -335,7 +321,8 @@ class ReplicaCheck:
                 capture.close()
             self._sums = changed_at, sums
             self._checked.record(index, sums)
-            if changed_at and (capture.verified or capture.omissions):  # a new cluster has no level at first
+            # Before its first change, a cluster has no feature level, which decides what snapshots keep.
+            if changed_at and (capture.verified or capture.omissions):
                 self._checked.note(capture.omissions)
             if capture.verified and self._cost <= _SMALL_SECONDS:
                 self.restorable = changed_at
@@ -347,7 +334,7 @@ class ReplicaCheck:
         sums: StateSums = {}
         began, steps = self._cpu_time(), capture.add_checksums(sums)
         try:
-            while self._summing:  # until the member stops
+            while self._summing:  # `_sum_states` clears this flag when the member stops.
                 with throttled(monotonic):
                     if next(steps, StopIteration) is StopIteration:
                         break
@@ -360,136 +347,97 @@ class ReplicaCheck:
         since = max(machine.replaced_at, 1) if machine.added or self._checked.new_logic else 0
         ran = any(name in machine.last_run for name in self._checked.new_logic)
         state = StateChecksums(index, sums, machine.schema_checksum, since, self._checked.code.sources, ran)
-        self._send_results()  # first, so that the others can name the command if the states differ
+        # The results go first, so that the others can name the command if the states differ.
+        self._send_results()
         self._send(state)
         self._add_state(self._runtime.node_id, state)
 
     def _add_state(self, member: NodeId, state: StateChecksums) -> None:
-        """Record a member's state checksums, and check which checksums have a majority at that index."""
+        """Record a member's state checksums, and judge this member's state at that index."""
         runtime, index = self._runtime, state.index
-        again, self._latest_of[member] = member in self._states.get(index, ()), state
-        stated = self._states[index] = {**self._states.get(index, {}), member: state.sums}
+        is_repeated = member in self._states.get(index, ())
+        self._latest_of[member] = state
+        stated = self._states[index] = {**self._states.get(index, {}), member: parse_sums(state.sums)}
         self._states = dict(sorted(self._states.items())[-_KEPT:])
-        stated = comparable(mark_disabled(stated), ordered=False)
-        own = stated.get(runtime.node_id)
-        if own is None or index < self._machine.replaced_at or runtime.halted is not None:
+        if runtime.node_id not in stated or index < self._machine.replaced_at or runtime.halted is not None:
             return
-        live = any(LIVE in sums for sums in self._states.get(index, {}).values())
-        if live and (runtime.difference is None or runtime.difference.settled):
-            return  # these include caches, and so can only clear a member whose results have differed
-        differing = [
-            key for key in own if any(sums.get(key, own[key]) != own[key] for sums in stated.values())
-        ]
-        verdicts, alike = set(), not differing
-        if not alike:
-            self._compare_results(waiting=False)
-        parts = [{each: sums[key] for each, sums in stated.items() if key in sums} for key in own]
-        outvoted = {
-            each
-            for values in parts
-            for each in values
-            if judge(runtime.configuration, each, values) is Verdict.WRONG
-        }
-        for values in parts:
-            verdict = judge(runtime.configuration, runtime.node_id, values)
-            sources = [each for each in self._majority(values) if each not in outvoted]
-            if verdict is Verdict.WRONG and not sources:
-                verdict = Verdict.DISPUTED  # each is wrong in another part: all would wait for each other
-            verdicts.add(verdict)
-            undecided = verdict is Verdict.DISPUTED and self._awaits_others(stated) and not again
-            if len(set(values.values())) > 1 and not undecided:
-                self._report(self._suspects(index), index, values, keys=differing)
-            if verdict is Verdict.WRONG:
-                self._distrust(sources, follows=False)
-        # A voter that is down may complete a majority, which counts for more than age.
-        complete = {*runtime.configuration.voters} <= stated.keys()
-        if complete and Verdict.DISPUTED in verdicts and Verdict.WRONG not in verdicts:
-            self._follow_eldest(stated, differing)
-        if (
-            verdicts - {Verdict.UNCONFIRMED} == {Verdict.RIGHT}
-            and self._is_confirmed(stated)
-            and not self._wrong
-        ):
-            if alike and not self._awaits_others(stated):
-                self._equal_at = max(self._equal_at, index)
-            if self._unverified is not None and self._unverified[0] <= index:
-                self._trust()
-                self._mark(wrong=False)
-            if alike and {*runtime.others} <= stated.keys():
-                if len({self._latest_of[each].sources for each in stated}) == 1:
-                    self._end_rollout()
-                if runtime.difference is not None and runtime.difference.index <= index:
-                    self._mark(settled=True)
+        if rules.may_judge(self._states.get(index, {}).values(), runtime.difference):
+            # A voter that is still silent when the request is repeated is not about to respond.
+            expects_more = self._awaits_others(stated) and not is_repeated
+            self._judge_state(index, comparable(mark_disabled(stated), ordered=False), expects_more)
+
+    def _judge_state(self, index: int, stated: Mapping[NodeId, ParsedSums], expects_more: bool) -> None:
+        """Act on the verdict about this member's state at an index."""
+        configuration, own = self._runtime.configuration, self._runtime.node_id
+        found = rules.judge_state(configuration, own, stated, expects_more=expects_more)
+        if found.differing:
+            self._compare_results(waiting=False)  # A result that differs names the command at fault.
+        if found.mismatch is not None:
+            self._report(self._commands_since_equal(index), index, found.mismatch, keys=found.differing)
+        if found.verdict is Verdict.WRONG:
+            self._replace_from(found.sources, follows=False)
+        elif found.verdict is Verdict.DISPUTED and self._machine.snapshots_enabled:
+            latest, added = self._latest_of, self._machine.added
+            eldest = rules.member_to_follow(configuration, own, stated, found.differing, latest, added)
+            if eldest is not None:
+                self._replace_from([eldest], follows=True)
+        elif found.verdict is Verdict.RIGHT and not self._sources:
+            self._note_right(index)
+            if not found.differing:
+                self._note_equal(index, stated)
+
+    def _note_right(self, index: int) -> None:
+        """Clear this member, whose state at an index is the majority's, of an earlier suspicion."""
+        if self._suspicion is not None and self._suspicion.result_index <= index:
+            self._trust()
+            self._mark(wrong=False)
+
+    def _note_equal(self, index: int, stated: Mapping[NodeId, ParsedSums]) -> None:
+        """Note that all members that have reported have the same state at an index."""
+        runtime = self._runtime
+        if not self._awaits_others(stated):
+            self._equal_at = max(self._equal_at, index)
+        if {*runtime.others} <= stated.keys():
+            if len({self._latest_of[each].sources for each in stated}) == 1:
+                self._end_rollout()
+            if runtime.difference is not None and runtime.difference.index <= index:
+                self._mark(settled=True)
 
     def _end_rollout(self) -> None:
         """Note that the latest deployment cannot explain a later difference."""
         self._machine.added, self._checked.new_logic = frozenset(), []
 
-    def _distrust(self, sources: list[NodeId], *, follows: bool) -> None:
-        self._wrong, self._follows = sources, follows
+    def _replace_from(self, sources: list[NodeId], *, follows: bool) -> None:
+        """Hold queries back, and have `run` replace this member's state."""
+        self._sources, self._follows = sources, follows
         self._mark(wrong=True)
         self.trusted.clear()
         self._awake.set()
 
-    def _follow_eldest(self, stated: Mapping[NodeId, StateSums], differing: Sequence[str]) -> None:
-        """Take the state of the member that has run the new code longest, if that explains the difference."""
-        own, said = self._runtime.node_id, self._latest_of
-        values = {
-            each: [*map(stated[each].get, differing)]
-            for each in sorted(stated)
-            if said[each].schema == said[own].schema
-        }
-        eldest = min(
-            (each for each in values if said[each].since), key=lambda each: said[each].since, default=own
-        )
-        # A member that has restarted again does not know its age, and may be the eldest.
-        is_certain = all(values[each] == values[eldest] for each in values if not said[each].since)
-        added = {name.lstrip("_") for name in self._machine.added}
-        is_explained = said[eldest].ran_new_logic or not any(
-            added.isdisjoint(name.lstrip("_") for name in describe(key).split(".")) for key in differing
-        )
-        is_possible = said[own].since and self._machine.snapshots_enabled
-        if is_certain and is_explained and is_possible and values[eldest] != values[own]:
-            self._distrust([eldest], follows=True)
-
-    def _is_confirmed(self, stated: Mapping[NodeId, StateSums]) -> bool:
-        """Whether a majority has a checksum in common with this member for each part that both have."""
-        own = stated[self._runtime.node_id]
-
-        def covers(sums: StateSums) -> bool:
-            return {*map(part_of, own)} & {*map(part_of, sums)} == {*map(part_of, own.keys() & sums.keys())}
-
-        return bool(
-            agreed_value(self._runtime.configuration, {each: covers(stated[each]) for each in stated})
-        )
-
-    def _suspects(self, index: int) -> str:
+    def _commands_since_equal(self, index: int) -> str:
         """Name the commands applied since the members' states last matched; "" if some are unknown."""
         results = self._machine.fingerprints
         known = results.first <= self._equal_at + 1
         return ", ".join(results.names(self._equal_at + 1, index)[:NAMES_MAX]) if known else ""
 
-    # ---- Verdicts
+    # ---- Reports
 
     def _awaits_others(self, values: Mapping[NodeId, object]) -> bool:
         """Whether a connected voter has not reported its checksum yet."""
         voters = self._runtime.configuration.voters
         return any(each not in values and self._runtime.is_connected(each) for each in voters)
 
-    def _majority(self, values: Mapping[NodeId, int]) -> list[NodeId]:
-        agreed = agreed_value(self._runtime.configuration, values)
-        return [member for member, value in values.items() if value == agreed]
-
     def _trust(self) -> None:
-        self._unverified = None
+        self._suspicion = None
         self.trusted.set()
 
     def _mark(self, **fields: bool) -> None:
+        """Change the difference that the status shows, if there is one."""
         if self._runtime.difference is not None:
             self._runtime.difference = msgspec.structs.replace(self._runtime.difference, **fields)
 
     def _report(
-        self, command: str, index: int, values: Mapping[NodeId, int], *, keys: Sequence[str] = ()
+        self, command: str, index: int, values: Mapping[NodeId, int], *, keys: Sequence[SumKey] = ()
     ) -> None:
         """Log a mismatch and publish it in the status, unless an earlier mismatch caused it."""
         state, groups = bool(keys), dict[int, list[str]]()
@@ -504,14 +452,16 @@ class ReplicaCheck:
             self._runtime.difference = msgspec.structs.replace(found, wrong=not self.trusted.is_set())
         elif state:
             return
-        self._latest = found.text
-        if command in self._known or len(self._known) == _REPORTS_MAX:
+        self._latest_mismatch = found.text
+        if command in self._logged or len(self._logged) == _REPORTS_MAX:
             return
-        self._known.add(command)
-        where = ", ".join([*filter(None, dict.fromkeys(map(describe, keys)))][:NAMES_MAX])
+        self._logged.add(command)
+        where = ", ".join(paths_of(keys)[:NAMES_MAX])
         _log.error(
             "the replicas of %s differ: %s. Commands must be deterministic: a command must not depend "
             "on the time, on random numbers, on the order of sets or on its machine, and its code may only "
             "change with oarlock.machine_version()%s",
-            *(self._machine.commands.label, found.text + (where and f", in {where}"), self._pythons()),
+            self._machine.commands.label,
+            found.text + (where and f", in {where}"),
+            self._describe_pythons(),
         )

@@ -13,15 +13,13 @@ from pathlib import Path
 from oarlock.errors import IncompatibleCode, Stopped, StorageError
 from oarlock.host.timeouts import wait_for
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.code_rules import Obstacle, obstacle_of
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
-from oarlock.library.consistency.replay_check import ReplayDiffers
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.admin_requests import serve_requests
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
-from oarlock.machine.ports import UnreadableSnapshot
-from oarlock.machine.versions import NewerVersion
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
@@ -65,7 +63,7 @@ class Safeguards:
         self.tasks: list[asyncio.Task[None]] = []
         self.rollout = Rollout(runtime, machine.adapter, automatic=auto_upgrade)
         self.peers = PeerCode(runtime, machine.adapter, machine.code, self.rollout.levels)
-        self.check = ReplicaCheck(runtime, machine, self._repair, self.peers.pythons, cpu_time)
+        self.check = ReplicaCheck(runtime, machine, self._repair, self.peers.describe_pythons, cpu_time)
         self.peers.on_majority = machine.note_majority
         machine.halted = lambda: runtime.halted
         runtime.machine_status = self._status
@@ -87,7 +85,7 @@ class Safeguards:
             _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
         self.spawn(parts, self.peers.run)
         self.spawn(parts, self._take_peer_states)
-        with suppress(Stopped):  # `failed` or `removed` says why
+        with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.
             await self._replay()
         if isinstance(runtime.halted, IncompatibleCode):
             raise runtime.halted
@@ -113,27 +111,24 @@ class Safeguards:
         await applied(runtime.commit_index)
         if runtime.applied_index:
             self._machine.open()
-        if self._machine.replay.is_changed:  # the verdict may need a leader, to commit the last entries again
+        if self._machine.replay.is_changed:
+            # The verdict on the replay may need a leader, which commits the last entries again.
             with suppress(TimeoutError):
                 await wait_for(applied(self._machine.replay.last), PEER_SECONDS)
         began = clock()
-        while self._needs_state() and not (self.peers.all_halted() or runtime.failed.done()):
-            if not runtime.fetching and clock() > began + (
-                _FETCH_SECONDS if self._sources() else PEER_SECONDS
-            ):
+        while self._obstacle() and not (self.peers.all_halted() or runtime.failed.done()):
+            patience = _FETCH_SECONDS if self._state_sources() else PEER_SECONDS
+            if not runtime.fetching and clock() > began + patience:
                 return
             await asyncio.sleep(_POLL_SECONDS)
 
-    def _needs_state(self) -> bool:
-        halted, possible = self._runtime.halted, self._machine.adapter.snapshots_enabled
-        if isinstance(halted, UnreadableSnapshot):
-            return True
-        return possible and isinstance(halted, IncompatibleCode) and not isinstance(halted, NewerVersion)
+    def _obstacle(self) -> Obstacle | None:
+        return obstacle_of(self._runtime.halted, snapshots_enabled=self._machine.adapter.snapshots_enabled)
 
-    def _sources(self) -> list[NodeId]:
-        if isinstance(self._runtime.halted, UnreadableSnapshot):  # a canary that was rolled back
-            return self.peers.majority_alike()
-        return self.peers.sources(replaying=isinstance(self._runtime.halted, ReplayDiffers))
+    def _state_sources(self) -> list[NodeId]:
+        """Return the members whose state this member takes now; none unless its code has halted it."""
+        obstacle = self._obstacle()
+        return [] if obstacle is None else self.peers.state_sources(obstacle)
 
     async def _take_peer_states(self) -> None:
         """Continue from a peer's snapshot whenever this code cannot apply or verify an entry."""
@@ -141,9 +136,9 @@ class Safeguards:
         while True:
             await asyncio.sleep(_POLL_SECONDS if runtime.halted else 4 * _POLL_SECONDS)
             after = max(runtime.commit_index, self._machine.replay.last)
-            while self._needs_state() and (sources := self._sources()):
+            while sources := self._state_sources():
                 for source in sources:
-                    if self._needs_state():
+                    if self._obstacle():
                         await self._repair.fetch_from(source, after)
 
     def _may_snapshot(self) -> bool:
@@ -164,8 +159,8 @@ class Safeguards:
             changed |= adapter.last_run.get(ENABLE, 0) > covered > 0
             sound = self._machine.is_verified and self.check.trusted.is_set() and self.peers.known
             if changed and sound and seen == before == self.check.restorable and self._may_snapshot():
-                self.check.restorable = 0  # one attempt is enough
-                with suppress(StorageError, Stopped):  # already reported
+                self.check.restorable = 0  # A failed attempt is not repeated until the state changes.
+                with suppress(StorageError, Stopped):  # The runtime has logged the error.
                     await runtime.write_snapshot()
 
     def _prepare_close(self) -> None:
@@ -182,7 +177,7 @@ class Safeguards:
     async def _run(self, task: Callable[[], Awaitable[None]]) -> None:
         try:
             await task()
-        except Exception as error:  # without its checks, the member could diverge silently
+        except Exception as error:  # Without its checks, the member could diverge silently.
             self._runtime.fail(error)
 
     async def snapshot(self) -> int:

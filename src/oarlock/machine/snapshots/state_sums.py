@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from oarlock.machine.values.graph import ORDER, Checksums
@@ -11,7 +11,9 @@ from oarlock.machine.values.graph import ORDER, Checksums
 K = TypeVar("K")
 
 StateSums = dict[str, int]
-"""The checksums of a state. In a key, PART is the path of a part, or "" for the state machine itself.
+"""The checksums of a state, as they are stored and sent. `parse_sums` prepares them for a comparison.
+
+In a key, PART is the path of a part, or "" for the state machine itself.
 
 - `PART|COLUMN`: one column of the restored objects (`oarlock.machine.values.graph`).
 - `PART|ATTRIBUTE#initial`: marks an attribute that has its initial value, which may be a member's setting.
@@ -26,6 +28,41 @@ LIVE = "|#live"
 """Marks the checksums of a class without snapshots, which cover its undeclared caches too."""
 LIVE_VALUES_MAX = 50_000
 """The state of a class without snapshots is walked on the event loop, and so only up to this size."""
+
+
+class SumKey(NamedTuple):
+    """What a checksum covers: a key of `StateSums`, parsed."""
+
+    part: str
+    """The path of a part, "" for the state machine itself, or the name of an extension."""
+    column: str | None = None
+    """A column or a mark of the part; None if the checksum covers the whole part."""
+    shape: str = ""
+    """For a checksum of the whole part, identifies the type of its snapshot."""
+
+    @property
+    def attribute(self) -> str:
+        """The attribute of the part to which the column belongs, or ""."""
+        return attribute_of(self.column or "")
+
+    @property
+    def path(self) -> str:
+        """The covered attribute for messages, such as "accounts.balance", or "" for the whole state."""
+        fields = re.split(r"[:#]", self.column or "")[0]
+        return f"{self.part}.{fields}".strip(".")
+
+
+ParsedSums = dict[SumKey, int]
+
+
+def parse_key(key: str) -> SumKey:
+    head, is_column, column = key.partition("|")
+    part, _, shape = head.partition(":")
+    return SumKey(part, column if is_column else None, shape)
+
+
+def parse_sums(sums: StateSums) -> ParsedSums:
+    return {parse_key(key): each for key, each in sums.items()}
 
 
 class Checkable(Protocol):
@@ -75,31 +112,33 @@ def columns_of(machine: Any, initial: Mapping[str, int], values_max: int) -> dic
     return sums | {name + INITIAL: 1 for name in map(attribute_of, sums) if name and name not in changed}
 
 
-def comparable(stated: Mapping[K, StateSums], *, ordered: bool) -> dict[K, StateSums]:
+def comparable(stated: Mapping[K, ParsedSums], *, ordered: bool) -> dict[K, ParsedSums]:
     """Reduce several sets of checksums to those in which a difference means that the states differ.
 
     Args:
         ordered: Whether the order of lists and dictionaries counts even if a set could have caused it.
     """
 
-    def agreed(key: str) -> bool:
+    def agreed(key: SumKey) -> bool:
         values = {sums.get(key) for sums in stated.values()}
         return len(values) == 1 and None not in values
 
-    def counts(key: str) -> bool:
-        part, is_column, column = key.partition("|")
-        if not is_column:
-            return not all(f"{key.partition(':')[0]}|{BYTES}" in sums for sums in stated.values())
-        if agreed(f"{part}|{BYTES}"):
+    def counts(key: SumKey) -> bool:
+        column, encoded = key.column, SumKey(key.part, BYTES)
+        if column is None:
+            # The checksum of a whole part is the fallback for a member that has no columns.
+            return not all(encoded in sums for sums in stated.values())
+        if agreed(encoded):
             return column == BYTES
         if "#" in column and not (ordered and column.endswith(ORDER)):
             return False
-        name = f"{part}|{attribute_of(column)}"
-        return not all(name + INITIAL in sums for sums in stated.values() if name in sums)
+        # An attribute that no member has changed may be a setting, in which members can differ.
+        attribute, initial = SumKey(key.part, key.attribute), SumKey(key.part, key.attribute + INITIAL)
+        return not all(initial in sums for sums in stated.values() if attribute in sums)
 
     return {owner: {key: each for key, each in sums.items() if counts(key)} for owner, sums in stated.items()}
 
 
-def describe(key: str) -> str:
-    """Return the attribute that a checksum covers, such as "accounts.balance", or "" for the whole state."""
-    return re.split(r"[:#]", key)[0].replace("|", ".").strip(".")
+def paths_of(keys: Iterable[SumKey]) -> list[str]:
+    """Return the attributes that some checksums cover, each once."""
+    return list(dict.fromkeys(key.path for key in keys if key.path))

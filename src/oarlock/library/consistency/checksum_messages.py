@@ -1,0 +1,46 @@
+"""The out-of-band messages in which members exchange the checksums of their results and states."""
+
+from __future__ import annotations
+
+import msgspec
+
+from oarlock.machine.fingerprints import SUM_BYTES
+from oarlock.machine.snapshots.state_sums import StateSums
+
+
+class ResultChecksums(msgspec.Struct, frozen=True, tag="results"):
+    """An out-of-band message with the checksums of the results, starting at index `first`."""
+
+    first: int
+    sums: bytes
+
+    def between(self, first: int, last: int) -> bytes:
+        return self.sums[SUM_BYTES * (first - self.first) : SUM_BYTES * (last + 1 - self.first)]
+
+    @property
+    def last(self) -> int:
+        return self.first + len(self.sums) // SUM_BYTES - 1
+
+
+class ChecksumRequest(msgspec.Struct, frozen=True, tag="compare"):
+    """The leader's out-of-band request for the checksums of the state at an index."""
+
+    index: int
+
+
+class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
+    """The response to a `ChecksumRequest`, which is broadcast to all members."""
+
+    index: int
+    sums: StateSums
+    schema: int = 0
+    """The checksum of the sender's `ClassSchema`."""
+    since: int = 0
+    """The index from which the sender has run new code; 0 if that cannot explain a difference."""
+    sources: int = 0
+    """The sender's `Code.sources`."""
+    ran_new_logic: bool = False
+    """Whether the sender has run a command that its latest deployment has changed."""
+
+
+Message = ResultChecksums | ChecksumRequest | StateChecksums
