@@ -8,8 +8,8 @@ may enter the log), `dispatcher` (applies entries), `backends` (hold the state),
 and `parts` (nested state machines). Three packages describe themselves: `values`, `snapshots` and `built_in`.
 
 `versions` supports rolling upgrades of a class, and `topics` says which queries a command can affect.
-`direct_calls` and `fingerprints` detect bugs of the application, and `tracebacks` keeps failures from holding
-memory.
+`context` fixes the context variables with which the application's code runs. `direct_calls` and
+`fingerprints` detect bugs of the application, and `tracebacks` keeps failures from holding memory.
 """
 
 from oarlock.machine.built_in.sessions import (

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar, overload
 
 from oarlock.errors import UsageError
+from oarlock.machine.context import note_context
 from oarlock.machine.direct_calls import original_function, wrap_commands
 from oarlock.machine.versions import check_version, declare
 
@@ -77,6 +78,7 @@ class StateMachine:
     ) -> None:
         super().__init_subclass__(**options)
         declare(cls, version, retired, skip, caches)
+        note_context(cls)
         wrap_commands(cls, lambda function: kind_of(function) in ("command", "upgrade"))
 
 

@@ -21,7 +21,7 @@ from oarlock.machine._compat import state_at
 from oarlock.machine.backends.base import Backend, Returned
 from oarlock.machine.backends.bytes import BytesBackend, is_machine
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.built_in.extensions import BUILT_IN, NotEnabled
+from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE, NotEnabled
 from oarlock.machine.built_in.sessions import (
     CLOSE,
     FAILED,
@@ -35,6 +35,7 @@ from oarlock.machine.built_in.sessions import (
 )
 from oarlock.machine.clock import CommandClock, QueryClock, query_clock
 from oarlock.machine.commands import CommandTable
+from oarlock.machine.context import FixedContext
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.fingerprints import Fingerprints
@@ -51,6 +52,10 @@ from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, curre
 
 T = TypeVar("T")
 _number = msgspec.msgpack.Decoder(int)
+_CHANGED_CONTEXT = (
+    "a command has changed the decimal context, which no snapshot stores: set it at import, or use "
+    "`with decimal.localcontext()`"
+)
 
 
 class Skipped(Exception):
@@ -109,13 +114,14 @@ class MachineAdapter:
         self.extensions.on_epoch = self._end_sessions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
         self._clock = CommandClock(extensions=self.extensions)
+        self._context = FixedContext(type(backend.machine))
         self.running: Command | None = None
         self._declared = declared = self.commands.declared
         self._excludes = bool(declared.retired or declared.skip)
         self._shortcuts = {
             name: (*target, target.spec.decoders)
             for name, target in self.commands.by_name.items()
-            if not (self._excludes or backend.stage or target.spec.converts_result)
+            if not (self._excludes or backend.stage or target.spec.converts_result or name == ENABLE)
         }
         """The commands that `_apply_all` may call directly, with the decoders of their arguments."""
         self._version = ClusterVersion()
@@ -142,18 +148,12 @@ class MachineAdapter:
         return self.backend.apply(self._dispatch, commands, applied_index)
 
     def _dispatch(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        self.inside = True
-        before, lending = current_version.set(self._version), current_loans.set(self._loans)
-        try:
-            with self._clock:
-                self._clock.milliseconds = self._sessions.now
-                results = self._apply_all(commands)
-            self.extensions.cleanup.run()
-        finally:
-            self.inside = False
-            self.running = None
-            current_loans.reset(lending)
-            current_version.reset(before)
+        results: list[Any] = []
+        if self.extensions.level < 3:  # compat: 0.3, whose entries have run in the event loop's context
+            self._apply_batch(commands, results)
+            commands = commands[len(results) :]
+        if self.extensions.level >= 3:
+            self._context.of_commands.run(self._apply_batch, commands, results)
         self._applied_index = applied_index or self._applied_index
         self.fingerprints.reach(applied_index)
         # The traceback of a failure leads to the frames that hold `results`, which would close a cycle. For
@@ -163,13 +163,27 @@ class MachineAdapter:
         finally:
             results.clear()
 
-    def ask(self, query: Callable[[], T]) -> T:
-        """Run a query in a context where `machine_version` returns the cluster's version."""
-        before = current_version.set(self._version)
+    def _apply_batch(self, commands: Sequence[Command], results: list[Any]) -> None:
+        self.inside = True
+        before, lending = current_version.set(self._version), current_loans.set(self._loans)
         try:
-            return query()
+            with self._clock:
+                self._clock.milliseconds = self._sessions.now
+                self._apply_all(commands, results)
+            self.extensions.cleanup.run()
         finally:
+            self.inside = False
+            self.running = None
+            current_loans.reset(lending)
             current_version.reset(before)
+
+    def ask(self, query: Callable[[], T]) -> T:
+        """Run a query in the fixed context, where `machine_version` returns the cluster's version."""
+        return self._context.run(self._ask, query)
+
+    def _ask(self, query: Callable[[], T]) -> T:
+        current_version.set(self._version)
+        return query()
 
     @property
     def time(self) -> float:
@@ -194,12 +208,12 @@ class MachineAdapter:
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query, treating all deadlines up to the time of `clock` as expired."""
-        before, version = query_clock.set(clock), current_version.set(self._version)
-        try:
-            return self.backend.read(query)
-        finally:
-            current_version.reset(version)
-            query_clock.reset(before)
+        return self._context.run(self._read, query, clock)
+
+    def _read(self, query: Callable[[], T], clock: QueryClock) -> T:
+        query_clock.set(clock)
+        current_version.set(self._version)
+        return self.backend.read(query)
 
     def without_local(self, sums: StateSums) -> StateSums:
         """Remove the checksums of the attributes that queries have changed on this member."""
@@ -219,7 +233,11 @@ class MachineAdapter:
         self.backend.close()
 
     def guard(self) -> None:
-        """Reject direct calls to the state machine's commands, which would bypass the log."""
+        """Reject direct calls to the state machine's commands, which would bypass the log.
+
+        A member calls this when it starts, so the caller's context becomes that of the commands.
+        """
+        self._context.adopt_current()
         refuse_direct_calls(self)
 
     def unguard(self) -> None:
@@ -277,6 +295,10 @@ class MachineAdapter:
                 f"Oarlock 0.2 cannot read a snapshot of {self.commands.label}, which has no `restore`: call "
                 "`upgrade()` once all members run this release"
             ) from NotEnabled("derived snapshots")
+        if self._context.has_changed():
+            self.backend.surprises["decimal context"] = _CHANGED_CONTEXT
+            if self.backend.is_derived:
+                raise CaptureFailed(_CHANGED_CONTEXT) from ValueError(_CHANGED_CONTEXT)
         return self._as_machine(
             lambda: self.backend.capture(self._sessions, self.version, self.extensions, whole)
         )
@@ -295,7 +317,7 @@ class MachineAdapter:
 
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         """Decode a snapshot. Raises `StorageError` if the snapshot does not match the machine's class."""
-        return self.backend.prepare(chunks)
+        return self._context.run(self.backend.prepare, chunks)
 
     def install(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         """Replace the state. Raises `StorageError`, which is fatal, if `restore` fails."""
@@ -316,15 +338,19 @@ class MachineAdapter:
     def reset(self) -> None:
         """Reset to the initial state, for a member that restarts with an empty log."""
         self._version.number = 1
+        self._context.reset()
         self._as_machine(self.backend.reset)
         self._replace(DecodedSnapshot(Sessions(), None), 0)
         self.last_run.clear()
 
     # ---- Commands
 
-    def _apply_all(self, commands: Sequence[Command]) -> list[Any]:
-        """Call `_apply_one` for each command. For speed, the usual case is inlined."""
-        results: list[Any] = []
+    def _apply_all(self, commands: Sequence[Command], results: list[Any]) -> None:
+        """Add the result of `_apply_one` for each command. For speed, the usual case is inlined.
+
+        The command that enables feature level 3 is the last, because the next one needs the fixed context.
+        """
+        level = self.extensions.level
         shortcuts = self._shortcuts if self.on_change is None else {}
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
         loans = self._loans
@@ -348,6 +374,8 @@ class MachineAdapter:
                     pass  # `_apply_one` reports the error
             if arguments is None:
                 results.append(self._apply_one(call, command))
+                if level < 3 <= self.extensions.level:
+                    return
                 continue
             last_run[name] = self.changed_at = index = command.index
             loans.direct = spec.is_built_in
@@ -367,7 +395,6 @@ class MachineAdapter:
                 results.append(spec.copy_result(result))
             except UsageError as error:
                 results.append(error)
-        return results
 
     def _apply_one(self, call: Call, command: Command) -> Any:
         """Apply a command and return its result, which may be an exception."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import typing
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from contextvars import copy_context
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -13,6 +14,8 @@ from oarlock.machine.snapshots.incremental import FrozenState
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 from oarlock.machine.values.graph import Comparison
 from oarlock.machine.values.pydantic_models import encode_value
+
+T = TypeVar("T")
 
 CHUNK_BYTES = 1 << 20
 Drop = Callable[[str, Any], None]
@@ -65,6 +68,7 @@ class StateCapture:
     def __init__(self, pieces: Sequence[Piece], inspection: Inspection) -> None:
         self._pieces: Sequence[Piece] | None = pieces
         self._inspection = inspection
+        self._context = copy_context()
 
     @property
     def omissions(self) -> list[str]:
@@ -91,14 +95,14 @@ class StateCapture:
 
     def _encoded(self, piece: Piece) -> Iterable[bytes]:
         if isinstance(piece, CapturedPart):
-            return piece.methods.encoded(piece.state, self._inspection)
+            return self._in_context(piece.methods.encoded(piece.state, self._inspection))
         return [piece] if isinstance(piece, bytes) else piece
 
     def add_checksums(self, sums: StateSums) -> Iterator[None]:
         """Compute the checksums incrementally, yielding between steps. Raises `CaptureFailed`."""
         for piece in self._open():
             if isinstance(piece, CapturedPart):
-                yield from piece.methods.add_checksums(piece, sums, self._inspection)
+                yield from self._in_context(piece.methods.add_checksums(piece, sums, self._inspection))
         if self.omissions or self._inspection.uncopyable:
             sums[LOSSY] = 1
 
@@ -107,6 +111,15 @@ class StateCapture:
         for piece in pieces or ():
             if isinstance(piece, CapturedPart):
                 piece.reading.clear()
+
+    def _in_context(self, steps: Iterator[T]) -> Iterator[T]:
+        """Run steps in the context of the capture, because decoding calls the application's validators."""
+        while True:
+            try:
+                step = self._context.run(next, steps)
+            except StopIteration:
+                return
+            yield step
 
     def _open(self) -> Iterator[Piece]:
         if self._pieces is None:
