@@ -179,7 +179,7 @@ class MachineAdapter:
 
     def ask(self, query: Callable[[], T]) -> T:
         """Run a query in the fixed context, where `machine_version` returns the cluster's version."""
-        return self._context.run(self._ask, query)
+        return cast("T", self._context.run(self._ask, query))
 
     def _ask(self, query: Callable[[], T]) -> T:
         current_version.set(self._version)
@@ -208,7 +208,7 @@ class MachineAdapter:
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query, treating all deadlines up to the time of `clock` as expired."""
-        return self._context.run(self._read, query, clock)
+        return cast("T", self._context.run(self._read, query, clock))
 
     def _read(self, query: Callable[[], T], clock: QueryClock) -> T:
         query_clock.set(clock)
@@ -218,7 +218,8 @@ class MachineAdapter:
     def without_local(self, sums: StateSums) -> StateSums:
         """Remove the checksums of the attributes that queries have changed on this member."""
         kept = self.backend.without_local(sums)
-        # Without snapshots, a difference cannot be repaired, and the class may not know of `caches`.
+        # A class without snapshots may have caches that it has not declared, and a member that differs could
+        # not be repaired. The mark keeps these checksums from halting a member whose results are right.
         return kept | {LIVE: 1} if self.backend.is_derived and not self.snapshots_enabled else kept
 
     def _as_machine(self, method: Callable[[], T]) -> T:
@@ -512,7 +513,8 @@ class MachineAdapter:
             self.last_run[SWITCH] = self.changed_at = command.index
             self.extensions.enable()
         due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
-        for self._version.number, method in sorted(due, key=lambda each: each[0]):
+        for version, method in sorted(due, key=lambda each: each[0]):
+            self._version.number = version  # An upgrade sees its own version in `machine_version()`.
             try:
                 self._loans.direct = False
                 method()

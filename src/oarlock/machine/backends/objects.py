@@ -20,9 +20,8 @@ from oarlock.machine.snapshots.state_sums import (
     Checkable,
     KnownSums,
     StateSums,
-    attribute_of,
     columns_of,
-    part_of,
+    parse_key,
 )
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.graph import caches_of
@@ -93,12 +92,12 @@ class ObjectBackend(Backend):
 
     def without_local(self, sums: StateSums) -> StateSums:
         kept: StateSums = {}
-        for key, each in sums.items():
-            part, is_column, column = key.partition("|")
-            if not is_column and part_of(key) in self._local:
-                kept[f"{key}:{each:x}"] = 1  # a sum of the whole part can only show that two states are equal
-            elif attribute_of(column) not in self._local.get(part, ()):
-                kept[key] = each
+        for text, each in sums.items():
+            key = parse_key(text)
+            if key.column is None and key.part in self._local:
+                kept[f"{text}:{each:x}"] = 1  # A sum of the whole part can only show that states are equal.
+            elif key.attribute not in self._local.get(key.part, ()):
+                kept[text] = each
         return kept
 
     def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:

@@ -46,6 +46,7 @@ LEVEL = 3
 - 2: epochs, commands for a part of a part, derived snapshots, details (`oarlock.machine.values.details`) and
   loans (`oarlock.machine.values.loans`).
 - 3: values with tags, and the gate for what commands store in batteries.
+  Commands run in a fixed context, and derived snapshots omit what no command changes.
 """
 RELEASES = {1: "0.2", 2: "0.3", 3: "0.4"}
 """The release that has introduced each feature level."""
@@ -109,7 +110,14 @@ class Extensions(StateMachine):
 
     @command
     def enable(self, level: Annotated[int, msgspec.Meta(le=LEVEL)] = 1) -> None:
-        self.level = max(self.level, level)
+        self._set_level(max(self.level, level))
+
+    def _set_level(self, level: int) -> None:
+        """Set the feature level, and tell the parts whose state depends on it."""
+        self.level = level
+        for part in by_prefix(self._machine).values():
+            if hasattr(part, "__oarlock_level__"):
+                part.__oarlock_level__(level)
 
     @command
     def begin_epoch(self, cluster_id: int, source: int, microseconds: int) -> None:
@@ -128,7 +136,7 @@ class Extensions(StateMachine):
         offset = self.epoch.offset
         if microseconds + offset <= self.locks.last_token:  # after `skip_tokens`, or if the clock is wrong
             offset = self.locks.last_token
-        self.level = max(self.level, 2)
+        self._set_level(max(self.level, 2))
         self.epoch = Epoch(microseconds + offset, cluster_id, self.epoch.origin or source, offset)
         self.locks.last_token = self.epoch.number
         for part in by_prefix(self._machine).values():
@@ -191,7 +199,8 @@ class Extensions(StateMachine):
     def install(self, stored: StoredExtensions | None) -> None:
         """Restore the locks and TTLs from a snapshot, after the state machine itself has been restored."""
         stored = stored or StoredExtensions(0, {}, {}, 0)
-        self.level, self.epoch = stored.level, stored.epoch
+        self._set_level(stored.level)
+        self.epoch = stored.epoch
         self.locks.load(stored.last_token, stored.semaphores)
         for each in self.deadlines.values():
             each.abandon()
