@@ -95,7 +95,7 @@ class Replica(ClusterHandle[M]):
             clock may run more than 10 % faster or slower than another. All members need the same
             `lease_reads` and the same election timeout.
         snapshots: When to write a snapshot, and how much of the log to keep. The snapshot policy only applies
-            to state machines with the methods `snapshot` and `restore`.
+            to state machines that have snapshots: derived ones, or those of `snapshot` and `restore`.
         limits: How many requests may wait at this member. At the limit, new requests fail with `Busy` and can
             be retried later.
         monitor: Where to serve the pages for `oarlock doctor`, `oarlock lab`, Prometheus and probes: a port
@@ -198,8 +198,16 @@ class Replica(ClusterHandle[M]):
             auto_upgrade=auto_upgrade,
             serving=ServeSettings.of(serve, origin.peer_url, tls, serve_tls, token_file, admin_token_file),
         )
-        super().__init__(_access(self._adapter, assembly, shared), machine, request_timeout)
+        super().__init__(self._create_access(assembly, shared), machine, request_timeout)
         mark_used(machine)
+
+    def _create_access(self, assembly: Assembly, shared: bool) -> MemberAccess:
+        if not shared:
+            return LocalAccess(self._adapter, assembly)
+        require_unix("a shared Replica")
+        from oarlock.library.shared.access import SharedAccess  # imported on first use, because it needs Unix
+
+        return SharedAccess(self._adapter, assembly)
 
     def __repr__(self) -> str:
         try:
@@ -360,12 +368,3 @@ def _adapter_for(machine: Any, shared: bool) -> MachineAdapter:
         )
     check_unused(machine)
     return MachineAdapter((shared and isinstance(machine, type) and stand_in(machine)) or machine)
-
-
-def _access(machine: MachineAdapter, assembly: Assembly, shared: bool) -> MemberAccess:
-    if not shared:
-        return LocalAccess(machine, assembly)
-    require_unix("a shared Replica")
-    from oarlock.library.shared.access import SharedAccess  # on first use, because it needs Unix
-
-    return SharedAccess(machine, assembly)

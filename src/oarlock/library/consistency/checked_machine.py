@@ -45,10 +45,10 @@ class CheckedMachine:
 
     Args:
         data_dir: The data directory, which is read when the first entry is applied. None: nothing is stored.
+        halted: Returns why the member has halted, or None. A halted member's state goes into no snapshot.
 
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
-        halted: Returns why the state must not go into a snapshot, or None.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
@@ -56,10 +56,15 @@ class CheckedMachine:
         new_logic: The commands that have changed since the last start, without a declared version.
     """
 
-    def __init__(self, adapter: MachineAdapter, data_dir: Path | None) -> None:
+    def __init__(
+        self,
+        adapter: MachineAdapter,
+        data_dir: Path | None,
+        halted: Callable[[], OarlockError | None] = lambda: None,
+    ) -> None:
         self.adapter = adapter
         self.files: ChecksumFiles | None = None
-        self.halted: Callable[[], OarlockError | None] = lambda: None
+        self.halted = halted
         self.closing = False
         self.new_logic: list[str] = []
         self.snapshot_problem = ""

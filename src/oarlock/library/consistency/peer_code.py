@@ -50,11 +50,11 @@ class PeerCode:
     Args:
         levels: Returns the members' feature levels. Oarlock 0.2 announces no schema, and is assumed to have
             this member's.
+        on_majority: Called with the `Code.sources` that a majority runs without this member, or 0.
 
     Attributes:
         known: Whether the classes of a majority are known, and the other members have had time to answer.
         uniform: Whether, in addition, all accept the same calls, so that `check` need not be called.
-        on_majority: Called with the `Code.sources` that a majority runs without this member, or 0.
         unsure: For each command whose validation may differ, the members that `probe` has to ask.
     """
 
@@ -64,6 +64,7 @@ class PeerCode:
         machine: MachineAdapter,
         code: Code,
         levels: Callable[[], Mapping[NodeId, int]],
+        on_majority: Callable[[int], None],
     ) -> None:
         self._runtime, self._machine, self._code, self._levels = runtime, machine, code, levels
         self._reports: dict[NodeId, CodeReport] = {}
@@ -71,7 +72,7 @@ class PeerCode:
         self._differing: set[str] = set()
         """The commands whose parameters differ on some member."""
         self.unsure: dict[str, list[NodeId]] = {}
-        self.on_majority: Callable[[int], None] = lambda sources: None
+        self._on_majority = on_majority
         self._probes = CallProbes(runtime, machine)
         self._ticks_with_quorum = 0
         self.known = self.uniform = False
@@ -120,7 +121,7 @@ class PeerCode:
         self._follow_membership()
         sources = {member: report.sources for member, report in self._reports.items()}
         if configuration.voters:
-            self.on_majority(agreed_value(configuration, sources) or 0)
+            self._on_majority(agreed_value(configuration, sources) or 0)
         edited = {each: self._schemas[each] for each in sources if sources[each] != self._code.sources}
         self._differing = rules.differing_commands(own, self._schemas)
         self.unsure = rules.commands_to_probe(own, edited)

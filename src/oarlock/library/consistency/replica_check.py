@@ -23,7 +23,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import NamedTuple
 
 import msgspec
@@ -93,14 +93,13 @@ class ReplicaCheck:
     """Compares one replica of a state machine with the others.
 
     Args:
+        trusted: This check clears the event while the state is suspect or wrong, and must not be read.
+        holding: Holds requests back while this member follows another. A majority may follow at once.
         describe_pythons: Returns a sentence about the members' versions of Python, for a report.
         cpu_time: The clock that measures what the checksums cost.
 
     Attributes:
-        trusted: Cleared when one of this member's results differs from the majority's, until the state has
-            been verified.
         restorable: The index of the latest change whose state is small, and would be restored exactly.
-        holding: Holds requests back while this member follows another. A majority may follow at once.
     """
 
     def __init__(
@@ -108,6 +107,9 @@ class ReplicaCheck:
         runtime: Runtime,
         machine: CheckedMachine,
         repair: Repair,
+        *,
+        trusted: asyncio.Event,
+        holding: Callable[[], AbstractAsyncContextManager[None]],
         describe_pythons: Callable[[], str],
         cpu_time: Callable[[], float],
     ) -> None:
@@ -117,9 +119,8 @@ class ReplicaCheck:
         self._machine = machine.adapter
         self._repair = repair
         self._clock = asyncio.get_running_loop().time
-        self.trusted = asyncio.Event()
-        self.trusted.set()
-        self.holding: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+        self.trusted = trusted
+        self._holding = holding
         self._sent = self._compared = 0
         """The last log index whose result checksum was sent, and the last one that was compared."""
         self._results: dict[NodeId, deque[ResultChecksums]] = {}
@@ -179,7 +180,7 @@ class ReplicaCheck:
         self._mark(wrong=True)
         if self._follows:
             source = self._sources[0]
-            async with self.holding():
+            async with self._holding():
                 if self._runtime.halted is None:
                     await self._repair.follow(source)
             self._end_rollout()  # There is only one attempt, because the member does not serve meanwhile.

@@ -47,13 +47,19 @@ class Features:
     """Raises the feature level and begins epochs, on behalf of one running member."""
 
     def __init__(
-        self, runtime: Runtime, machine: MachineAdapter, rollout: Rollout, restored: Restored | None
+        self,
+        runtime: Runtime,
+        machine: MachineAdapter,
+        rollout: Rollout,
+        restored: Restored | None,
+        *,
+        had_data: bool,
     ) -> None:
         self._runtime = runtime
         self._machine = machine
         self._rollout = rollout
         self._restored = restored
-        self.had_data = False
+        self._had_data = had_data
         """Whether this member has started with a log, which 0.2 may have written."""
         self._prepared = False
         self._clock = asyncio.get_running_loop().time
@@ -70,7 +76,7 @@ class Features:
             return
         await runtime.barrier()
         if (restored := self._restored) is None:
-            is_new = not (self.had_data or machine.replaced_at) and machine.last_run.keys() <= {
+            is_new = not (self._had_data or machine.replaced_at) and machine.last_run.keys() <= {
                 ENABLE,
                 SWITCH,
             }

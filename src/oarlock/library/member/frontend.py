@@ -13,7 +13,7 @@ from oarlock.errors import RequestError, RequestTimeout, Stopped, WrongVersion
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Decode
 from oarlock.library.consistency.peer_code import PeerCode
-from oarlock.library.member.features import Features, Restored
+from oarlock.library.member.features import Features
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
 from oarlock.library.member.retries import Retries
@@ -37,7 +37,6 @@ class Frontend:
 
     Args:
         trusted: Cleared while the state must not be read, because it is being verified.
-        peers: None if all members are known to run the same class.
     """
 
     def __init__(
@@ -46,8 +45,8 @@ class Frontend:
         machine: MachineAdapter,
         rollout: Rollout,
         trusted: asyncio.Event,
-        restored: Restored | None = None,
-        peers: PeerCode | None = None,
+        features: Features,
+        peers: PeerCode,
     ) -> None:
         self._peers = peers
         self.runtime = runtime
@@ -56,8 +55,7 @@ class Frontend:
         self.waits = Waits(self.reads)
         self.proposer = Proposer(runtime, machine, self.waits)
         self._retries = Retries(runtime, machine, self.proposer)
-        self.features = Features(runtime, machine, rollout, restored)
-        runtime.is_watched = lambda: bool(self.waits or self.reads.watchers)
+        self.features = features
         self._rollout = rollout
         self._loop = asyncio.get_running_loop()
         self._prepared = asyncio.Event()
@@ -69,6 +67,10 @@ class Frontend:
         self._leveled = not commands.lowest_level or any(
             prefix.count(".") > 1 for prefix in commands.machines
         )
+
+    def is_watched(self) -> bool:
+        """Whether a caller waits for a change of the state."""
+        return bool(self.waits or self.reads.watchers)
 
     async def prepare(self) -> None:
         """Hold commands back until the cluster has its feature level and epoch."""
@@ -93,8 +95,7 @@ class Frontend:
         try:
             async with asyncio.timeout_at(deadline):
                 await self._prepared.wait()
-                if self._peers is not None:
-                    await self._peers.wait(timeout)
+                await self._peers.wait(timeout)
         except TimeoutError:
             raise RequestTimeout(timeout, False, "the cluster is still starting") from None
 
@@ -120,7 +121,8 @@ class Frontend:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:
                 return self._submit_later(data, decode, timeout)
-        if (peers := self._peers) is not None and (self._probing or not peers.uniform):
+        peers = self._peers
+        if self._probing or not peers.uniform:
             if not peers.known or peers.unsure or self._probing:
                 return self._submit_later(data, decode, timeout)
             peers.check(decode_call(data))
@@ -141,7 +143,8 @@ class Frontend:
     async def send(self, call: Call, data: bytes, timeout: float) -> bytes:
         """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
         deadline = self._loop.time() + timeout
-        if (peers := self._peers) is not None and not peers.known:
+        peers = self._peers
+        if not peers.known:
             await peers.wait(timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
         while True:
@@ -160,7 +163,7 @@ class Frontend:
                 if call.defaults == {} and not call.shape:
                     self._note_older_caller(call)
                 call = call if entry is data else decode_call(entry)
-                if peers is not None and (self._probing or not peers.uniform):
+                if self._probing or not peers.uniform:
                     peers.check(call)
                     if call.name in peers.unsure or self._probing:
                         await self._probe_in_turn(peers, call, entry, timeout)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from oarlock.errors import DataLost, IncompatibleCode, RequestTimeout, Stopped, StorageError, UsageError
 from oarlock.host import LoopAffinity
@@ -26,14 +26,11 @@ from oarlock.library.access import (
 )
 from oarlock.library.backups import back_up, check_target
 from oarlock.library.changes import StateChange
-from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.member.assembly import Assembly
+from oarlock.library.member.components import Components
 from oarlock.library.member.features import Restored
 from oarlock.library.member.frontend import Frontend
-from oarlock.library.member.listener import RemoteService
-from oarlock.library.member.monitoring import MoreMetrics
-from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.methods import Methods
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
@@ -47,6 +44,9 @@ from oarlock.runtime.startup import Step
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
 
+if TYPE_CHECKING:
+    from prometheus_client.metrics_core import Metric
+
 T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
@@ -59,20 +59,31 @@ class LocalAccess(MemberAccess):
 
     A forked child has no running member: its requests raise `UsageError`.
 
+    Args:
+        more_metrics: Returns further metrics of this member, for the monitoring page.
+        describe: Adds to the status of the running member.
+
     Attributes:
         sources: The source files of the state machine.
         code: The checksum of those files at startup.
         frontend: Executes the requests, once the member has started.
-        more_metrics: Adds to the monitoring page, if it is set before the start.
     """
 
-    def __init__(self, machine: MachineAdapter, assembly: Assembly) -> None:
+    def __init__(
+        self,
+        machine: MachineAdapter,
+        assembly: Assembly,
+        *,
+        more_metrics: Callable[[LocalAccess], Iterable[Metric]] = lambda access: (),
+        describe: Callable[[Status], Status] = lambda status: status,
+    ) -> None:
         self._machine = machine
         self.commands = machine.commands
         self.methods = Methods(machine)
         self.frontend: Frontend
-        self.more_metrics: MoreMetrics = tuple
-        self._safeguards: Safeguards
+        self._more_metrics = more_metrics
+        self._describe = describe
+        self._components: Components
         self.sources = source_files(machine)
         self.code = code_of(self.sources)
         self._assembly = assembly
@@ -104,43 +115,40 @@ class LocalAccess(MemberAccess):
             data_dir = self._assembly.data_dir
             had_data = data_dir is not None and DataDir.in_use_before(data_dir)
             try:
-                runtime, checked = await self._open(parts)
+                runtime = await self._open(parts)
             except DataLost:
                 if not (self._machine.applied_index and self._machine.can_snapshot):
                     raise
-                self._machine.reset()  # it has loaded a snapshot of the data that is now quarantined
-                runtime, checked = await self._open(parts)
+                self._machine.reset()  # It has loaded a snapshot of the data that is now quarantined.
+                runtime = await self._open(parts)
             runtime.startup[Step.OPEN] = lambda: self._runtime is not None
-            self._safeguards = Safeguards(
-                runtime, checked, data_dir, auto_upgrade=self._assembly.auto_upgrade
-            )
-            self.frontend = Frontend(
-                runtime,
-                self._machine,
-                self._safeguards.rollout,
-                self._safeguards.check.trusted,
-                _restored(data_dir, runtime),
-                self._safeguards.peers,
-            )
-            self._safeguards.check.holding = self.frontend.holding
-            self.frontend.features.had_data = had_data
+            describe_node = runtime.describe
+            runtime.describe = lambda status: self._describe(describe_node(status))
             parts.callback(Watchdog(self._machine).close)
-            await self._safeguards.start(parts, self._admin_handlers())
-            self._safeguards.spawn(parts, self.frontend.prepare)
-            self._safeguards.spawn(parts, self.frontend.waits.run)
-            if self._assembly.serving is not None:
-                service = RemoteService(self.frontend, self._assembly.serving, self, data_dir)
-                self._safeguards.spawn(parts, service.run)
-                await service.listen(parts)
+            components = self._components
+            await components.start(
+                runtime,
+                parts,
+                had_data=had_data,
+                restored=_restored(data_dir, runtime),
+                admin=self,
+                admin_handlers=self._admin_handlers(),
+            )
+            self.frontend = components.frontend
+            if components.service is not None:
+                await components.service.listen(parts)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime, self._loop = runtime, running_loop()
             self._parts = parts.pop_all()
 
-    async def _open(self, parts: AsyncExitStack) -> tuple[Runtime, CheckedMachine]:
-        checked = CheckedMachine(self._machine, self._assembly.data_dir)
-        parts.callback(checked.close)
+    async def _open(self, parts: AsyncExitStack) -> Runtime:
+        assembly = self._assembly
+        self._components = components = Components(
+            self._machine, assembly.data_dir, auto_upgrade=assembly.auto_upgrade, serving=assembly.serving
+        )
+        parts.callback(components.machine.close)
         try:
-            return await self._assembly.start(checked, parts, self.more_metrics), checked
+            return await assembly.start(components.machine, parts, partial(self._more_metrics, self))
         except StorageError as error:
             if self._machine.backend.no_snapshots and "`restore`" in str(error):
                 raise IncompatibleCode(f"{error}, because {self._machine.backend.no_snapshots}") from None
@@ -153,7 +161,7 @@ class LocalAccess(MemberAccess):
 
     async def close(self) -> None:
         if self._starting is not None and not self._starting.done():
-            self._starting.cancel()  # startup may wait for other members indefinitely
+            self._starting.cancel()  # The startup may wait for other members indefinitely.
             await asyncio.wait([self._starting])
         await self._parts.aclose()
 
@@ -191,7 +199,8 @@ class LocalAccess(MemberAccess):
 
     def running(self) -> Runtime:
         runtime = self._runtime
-        if runtime is not None and asyncio._get_running_loop() is self._loop:  # false in a forked child
+        # A forked child has another loop or none, so it takes the slow path, which raises `UsageError`.
+        if runtime is not None and asyncio._get_running_loop() is self._loop:
             stopped = self._closed or runtime.failed.done() or runtime.removed.done()
             return self._unless_stopped(runtime) if stopped else runtime
         runtime = self.working()
@@ -252,7 +261,7 @@ class LocalAccess(MemberAccess):
 
     async def upgrade(self, timeout: float) -> int:
         self.running()
-        version = await self._safeguards.rollout.switch(timeout)
+        version = await self._components.rollout.switch(timeout)
         if obstacle := await self.frontend.features.upgrade(timeout):
             _log.warning("cannot enable the features of this release: %s", obstacle)
         return version
@@ -268,7 +277,8 @@ class LocalAccess(MemberAccess):
             )
         if backup is not None:
             check_target(backup)
-        writing = self._safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup)
+        safeguards = self._components.safeguards
+        writing = safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup)
         try:
             return await wait_for(writing, timeout)
         except TimeoutError:
@@ -310,7 +320,7 @@ def _restored(data_dir: Path | None, runtime: Runtime) -> Restored | None:
         return None
 
     def forget() -> None:
-        with suppress(OSError):  # the next start finds the epoch in the state
+        with suppress(OSError):  # If the file stays, the next start finds the epoch in the state.
             (data_dir / SOURCE).unlink()
 
     try:

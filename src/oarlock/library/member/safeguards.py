@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 
@@ -40,10 +39,13 @@ _POLL_SECONDS = 0.05
 class Safeguards:
     """The consistency checks and the version rollout of one running member.
 
-    Attributes:
+    Args:
         rollout: Tracks the versions of all members.
         peers: Knows the classes of all members.
-        check: Compares this member with the others.
+        trusted, holding, cpu_time: See `ReplicaCheck`.
+
+    Attributes:
+        tasks: The background tasks that `spawn` has started.
     """
 
     def __init__(
@@ -52,8 +54,11 @@ class Safeguards:
         machine: CheckedMachine,
         data_dir: Path | None,
         *,
-        auto_upgrade: bool,
-        cpu_time: Callable[[], float] = time.thread_time,
+        rollout: Rollout,
+        peers: PeerCode,
+        trusted: asyncio.Event,
+        holding: Callable[[], AbstractAsyncContextManager[None]],
+        cpu_time: Callable[[], float],
     ) -> None:
         self._runtime = runtime
         self._machine = machine
@@ -61,12 +66,17 @@ class Safeguards:
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
         self.tasks: list[asyncio.Task[None]] = []
-        self.rollout = Rollout(runtime, machine.adapter, automatic=auto_upgrade)
-        self.peers = PeerCode(runtime, machine.adapter, machine.code, self.rollout.levels)
-        self.check = ReplicaCheck(runtime, machine, self._repair, self.peers.describe_pythons, cpu_time)
-        self.peers.on_majority = machine.note_majority
-        machine.halted = lambda: runtime.halted
-        runtime.machine_status = self._status
+        self._rollout = rollout
+        self._peers = peers
+        self._check = ReplicaCheck(
+            runtime,
+            machine,
+            self._repair,
+            trusted=trusted,
+            holding=holding,
+            describe_pythons=peers.describe_pythons,
+            cpu_time=cpu_time,
+        )
 
     async def start(
         self, parts: AsyncExitStack, admin_handlers: Mapping[str, Callable[[], Awaitable[int]]]
@@ -83,13 +93,13 @@ class Safeguards:
         runtime = self._runtime
         if why := self._machine.adapter.backend.no_snapshots:
             _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
-        self.spawn(parts, self.peers.run)
+        self.spawn(parts, self._peers.run)
         self.spawn(parts, self._take_peer_states)
         with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.
             await self._replay()
         if isinstance(runtime.halted, IncompatibleCode):
             raise runtime.halted
-        tasks = [self.rollout.run, self.check.run, self._repair.serve]
+        tasks = [self._rollout.run, self._check.run, self._repair.serve]
         if self._data_dir is not None:
             tasks += [
                 self._maintain,
@@ -116,7 +126,7 @@ class Safeguards:
             with suppress(TimeoutError):
                 await wait_for(applied(self._machine.replay.last), PEER_SECONDS)
         began = clock()
-        while self._obstacle() and not (self.peers.all_halted() or runtime.failed.done()):
+        while self._obstacle() and not (self._peers.all_halted() or runtime.failed.done()):
             patience = _FETCH_SECONDS if self._state_sources() else PEER_SECONDS
             if not runtime.fetching and clock() > began + patience:
                 return
@@ -128,7 +138,7 @@ class Safeguards:
     def _state_sources(self) -> list[NodeId]:
         """Return the members whose state this member takes now; none unless its code has halted it."""
         obstacle = self._obstacle()
-        return [] if obstacle is None else self.peers.state_sources(obstacle)
+        return [] if obstacle is None else self._peers.state_sources(obstacle)
 
     async def _take_peer_states(self) -> None:
         """Continue from a peer's snapshot whenever this code cannot apply or verify an entry."""
@@ -157,9 +167,9 @@ class Safeguards:
             )
             # A snapshot of 0.2 has no types, which protect it from a later class.
             changed |= adapter.last_run.get(ENABLE, 0) > covered > 0
-            sound = self._machine.is_verified and self.check.trusted.is_set() and self.peers.known
-            if changed and sound and seen == before == self.check.restorable and self._may_snapshot():
-                self.check.restorable = 0  # A failed attempt is not repeated until the state changes.
+            sound = self._machine.is_verified and self._check.trusted.is_set() and self._peers.known
+            if changed and sound and seen == before == self._check.restorable and self._may_snapshot():
+                self._check.restorable = 0  # A failed attempt is not repeated until the state changes.
                 with suppress(StorageError, Stopped):  # The runtime has logged the error.
                     await runtime.write_snapshot()
 
@@ -167,7 +177,7 @@ class Safeguards:
         self._machine.closing = True
         self._runtime.snapshot_at_close &= self._may_snapshot()
         if self._data_dir is not None and not self._runtime.failed.done():
-            self.check.record_last()
+            self._check.record_last()
 
     def spawn(self, parts: AsyncExitStack, task: Callable[[], Awaitable[None]]) -> None:
         """Run a background task until the exit stack is closed. If the task fails, the member stops."""
@@ -209,8 +219,8 @@ class Safeguards:
         with suppress(OSError):
             self._quarantined = self._repair.quarantined()
 
-    def _status(self) -> MachineStatus:
-        machine, versions = self._machine.adapter, self.rollout.versions()
+    def status(self) -> MachineStatus:
+        machine, versions = self._machine.adapter, self._rollout.versions()
         newest = max([machine.code_version, *versions.values()])
         late = [name for name, version in versions.items() if version < newest]
         return MachineStatus(
@@ -218,7 +228,7 @@ class Safeguards:
             code_version=machine.code_version,
             members=versions,
             held_back_by=tuple(sorted(late)) if newest > machine.version else (),
-            manual=self.rollout.manual,
+            manual=self._rollout.manual,
             halted=str(self._runtime.halted or ""),
             snapshot_problem=self._machine.snapshot_problem,
             quarantined=self._quarantined,

@@ -10,7 +10,6 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -18,6 +17,7 @@ from msgspec.structs import asdict, replace
 
 from oarlock.errors import LOST_DATA, Stopped, UsageError
 from oarlock.library.config_files import ConfigPath, MemberFile, read_file
+from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.named.structures import Structures
 from oarlock.library.ready.files import end_sole_bootstrap
@@ -27,7 +27,7 @@ from oarlock.library.replica import Replica
 from oarlock.machine import StateMachine
 from oarlock.node.ports import ReopenRequired
 from oarlock.node.process import run_process, supervise
-from oarlock.runtime import Runtime
+from oarlock.runtime import Runtime, Status
 from oarlock.tls import Certificates
 from oarlock.tls.authority import expiry
 
@@ -77,6 +77,18 @@ def _load(name: str) -> Callable[[], StateMachine]:
     return cast(Callable[[], StateMachine], found)
 
 
+class _ReadyReplica(Replica[StateMachine]):
+    """A `Replica` that also exports the metrics of its state, and has `describe` add to its status."""
+
+    def __init__(self, machine: StateMachine, describe: Callable[[Status], Status], **arguments: Any) -> None:
+        self._describe = describe
+        super().__init__(machine, **arguments)
+
+    def _create_access(self, assembly: Assembly, shared: bool) -> LocalAccess:
+        self.local = LocalAccess(self._adapter, assembly, more_metrics=state_metrics, describe=self._describe)
+        return self.local
+
+
 class ReadyMember:
     """The `Supervised` member of `oarlock replica serve`.
 
@@ -89,7 +101,7 @@ class ReadyMember:
         self.replica: Runtime
         self._create = create
         self._arguments = arguments
-        self._member: Replica[StateMachine]
+        self._member: _ReadyReplica
         self._stopping = asyncio.Event()
         self._expires: float | None = None
         self._growing: asyncio.Task[None] | None = None
@@ -101,18 +113,14 @@ class ReadyMember:
             raise UsageError(f"name a class or a function that takes no arguments: {error}") from None
         if not await asyncio.to_thread(os.path.exists, self._arguments["data_dir"]):
             _log.info("%(data_dir)s does not exist, so this member starts without data", self._arguments)
-        self._member = member = Replica(machine, **self._arguments)
-        access = cast(LocalAccess, member._access)
-        access.more_metrics = partial(state_metrics, access)
+        self._member = member = _ReadyReplica(machine, self._describe, **self._arguments)
         starting, stopping = asyncio.create_task(member.start()), asyncio.create_task(self._stopping.wait())
         await asyncio.wait([starting, stopping], return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()
         if not starting.done():
-            await member.close()  # makes `start` raise `Stopped`
+            await member.close()  # This makes `start` raise `Stopped`.
         await starting
-        self.replica = runtime = access.started()
-        describe = runtime.describe
-        runtime.describe = lambda status: replace(describe(status), certificate_days=self._certificate_days())
+        self.replica = runtime = member.local.started()
         if "token_file" in self._arguments and self._arguments.get("initial_cluster", "").count("=") == 1:
             self._growing = asyncio.create_task(self._join_once_grown(runtime))
         _log.info(
@@ -152,8 +160,11 @@ class ReadyMember:
                     error,
                 )
 
+    def _describe(self, status: Status) -> Status:
+        return replace(status, certificate_days=self._certificate_days())
+
     def _certificate_days(self) -> float | None:
         if (tls := self._arguments.get("tls")) is not None:
-            with suppress(UsageError, ValueError):  # the previous certificate stays in use
+            with suppress(UsageError, ValueError):  # The previous certificate stays in use.
                 self._expires = expiry(tls.cert_file)
         return None if self._expires is None else (self._expires - time.time()) / 86400

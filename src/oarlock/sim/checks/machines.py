@@ -126,8 +126,8 @@ class ObservedMachine:
         self._name = name
         self._checker = checker
         self._on_applied = on_applied
-        self._is_adapter = isinstance(machine, MachineAdapter)
-        self._every = 1 if self._is_adapter else STORE_EVERY
+        self._adapter = _adapter_of(machine)
+        self._every = STORE_EVERY if self._adapter is None else 1
         self._half_way = False
         """Whether a batch is partly applied. Only this wrapper splits batches; real members never do."""
         if machine.applied_index:
@@ -142,7 +142,7 @@ class ObservedMachine:
         return self.machine.can_snapshot
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        if self._is_adapter:
+        if self._adapter is not None:
             # Only the proposer needs the result, but all members must compute it for the comparison.
             commands = [replace(each, request=True) if each.request is None else each for each in commands]
         parts: _Parts = deque()
@@ -175,7 +175,8 @@ class ObservedMachine:
     def _note(self, parts: _Parts, results: list[Any], given: list[Any]) -> None:
         """Check the results of the sub-batch that was just applied."""
         some, index = parts.popleft()
-        self._checker.applied(self._name, some, list(map(self._decoded, some, given)))
+        if _is_comparable(self.machine):
+            self._checker.applied(self._name, some, list(map(self._decoded, some, given)))
         results += given
         if index % self._every == 0:
             self._checker.state(self._name, index, some[-1] if some else None, self.machine)
@@ -185,8 +186,8 @@ class ObservedMachine:
 
     def _decoded(self, command: Command, result: Any) -> Any:
         """Decode the result for a remote caller, which the other members have in decoded form."""
-        call, machine = command.request, self.machine
-        if not (isinstance(call, Call) and isinstance(result, bytes) and isinstance(machine, MachineAdapter)):
+        call, machine = command.request, self._adapter
+        if not (isinstance(call, Call) and isinstance(result, bytes) and machine is not None):
             return result
         found = machine.commands.by_name.get(call.name)
         return msgspec.msgpack.decode(result) if found is None else found.spec.decode_result(result)
@@ -219,6 +220,16 @@ class ObservedMachine:
         self.machine.close()
 
 
+def _adapter_of(machine: Machine) -> MachineAdapter | None:
+    """Return the adapter that a machine is, or that it wraps, as a `LibraryMember` does."""
+    return machine if isinstance(machine, MachineAdapter) else getattr(machine, "adapter", None)
+
+
+def _is_comparable(machine: Machine) -> bool:
+    """Return False for a machine that its workload has made different on purpose."""
+    return getattr(machine, "is_comparable", True)
+
+
 def digest_of(machine: Machine) -> bytes | None:
     """Return a digest of the whole state, client sessions included; None if the state cannot be encoded."""
     if isinstance(machine, ObservedMachine):
@@ -229,13 +240,14 @@ def digest_of(machine: Machine) -> bytes | None:
         accounts = store.accounts
         others = (accounts.state(), accounts.users(), accounts.roles(), store.alarms, store.leases.all())
         return repr((store.hash(), store.compact_revision, *others)).encode()
-    if not isinstance(machine, MachineAdapter) or not machine.can_snapshot:
+    adapter = _adapter_of(machine)
+    if adapter is None or not adapter.can_snapshot or not _is_comparable(machine):
         return None
     try:
-        _, now, sessions, *rest = msgspec.msgpack.decode(b"".join(machine.capture().chunks()))
+        _, now, sessions, *rest = msgspec.msgpack.decode(b"".join(adapter.capture().chunks()))
     except CaptureFailed:
         return None  # the runtime reports the error when it needs a snapshot
-    state = machine.machine.snapshot()  # type: ignore[attr-defined]  # the stored bytes know no sets
+    state = adapter.machine.snapshot()  # type: ignore[attr-defined]  # the stored bytes know no sets
     extensions = msgspec.msgpack.encode(rest[3:])  # not sorted: the order of waiters matters
     return hashlib.blake2b(_sorted.encode((now, sessions, state, extensions)), digest_size=16).digest()
 

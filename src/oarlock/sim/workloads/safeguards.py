@@ -1,32 +1,27 @@
 """The `safeguards` workload: library members that compare their states, and repair the one that drifts.
 
-Each member runs the production `CheckedMachine`, `Safeguards` and `Frontend`. The host `n1` is a canary: its
-class has a new field, and in most runs also logic that silently changes a field that all classes have. The
-checksum files are not simulated, so a replay is not verified.
+The host `n1` is a canary: its class has a new field, and in most runs also logic that silently changes a
+field that all classes have.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, cast
-
-import msgspec
+from typing import Any
 
 from oarlock.errors import OarlockError
-from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.member.frontend import Frontend
-from oarlock.library.member.safeguards import Safeguards
-from oarlock.machine import Command, Machine, MachineAdapter, StateMachine, command, encode_call
+from oarlock.machine import Machine, MachineAdapter, StateMachine, command, encode_call
 from oarlock.runtime import Runtime
 from oarlock.runtime.divergence import agreed_value
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
-from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import SimMember
+from oarlock.sim.workloads.library_member import LibraryMember, running_host
 from oarlock.sim.workloads.workload import Client, MemberResponse, failed
 
 _CANARY = "n1"
@@ -83,25 +78,6 @@ class NewLedger(Ledger):
         super().restore(state)
 
 
-class _Member(CheckedMachine):
-    """Tells the workload whenever a snapshot replaces the state, and whether that is a repair."""
-
-    def __init__(self, ledger: Ledger, installed: Callable[[Ledger, bool], None]) -> None:
-        super().__init__(MachineAdapter(ledger), None)
-        self.ledger, self._installed = ledger, installed
-        self.frontend: Frontend | None = None
-
-    def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        # The simulator compares the results of all members, so none may be encoded for a caller.
-        return super().apply(
-            [msgspec.structs.replace(each, request=True) for each in commands], applied_index
-        )
-
-    def install(self, prepared: Any, applied_index: int) -> None:
-        super().install(prepared, applied_index)
-        self._installed(self.ledger, self.halted() is not None)
-
-
 class SafeguardsWorkload:
     """Implements `oarlock.sim.workloads.workload.Workload`.
 
@@ -111,15 +87,18 @@ class SafeguardsWorkload:
 
     def __init__(self) -> None:
         self.repairs = self._amount = 0
-        self._members: dict[str, _Member] = {}
+        self._members: dict[str, LibraryMember] = {}
+        self._ledgers: dict[str, Ledger] = {}
         self._acknowledged: set[int] = set()
         self._drifted = self._spread = False
         """Whether a command has drifted, and whether the majority may have got that state since."""
         self._problem: str | None = None
 
     def make_machine(self, directory: Path) -> Machine:
-        name = cast(ProcessLoop, asyncio.get_running_loop()).name
-        self._members[name] = _Member(NewLedger() if name == _CANARY else Ledger(), self._installed)
+        name = running_host()
+        self._ledgers[name] = ledger = NewLedger() if name == _CANARY else Ledger()
+        installed = partial(self._installed, ledger)
+        self._members[name] = LibraryMember(MachineAdapter(ledger), installed, is_comparable=False)
         return self._members[name]
 
     def _installed(self, ledger: Ledger, is_repair: bool) -> None:
@@ -132,23 +111,7 @@ class SafeguardsWorkload:
 
     def member_started(self, member: SimMember) -> None:
         if member.runtime is not None:
-            member.spawn(self._run(member.runtime, self._members[member.name]))
-
-    async def _run(self, runtime: Runtime, machine: _Member) -> None:
-        safeguards = Safeguards(runtime, machine, None, auto_upgrade=True, cpu_time=lambda: 0.0)
-        frontend = Frontend(
-            runtime, machine.adapter, safeguards.rollout, safeguards.check.trusted, None, safeguards.peers
-        )
-        safeguards.check.holding = frontend.holding
-        parts = AsyncExitStack()
-        try:
-            await safeguards.start(parts, {})
-            safeguards.spawn(parts, frontend.prepare)
-            machine.frontend = frontend
-            await asyncio.Event().wait()
-        except asyncio.CancelledError:  # without waiting, because the process may be killed meanwhile
-            for task in safeguards.tasks:
-                task.cancel()
+            member.spawn(self._members[member.name].run(member, member.runtime))
 
     def serve(
         self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
@@ -162,10 +125,10 @@ class SafeguardsWorkload:
 
         if runtime.configuration.voters == (member.id,):
             self._spread |= member.name == _CANARY
-        if (frontend := self._members[member.name].frontend) is None:
+        if (process := self._members[member.name]).runtime is None:
             answer(MemberResponse(error="the member is starting"))
         else:
-            member.spawn(submit(frontend))
+            member.spawn(submit(process.components.frontend))
 
     async def client(self, client: Client) -> None:
         drifts = client.number == 0 and client.random.random() < 0.8
@@ -188,11 +151,11 @@ class SafeguardsWorkload:
             return HistoryVerdict("the leader was lost without a fault")
         configuration = leader.runtime.configuration
         members = [each for each in cluster.members.values() if each.id in configuration.ids]
-        errors = {each.id: self._members[each.name].ledger.error for each in members}
+        errors = {each.id: self._ledgers[each.name].error for each in members}
         for each in members:
             if each.runtime is None or each.runtime.halted is not None:
                 return HistoryVerdict(f"{each.name} has stopped")
-            if lost := self._acknowledged.difference(self._members[each.name].ledger.payments):
+            if lost := self._acknowledged.difference(self._ledgers[each.name].payments):
                 return HistoryVerdict(f"{each.name} has lost the payment {min(lost)}")
             if agreed_value(configuration, errors) not in (None, errors[each.id]):
                 return HistoryVerdict(f"{each.name} still differs from the majority")

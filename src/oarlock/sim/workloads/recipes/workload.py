@@ -9,8 +9,6 @@ from itertools import count, cycle
 from pathlib import Path
 from typing import Any
 
-from oarlock.library.member.features import Restored
-from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
 from oarlock.library.named.structures import Structures
 from oarlock.library.remote.client import Cluster as NamedClient
@@ -20,14 +18,13 @@ from oarlock.library.remote.link import Channel
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.machine.built_in.cleanup import STEP
-from oarlock.node.source import SOURCE, read_source
 from oarlock.runtime import Runtime
-from oarlock.runtime.rollout import Rollout
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.network import ENDED_PORT
+from oarlock.sim.workloads.library_member import LibraryMember, running_host
 from oarlock.sim.workloads.recipes.history import Operation, problems
 from oarlock.sim.workloads.recipes.operations import Operations
 from oarlock.sim.workloads.recipes.streams import Stream
@@ -41,10 +38,6 @@ _COMPARE_EVERY = 16
 _STALE_READ_SECONDS = 0.1
 _STALLS = 0.03
 """The share of operations during which a client is cut off, often for longer than its leases last."""
-
-
-_WALL_CLOCK = 1.8e9
-"""The Unix time at which a run begins."""
 
 
 class _SimulatedAccess(RemoteAccess):
@@ -73,7 +66,8 @@ class RecipesWorkload:
         self._handle: type[RemoteClient[Any]] = NamedClient if named else RemoteClient
         self._steps = cycle((0, 1, STEP))
         self.history: dict[str, Operation] = {}
-        self._services: dict[str, RemoteService] = {}
+        self.processes: dict[str, LibraryMember] = {}
+        """The latest process of each host."""
         self._streams: list[Stream] = []
         """The server-side ends of the client connections."""
         self._stalled_until: dict[int, float] = {}
@@ -84,7 +78,16 @@ class RecipesWorkload:
         adapter = MachineAdapter(self._machine())
         # Members then differ in whether they hide or remove the few keys that expire together here.
         adapter.extensions.cleanup.step = next(self._steps)
-        return adapter
+        name = running_host()
+        settings = ServeSettings(
+            serve=_address(name),
+            advertised=(str(_address(name)),),
+            serve_tls=Certificates(),
+            token_file="",
+            admin_token_file="",
+        )
+        self.processes[name] = LibraryMember(adapter, lambda is_repair: None, serving=settings)
+        return self.processes[name]
 
     filler = staticmethod(padded_close)
 
@@ -93,22 +96,7 @@ class RecipesWorkload:
         if member.runtime is None:
             return
         watched._every = _COMPARE_EVERY
-        rollout, trusted = Rollout(member.runtime, watched.machine), asyncio.Event()
-        trusted.set()
-        frontend = Frontend(
-            member.runtime, watched.machine, rollout, trusted, _restored(member, member.runtime)
-        )
-        address = _address(member.name)
-        settings = ServeSettings(
-            serve=address,
-            advertised=(str(address),),
-            serve_tls=Certificates(),
-            token_file="",
-            admin_token_file="",
-        )
-        self._services[member.name] = service = RemoteService(frontend, settings, None)
-        for task in (rollout.run(), frontend.prepare(), frontend.waits.run(), _serve(service)):
-            member.spawn(task)
+        member.spawn(self.processes[member.name].run(member, member.runtime))
 
     def serve(
         self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
@@ -178,7 +166,8 @@ class RecipesWorkload:
         await asyncio.sleep(2 * network.quality.latency)
         while stalled() or not (member.host.powered and network.connected(CLIENTS, member.name)):  # noqa: ASYNC110
             await asyncio.sleep(1.0)
-        process, service = member.host.process, self._services.get(member.name)
+        process, library = member.host.process, self.processes.get(member.name)
+        service = None if library is None else library.components.service
         if process is None or service is None or service.frontend.runtime is not member.runtime:
             raise ConnectionRefusedError
         accepted = _Accepted(service)
@@ -209,21 +198,6 @@ class _Accepted(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._protocol.connection_lost(exc)
-
-
-def _restored(member: SimMember, runtime: Runtime) -> Restored | None:
-    files = member.disk.files
-    source = read_source(files, member.directory, runtime.cluster_id)
-    forget = partial(files.remove, member.directory / SOURCE)
-    return None if source is None else Restored(source, lambda: _WALL_CLOCK + member.world.now, forget)
-
-
-async def _serve(service: RemoteService) -> None:
-    try:
-        await service.run()
-    except asyncio.CancelledError:
-        service.close()
-        raise
 
 
 def _address(name: str) -> Address:

@@ -1,0 +1,114 @@
+"""`Components`: connects what a library member runs on its `Runtime`, also in the simulator."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+from oarlock.errors import OarlockError
+from oarlock.library.access import Access
+from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.member.features import Features, Restored
+from oarlock.library.member.frontend import Frontend
+from oarlock.library.member.listener import RemoteService
+from oarlock.library.member.safeguards import Safeguards
+from oarlock.library.security import ServeSettings
+from oarlock.machine import MachineAdapter
+from oarlock.runtime import Runtime
+from oarlock.runtime.rollout import Rollout
+
+
+class Components:
+    """The checked state machine, the safeguards, the frontend and the client service of one member.
+
+    The caller starts a `Runtime` with `machine`, and passes that runtime to `start`. Sockets and threads are
+    left to the caller, so that the simulator can run all of this.
+
+    Args:
+        data_dir: Where checksums and quarantined states are kept. None: nothing is stored.
+        auto_upgrade: See `Replica`.
+        serving: The settings for remote clients; None if the member accepts none.
+        cpu_time: The clock that measures what the checksums of the state cost.
+
+    Attributes:
+        rollout, frontend, safeguards: Exist once `start` has been called.
+        service: Exists once `start` has returned, if the member accepts remote clients.
+    """
+
+    rollout: Rollout
+    frontend: Frontend
+    safeguards: Safeguards
+
+    def __init__(
+        self,
+        adapter: MachineAdapter,
+        data_dir: Path | None,
+        *,
+        auto_upgrade: bool = True,
+        serving: ServeSettings | None = None,
+        cpu_time: Callable[[], float] = time.thread_time,
+    ) -> None:
+        self._data_dir = data_dir
+        self._auto_upgrade = auto_upgrade
+        self._serving = serving
+        self._cpu_time = cpu_time
+        self._runtime: Runtime | None = None
+        self.machine = CheckedMachine(adapter, data_dir, halted=self._halted)
+        self.service: RemoteService | None = None
+
+    def _halted(self) -> OarlockError | None:
+        return None if self._runtime is None else self._runtime.halted
+
+    async def start(
+        self,
+        runtime: Runtime,
+        parts: AsyncExitStack,
+        *,
+        had_data: bool,
+        restored: Restored | None,
+        admin: Access | None,
+        admin_handlers: Mapping[str, Callable[[], Awaitable[int]]],
+    ) -> None:
+        """Replay the log up to the known commit index, and start the background tasks.
+
+        Args:
+            parts: Collects the cleanup callbacks, which have to run before the runtime closes.
+            had_data: Whether the member has started with a log.
+            restored: The restore or forced recovery from which its data comes, if any.
+            admin: Executes the requests of remote admin clients.
+            admin_handlers: See `oarlock.library.member.admin_requests`.
+
+        Raises:
+            IncompatibleCode: The replay has failed.
+        """
+        self._runtime, machine, adapter = runtime, self.machine, self.machine.adapter
+        trusted = asyncio.Event()
+        trusted.set()
+        self.rollout = rollout = Rollout(runtime, adapter, automatic=self._auto_upgrade)
+        peers = PeerCode(runtime, adapter, machine.code, rollout.levels, on_majority=machine.note_majority)
+        features = Features(runtime, adapter, rollout, restored, had_data=had_data)
+        self.frontend = frontend = Frontend(runtime, adapter, rollout, trusted, features, peers)
+        self.safeguards = safeguards = Safeguards(
+            runtime,
+            machine,
+            self._data_dir,
+            rollout=rollout,
+            peers=peers,
+            trusted=trusted,
+            holding=frontend.holding,
+            cpu_time=self._cpu_time,
+        )
+        # The runtime is older than everything above, so it cannot get these two as arguments.
+        runtime.machine_status = safeguards.status
+        runtime.is_watched = frontend.is_watched
+
+        await safeguards.start(parts, admin_handlers)
+        safeguards.spawn(parts, frontend.prepare)
+        safeguards.spawn(parts, frontend.waits.run)
+        if self._serving is not None:
+            self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
+            safeguards.spawn(parts, self.service.run)
