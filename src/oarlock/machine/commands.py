@@ -28,6 +28,7 @@ from oarlock.machine.values.calls import (
     spec_of,
 )
 from oarlock.machine.values.compatibility import checksum
+from oarlock.machine.values.other_versions import OtherVersions
 from oarlock.machine.versions import check_version, declared_by
 
 
@@ -67,6 +68,7 @@ class CommandTable:
         self.lowest_level = lowest_level
         self.upgrades: list[tuple[int, Callable[[], Any]]] = []
         self.machines: dict[str, StateMachine] = {}
+        self.other_versions = OtherVersions()
         self._unusable: dict[str, str] = {}
         for path, part in parts.items():
             try:
@@ -149,10 +151,14 @@ class CommandTable:
             )
         if call.shape == spec.shape or (adopted := spec.adopt(call, arguments)) is call:
             return data
-        return encode_decoded(msgspec.structs.replace(adopted, original=checksum_of(call)))
+        return encode_decoded(msgspec.structs.replace(adopted, original=call.original or checksum_of(call)))
 
     def check_fields(self, call: Call, spec: MethodSignature, version: int) -> None:
-        """Raise `UsageError` if decoding would drop a field of an argument."""
+        """Raise `UsageError` if decoding would drop a field of an argument, or give it another meaning."""
+        if call.shape and call.shape != spec.shape:
+            own = spec.parameter_types
+            if problem := self.other_versions.misreading(call.name, call.shape, call.arguments, own):
+                raise UsageError(f"{spec.name}: this code would misread an argument: {problem}")
         defaults = call.defaults or {}
         for field, value in spec.unknown_fields(call.arguments):
             if checksum(value) not in defaults.get(field, ()) and not self.declared.is_retired(

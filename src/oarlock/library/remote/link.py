@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock.errors import (
     DECODE_ERRORS,
@@ -333,7 +334,8 @@ class Link(ABC):
                 self.seen.index = max(self.seen.index, response.index)
             if isinstance(response, Result):
                 if channel.schema is not None and isinstance(message, Submit | Query | Wait):
-                    self.seen.guard.check_result(message.call, response.value, channel.schema)
+                    value = self.seen.guard.translate_result(message.call, response.value, channel.schema)
+                    response = replace(response, value=value)
                 if type(message) is Query and message.max_staleness and self.caches_reads:
                     reads.add(message.call, response, sent_at)
                 elif isinstance(message, (Submit, Query)):
@@ -367,14 +369,17 @@ class Link(ABC):
     async def _exchange_guarded(
         self, channel: Channel, request: Submit | Query | Wait, seconds: float
     ) -> object:
-        """Exchange a call with a member that has another class. Raises what `check_call` raises."""
+        """Exchange a call with a member that has another class. Raises what `translate_call` raises."""
         if channel.schema is None:
             response = await channel.exchange(GetSchema(seconds), seconds, self.request_bytes_max)
             if not isinstance(response, Result):
                 return response
             channel.schema = decode_schema(response.value)
-        self.seen.guard.check_call(request.call, channel.schema, writes=isinstance(request, Submit))
-        return await channel.exchange(request, seconds, self.request_bytes_max)
+        guard, schema = self.seen.guard, channel.schema
+        call = guard.translate_call(request.call, schema, writes=isinstance(request, Submit))
+        if isinstance(request, Wait):
+            request = replace(request, known=guard.translate_digest(request.call, request.known, schema))
+        return await channel.exchange(replace(request, call=call), seconds, self.request_bytes_max)
 
     # ---- Commands
 

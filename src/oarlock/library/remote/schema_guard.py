@@ -2,14 +2,44 @@
 
 from __future__ import annotations
 
+import msgspec
+from msgspec.structs import replace
+
 from oarlock.errors import DECODE_ERRORS, WrongVersion
-from oarlock.machine.values.calls import UnreadableResult, decode_call, split_result
-from oarlock.machine.values.compatibility import ClassSchema, Node, Problem, Types, checksum, mismatches
+from oarlock.library.long_polls import digest
+from oarlock.machine.built_in.sessions import checksum_of
+from oarlock.machine.values.calls import Call, UnreadableResult, decode_call, encode_decoded, split_result
+from oarlock.machine.values.compatibility import (
+    ClassSchema,
+    Node,
+    Problem,
+    Types,
+    Untranslatable,
+    checksum,
+    mismatches,
+)
+from oarlock.machine.values.details import Details
+from oarlock.machine.values.encoded import Encoded
+from oarlock.machine.values.other_versions import translated_shape
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.translation import Translation
+
+_DIGESTS_MAX = 1024
+
+
+class _Member:
+    """What a client has worked out about one member's class."""
+
+    def __init__(self, schema: ClassSchema) -> None:
+        self.schema = schema
+        self.calls: dict[str, Translation] = {}
+        self.results: dict[str, Translation] = {}
+        self.digests: dict[tuple[bytes, bytes], bytes] = {}
+        """By query and digest of a translated result: the digest of the result as the member has sent it."""
 
 
 class SchemaGuard:
-    """Checks a client's calls and results against the schema of a member. A forked child inherits it.
+    """Translates a client's calls and results by the schema of a member. A forked child inherits it.
 
     Attributes:
         checksum: Identifies the client's schema. A member with the same one needs no checks.
@@ -20,38 +50,110 @@ class SchemaGuard:
         self.checksum = checksum(own)
         self._dropped: dict[str, str] = {}
         """For each of the client's classes, a field whose value it has had to drop from a result."""
+        self._latest = _Member(own)
 
-    def check_call(self, data: bytes, member: ClassSchema, *, writes: bool) -> None:
-        """Raise `WrongVersion` if the member would misread a call, or if the call could erase a field."""
+    def _member(self, schema: ClassSchema) -> _Member:
+        if (member := self._latest).schema is not schema:
+            member = self._latest = _Member(schema)
+        return member
+
+    def translate_call(self, data: bytes, member: ClassSchema, *, writes: bool) -> bytes:
+        """Return a call as the member has to get it.
+
+        Raises:
+            WrongVersion: The member would misread the call, or the call could erase a field.
+        """
         try:
             call = decode_call(data)
             ours, theirs = self._own.parameters[call.name], member.parameters[call.name]
         except (KeyError, *DECODE_ERRORS):
-            return  # the member says what is wrong, if anything
+            return data  # the member says what is wrong, if anything
+        if ours == theirs:
+            return data
         arguments = encode_value(call.arguments)
-        for each in mismatches(arguments, theirs, ours):
-            if each.problem is Problem.MISREAD:
-                raise WrongVersion(f"the member's class would misread this call of {call.name}: {each.text}")
-        for label, field in self._dropped.items() if writes and ours != theirs else ():
+        for label, field in self._dropped.items() if writes else ():
             if any(each.label == label for each in mismatches(arguments, _without_fields(ours, label))):
                 raise WrongVersion(
                     f"this call of {call.name} could erase the field {field!r}, which this client has read "
                     f"but its class {label} does not have: update the client"
                 )
+        translations = self._member(member).calls
+        if call.name not in translations:
+            translations[call.name] = Translation(_as_tuple(theirs), _as_tuple(ours))
+        try:
+            _check_parameters(arguments, theirs, ours)
+            translated = _translated(call, arguments, translations[call.name])
+        except Untranslatable as error:
+            raise WrongVersion(
+                f"the member's class would misread this call of {call.name}: {error}"
+            ) from None
+        return encode_decoded(replace(translated, shape=translated_shape(theirs))) if call.shape else data
 
-    def check_result(self, data: bytes, result: bytes, member: ClassSchema) -> None:
-        """Note the fields that a result loses. Raises `UsageError` if this client would misread it."""
+    def translate_result(self, data: bytes, result: bytes, member: ClassSchema) -> bytes:
+        """Return a result as this client has to decode it, and note the fields that it loses.
+
+        Raises:
+            UnreadableResult: This client would misread the result.
+        """
         name = decode_call(data).name
-        if not (result and name in self._own.results and name in member.results):
-            return
-        plain, _ = split_result(result)
-        for each in mismatches(plain, self._own.results[name], member.results[name]):
-            if each.problem is Problem.DROPPED:
-                self._dropped[each.label] = each.field
-            elif each.problem is Problem.MISREAD:
-                raise UnreadableResult(
-                    f"{name} ran, but this client would misread its result: {each.text}", plain
-                )
+        if not result or (translation := self._for_results(name, member)) is None:
+            return result
+        plain, details = split_result(result)
+        try:
+            translated, details = translation.rewrite(plain, details)
+        except Untranslatable as error:
+            text = f"{name} ran, but this client would misread its result: {error}"
+            raise UnreadableResult(text, plain) from None
+        for each in translation.dropped(translated):
+            self._dropped[each.label] = each.field
+        if not translation.is_needed:
+            return result
+        if details is not None:
+            translated = result[:1] + encode_value((msgspec.Raw(translated), details))
+        digests = self._member(member).digests
+        if len(digests) >= _DIGESTS_MAX:
+            digests.clear()
+        digests[digest(data), digest(bytes(translated))] = digest(result)
+        return bytes(translated)
+
+    def translate_digest(self, data: bytes, known: bytes, member: ClassSchema) -> bytes:
+        """Return `Wait.known` for the member. If it cannot be translated, the wait ends at once."""
+        translation = self._for_results(decode_call(data).name, member)
+        if not known or translation is None or not translation.is_needed:
+            return known
+        return self._member(member).digests.get((digest(data), known), bytes(len(known)))
+
+    def _for_results(self, name: str, member: ClassSchema) -> Translation | None:
+        if name not in self._own.results or name not in member.results:
+            return None
+        translations = self._member(member).results
+        if name not in translations:
+            translations[name] = Translation(self._own.results[name], member.results[name])
+        return translations[name]
+
+
+def _as_tuple(parameters: Types) -> Types:
+    """Return the types of a method's parameters without their names, which are no part of a call."""
+    return [Node("tuple", parameters[0].inner), *parameters[1:]]
+
+
+def _check_parameters(arguments: bytes, theirs: Types, ours: Types) -> None:
+    """Raise `Untranslatable` if the member's method has its parameters in another order."""
+    for each in mismatches(arguments, [replace(theirs[0], inner=[])], [replace(ours[0], inner=[])]):
+        if each.problem is Problem.MISREAD:
+            raise Untranslatable(each.text)
+
+
+def _translated(call: Call, arguments: bytes, translation: Translation) -> Call:
+    given = Details({place: each for place, each in enumerate(call.details or ()) if each is not None})
+    rewritten, found = translation.rewrite(arguments, given)
+    if found is given:
+        return call
+    inner = (found and found.inner) or {}
+    details = [inner.get(place) for place in range(len(call.arguments))] if call.details else None
+    # A retry may go to a member with yet another class, which has to know it as the same command.
+    original = 0 if rewritten == arguments else checksum_of(call)
+    return replace(call, arguments=Encoded(rewritten).items, details=details, original=original)
 
 
 def _without_fields(types: Types, label: str) -> Types:

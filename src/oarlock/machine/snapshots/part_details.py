@@ -10,9 +10,8 @@ from collections.abc import Iterator
 from itertools import count
 
 from oarlock.machine.snapshots.format import SnapshotContent
-from oarlock.machine.values.compatibility import Node
 from oarlock.machine.values.details import Details, decode_details
-from oarlock.machine.values.placement import Encoded
+from oarlock.machine.values.encoded import Encoded
 
 
 def details_of_part(content: SnapshotContent, path: str) -> Details | None:
@@ -56,7 +55,7 @@ def _from_owner(content: SnapshotContent, path: str, numbers: Iterator[int]) -> 
         stored = Encoded(stored.items[stored.names[each]])
     position = stored.names[name]
     return next(
-        (each for step, each in owner.inner.items() if stored.position(step, Node("any")) == position), None
+        (each for step, each in owner.inner.items() if stored.position(each.key or step) == position), None
     )
 
 

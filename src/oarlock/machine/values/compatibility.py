@@ -39,6 +39,8 @@ class Node(msgspec.Struct, omit_defaults=True):
     closed: bool = False
     """Whether decoding fails for an unknown field."""
     label: str = ""
+    unordered: dict[str, int] = {}
+    """For each default that is a set whose order differs between processes, a checksum without that order."""
 
 
 Types = list[Node]
@@ -80,7 +82,15 @@ class Mismatch(NamedTuple):
     """The name of the reader's class."""
 
 
-_ANY = Node("any")
+class Untranslatable(ValueError):
+    """The reader has no name for a part of a value. The message suggests a way out."""
+
+
+ANY = Node("any")
+_COMMON_DEFAULTS = {
+    crc32(each): each
+    for each in map(encode_value, [None, False, True, 0.0, 1.0, "", b"", [], {}, *range(-1, 1001)])
+}
 _PLAIN: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("record", "map"), (dict,)),
     **dict.fromkeys(("array", "list", "tuple"), (list, tuple)),
@@ -104,22 +114,23 @@ def mismatches(
     if reader == writer:
         return
     try:
-        left = [(msgspec.msgpack.decode(encoded), reader[0], writer[0] if writer else _ANY)]
+        left = [(msgspec.msgpack.decode(encoded), reader[0], writer[0] if writer else ANY)]
     except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
         yield from moved_names(reader, writer or [])
         return
     writer = writer or []
     while left:
         value, ours, theirs = left.pop()
-        meant = _alternative(value, theirs, writer) or _ANY
-        if (node := _alternative(value, ours, reader)) is None:
-            if meant is not _ANY:  # otherwise, a model has its own way to encode this type
+        meant = alternative(value, theirs, writer) or ANY
+        if (node := alternative(value, ours, reader)) is None:
+            if meant is not ANY:  # otherwise, a model has its own way to encode this type
                 yield Mismatch(
                     Problem.REJECTED, f"{value!r:.40} is not of the type {ours.label or ours.kind}"
                 )
         elif node.kind in ("record", "array"):
             yield from _check_stored_fields(value, node, meant)
             yield from _check_missing_fields(value, node, meant)
+            yield from _check_defaults(value, node, meant, reader, writer)
             left += _field_values(value, _fields(node, reader), _fields(meant, writer))
         elif node.kind in ("enum", "flag", "literal"):
             yield from _check_member(value, node, meant)
@@ -132,7 +143,7 @@ def mismatches(
 
 def _field_values(value: Any, ours: dict[Any, Node], theirs: dict[Any, Node]) -> list[tuple[Any, Node, Node]]:
     """Return the value of each field that the reader has, with the reader's and the writer's type."""
-    return [(each, ours[key], theirs.get(key, _ANY)) for key, each in _pairs(value) if key in ours]
+    return [(each, ours[key], theirs.get(key, ANY)) for key, each in _pairs(value) if key in ours]
 
 
 def _item_values(items: Any, ours: list[Node], theirs: list[Node]) -> list[tuple[Any, Node, Node]]:
@@ -141,13 +152,13 @@ def _item_values(items: Any, ours: list[Node], theirs: list[Node]) -> list[tuple
 
 
 def _inner(node: Node, types: Types) -> list[Node]:
-    return [types[each] for each in node.inner] or [_ANY]
+    return [types[each] for each in node.inner] or [ANY]
 
 
-def _alternative(value: Any, node: Node, types: Types) -> Node | None:
+def alternative(value: Any, node: Node, types: Types) -> Node | None:
     """Return the type, or the alternative of a union, that a plain value would be decoded as."""
     if node.kind == "union":
-        found = [each for place in node.inner if (each := _alternative(value, types[place], types))]
+        found = [each for place in node.inner if (each := alternative(value, types[place], types))]
         return min(found, key=lambda each: _misfit(value, each), default=None)
     if node.kind not in _PLAIN:
         return node if node.kind == "any" or type(value) not in (list, dict, bool, type(None)) else None
@@ -178,7 +189,7 @@ def _check_stored_fields(value: Any, node: Node, meant: Node) -> Iterator[Mismat
     defaults = dict(zip(meant.names, meant.values, strict=False))
     for key, each in _pairs(value):
         name = meant.names[key] if by_position and key < len(meant.names) else key
-        if by_position and name in node.names and node.names.index(name) != key:
+        if by_position and _has_moved(name, key, node, meant):
             yield _moved(node, name)
         elif key >= len(node.names) if by_position else key not in node.names:
             problem = Problem.REJECTED if node.closed else Problem.DROPPED
@@ -195,26 +206,41 @@ def _check_missing_fields(value: Any, node: Node, meant: Node) -> Iterator[Misma
         if name in node.required:
             yield Mismatch(Problem.REJECTED, f"{label} needs a value for {name!r}", name, label=label)
         elif name in node.fresh and meant.names and name not in meant.names:
-            yield Mismatch(
-                Problem.INVENTED,
-                f"each member would compute its own default for the new field {label}.{name}: give it a "
-                "constant default, such as None, and set it in a command",
-            )
+            yield Mismatch(Problem.INVENTED, invented_default(node, name))
+
+
+def _check_defaults(value: Any, node: Node, meant: Node, reader: Types, writer: Types) -> Iterator[Mismatch]:
+    if meant.kind == node.kind and len(value) < len(meant.names):
+        for name in meant.names[len(value) :] if node.kind == "array" else meant.names:
+            is_omitted = node.kind == "array" or name not in value
+            if is_omitted and (problem := changed_default(name, meant, node, writer, reader)):
+                yield Mismatch(Problem.MISREAD, problem)
+
+
+def _has_moved(name: Any, position: int, node: Node, meant: Node) -> bool:
+    """Whether the reader would take an item of an array for another field."""
+    if name in node.names:
+        return node.names.index(name) != position
+    # The array of a method's parameters has no `values`. Their names are no part of a call.
+    is_record = meant.kind == "array" and bool(meant.values) and name in meant.names
+    return is_record and position < len(node.names) and name not in field_names(meant, node)
 
 
 def _check_member(value: Any, node: Node, meant: Node) -> Iterator[Mismatch]:
-    ours = dict(zip(node.names, node.values, strict=False))
-    for name, each in zip(meant.names, meant.values, strict=False):
-        # Pydantic writes the keys of a dictionary as text.
-        if not (each & value if meant.kind == "flag" and type(value) is int else value in (each, str(each))):
-            continue
-        taken = [other for other in ours if ours[other] == each]
-        if not taken:
+    if meant.kind not in ("enum", "flag"):
+        if node.kind != "flag" and value not in node.values and meant is not ANY:
+            yield Mismatch(Problem.REJECTED, f"{value!r:.40} is not one of {node.values!r:.100}")
+        return
+    members = [(name, each) for name, each in _members(meant).items() if _contains(value, each, meant)]
+    try:
+        if node.kind != "literal" and member_value(value, meant, node) != value:
+            name, each = next(pair for pair in members if _members(node).get(pair[0], pair[1]) != pair[1])
+            yield _moved(node, name, next(iter(_names_of(each, node)), "no member"))
+    except Untranslatable as error:
+        yield Mismatch(Problem.MISREAD, str(error))
+    for name, each in members:
+        if each not in node.values:
             yield Mismatch(Problem.REJECTED, f"{node.label} has no member {name} with the value {each!r}")
-        elif name not in taken and (name in ours or taken[0] in meant.names):  # otherwise, it was renamed
-            yield _moved(node, name, taken[0])
-    if not meant.names and node.kind != "flag" and value not in node.values and meant is not _ANY:
-        yield Mismatch(Problem.REJECTED, f"{value!r:.40} is not one of {node.values!r:.100}")
 
 
 def _moved(node: Node, name: str, other: str = "another member") -> Mismatch:
@@ -228,27 +254,191 @@ def _moved(node: Node, name: str, other: str = "another member") -> Mismatch:
 
 
 def moved_names(reader: Types, writer: Types) -> Iterator[Mismatch]:
-    """Yield the enum members and positions that classes of the same name number differently."""
-
-    def numbers(node: Node) -> dict[str, Any]:
-        values = range(len(node.names)) if node.kind == "array" else node.values
-        return {} if node.kind == "record" else dict(zip(node.names, values, strict=False))
-
-    before = {node.label: numbers(node) for node in writer}
+    """Yield what classes of the same name could read differently, whatever the value is."""
+    before = {(each.label, each.kind): each for each in writer if each.names}
     for node in reader:
-        for name, number in numbers(node).items():
-            if before.get(node.label, {}).get(name, number) != number:
+        if (meant := before.get((node.label, node.kind))) is None:
+            continue
+        if node.kind in ("enum", "flag"):
+            found = (each for value in meant.values for each in _check_member(value, node, meant))
+            yield from (each for each in found if each.problem is Problem.MISREAD)
+            continue
+        for position, name in enumerate(meant.names):
+            if node.kind == "array" and _has_moved(name, position, node, meant):
                 yield _moved(node, name)
 
 
 def may_be_silent(reader: Types, writer: Types) -> bool:
     """Whether any value could have a `SILENT` problem. This is much faster than to look at a large one."""
-    written = [(each.label, each.names, each.values) for each in writer]
-    return any(
-        (node.fresh or node.kind in ("array", "enum", "flag"))
-        and (node.label, node.names, node.values) not in written
-        for node in reader
+    return reader != writer and any(
+        node.fresh or node.kind in ("array", "enum", "flag") or any(node.values) for node in reader
     )
+
+
+# ---- Names
+
+
+def keeps_members(meant: Node, node: Node) -> bool:
+    """Whether the reader's enum has all of the writer's members, with the same values."""
+    return _members(meant).items() <= _members(node).items()
+
+
+def member_value(value: Any, meant: Node, node: Node) -> Any:
+    """Return the reader's value for the enum member or the flags that a stored value stands for.
+
+    A value that the reader does not know in any way is returned as it is, for decoding to reject.
+
+    Raises:
+        Untranslatable: The name is gone, and the value belongs to another member.
+    """
+    if keeps_members(meant, node):
+        return value
+    if meant.kind == "flag" and type(value) is int:
+        return _flags(value, meant, node)
+    for each in meant.values:
+        if value == each:
+            return _by_name(each, meant, node)
+        if value == str(each):  # Pydantic writes the keys of a dictionary as text
+            return str(_flags(each, meant, node) if meant.kind == "flag" else _by_name(each, meant, node))
+    return value
+
+
+def _by_name(value: Any, meant: Node, node: Node) -> Any:
+    names, ours = _names_of(value, meant), _members(node)
+    found = {ours[name] for name in names if name in ours}
+    if len(found) > 1:
+        raise Untranslatable(
+            f"{' and '.join(names)} were stored as one member of {node.label}, but are no longer aliases: "
+            "remove the alias in one deployment, and add the new member in the next"
+        )
+    if found:
+        return found.pop()
+    if not (heirs := _names_of(value, node)) or _is_renamed(value, meant, node):
+        return value
+    raise Untranslatable(
+        f"{node.label} has no member {names[0]}, which would be read as {heirs[0]}: keep the member, or if "
+        f"you have renamed it, keep its name as an alias, as in {names[0]} = NEW_NAME"
+    )
+
+
+def _is_renamed(value: Any, meant: Node, node: Node) -> bool:
+    """Whether a value that has lost its name certainly stands for the same member.
+
+    A text identifies its member by itself. A number may have been counted by `auto()`, so it does so only if
+    nothing but names has changed.
+    """
+    if any(name in meant.names for name in _names_of(value, node)):
+        return False
+    ours = _members(node)
+    return isinstance(value, str) or (
+        {*meant.values} == {*node.values}
+        and all(ours.get(name, each) == each for name, each in _members(meant).items())
+    )
+
+
+def _flags(value: int, meant: Node, node: Node) -> int:
+    found, unnamed = 0, value
+    # A combination counts only for the bits that have no name of their own.
+    for each in sorted({*meant.values}, key=int.bit_count):
+        if each & unnamed and each & value == each:
+            found |= _by_name(each, meant, node)
+            unnamed &= ~each
+    ours = _members(node)
+    if unnamed and any(ours.get(name, each) != each for name, each in _members(meant).items()):
+        raise Untranslatable(f"the value {value} of {node.label} has bits without a name: keep the values")
+    return found | unnamed
+
+
+def _members(node: Node) -> dict[str, Any]:
+    return dict(zip(node.names, node.values, strict=False))
+
+
+def _names_of(value: Any, node: Node) -> list[str]:
+    """Return the name of an enum member, and its aliases."""
+    return [name for name, each in _members(node).items() if each == value]
+
+
+def _contains(value: Any, member: Any, meant: Node) -> bool:
+    return bool(
+        member & value if meant.kind == "flag" and type(value) is int else value in (member, str(member))
+    )
+
+
+def field_names(meant: Node, node: Node) -> dict[str, str]:
+    """Return the reader's name for each of the writer's fields that it has.
+
+    Fields that are stored by position count as renamed only if nothing but names has changed.
+    """
+    common = {name: name for name in meant.names if name in node.names}
+    if meant.kind == node.kind == "array" and len(meant.names) == len(node.names):
+        renamed = dict(zip(meant.names, node.names, strict=True))
+        if common.items() <= renamed.items():
+            return renamed
+    return common
+
+
+# ---- Defaults
+
+
+def invented_default(node: Node, name: str) -> str:
+    """Describe a new field whose default differs each time."""
+    return (
+        f"each member would compute its own default for the new field {node.label}.{name}: give it a "
+        "constant default, such as None, and set it in a command"
+    )
+
+
+def changed_default(name: str, meant: Node, node: Node, writer: Types, reader: Types) -> str:
+    """Describe how the reader would change a field that was omitted as the writer's default, or return ""."""
+    own = field_names(meant, node).get(name)
+    if (
+        own is None
+        or not (meant.values and node.values)
+        or _is_same_default(name, own, meant, node, writer, reader)
+    ):
+        return ""
+    return (
+        f"the default of {node.label}.{own} has changed, but values with the previous one were stored "
+        "without it: first store them again with that default and without omit_defaults, or declare the "
+        "field as retired to give them the new default"
+    )
+
+
+def _is_same_default(name: str, own: str, meant: Node, node: Node, writer: Types, reader: Types) -> bool:
+    theirs, ours = _members(meant)[name], _members(node)[own]
+    if not theirs:
+        return True  # the field had no default, so its absence stands for no value
+    if (default := known_default(name, meant, writer)) is not None:
+        enums = _enums_in(name, meant, writer), _enums_in(own, node, reader)
+        value = msgspec.msgpack.decode(default)
+        try:
+            for before, after in zip(*enums, strict=False):
+                value = member_value(value, before, after)
+        except Untranslatable:
+            return False
+        return checksum(value) in ours
+    if own in node.unordered:  # Oarlock 0.3 has stored no checksum that could be compared
+        return meant.unordered.get(name, node.unordered[own]) == node.unordered[own]
+    return not {*theirs}.isdisjoint(ours)
+
+
+def known_default(name: str, node: Node, types: Types) -> bytes | None:
+    """Return the encoded default of a field, if it is an enum member or so common that its checksum tells."""
+    values = [encode_value(value) for each in _enums_in(name, node, types) for value in each.values]
+    members = {crc32(each): each for each in values}
+    return next(
+        (members.get(each) or _COMMON_DEFAULTS.get(each) for each in _members(node).get(name, ())), None
+    )
+
+
+def _enums_in(name: str, node: Node, types: Types) -> list[Node]:
+    """Return the enums that a field is annotated with, alone or in a union."""
+    field = types[node.inner[node.names.index(name)]]
+    found = [types[each] for each in field.inner] if field.kind == "union" else [field]
+    return [each for each in found if each.kind in ("enum", "flag")]
+
+
+# ---- States
 
 
 def rewritten_field(stored: bytes | msgspec.Raw, again: bytes) -> str:

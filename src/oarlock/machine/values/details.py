@@ -45,6 +45,8 @@ class Details(msgspec.Struct, omit_defaults=True):
     """The decoded position of each key of an `OrderedDict`, whose encoding ignores `move_to_end`."""
     shared: int = 0
     """A number that all occurrences of one object have in common."""
+    key: str = ""
+    """The name under which the value is stored, if it is a field of a `Struct` that renames its fields."""
 
 
 _NONE = Details()
@@ -101,7 +103,15 @@ class _Finder:
                 if type(one) not in ATOMS and (each := self.visit(one, other))
             } or None
             self._outer.remove(number)
+            _add_keys(found, value)
         return None if found == _NONE else found
+
+
+def _add_keys(found: Details, value: Any) -> None:
+    if isinstance(value, msgspec.Struct) and value.__struct_fields__ != value.__struct_encode_fields__:
+        for name, key in zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True):
+            if found.inner and name in found.inner:
+                found.inner[name].key = key
 
 
 def _unset(value: Any) -> list[str] | None:

@@ -16,58 +16,18 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from oarlock.decoders import msgpack_decoder
 from oarlock.machine.values.compatibility import Node, Types
 from oarlock.machine.values.details import Details
+from oarlock.machine.values.encoded import Encoded, Step
 from oarlock.machine.values.graph import OBJECT, attributes, layout
 from oarlock.machine.values.pydantic_models import encode_value, is_model
 
-Step = str | int
-"""A key of `Details.inner`."""
-
 _ANY = Node("any")
-_decode_array = msgpack_decoder(list[Raw]).decode
-_decode_text = msgpack_decoder(str).decode
 
 
-class Encoded:
-    """One level of an encoded map or array.
-
-    Attributes:
-        items: The encoded items. In a map, keys and values alternate, as in `Details.inner`.
-        names: The position in `items` of each value whose key is a text.
-    """
-
-    def __init__(self, raw: bytes | Raw) -> None:
-        data = memoryview(raw)
-        first = data[0] if data else 0
-        self.is_map = first >> 4 == 0x8 or first in (0xDE, 0xDF)
-        self.is_array = first >> 4 == 0x9 or first in (0xDC, 0xDD)
-        self.items: list[Raw] = _decode_array(data) if self.is_array else []
-        self.names: dict[str, int] = {}
-        if self.is_map:  # it is read as an array, because an object that is a key needs its type
-            start = {0xDE: 3, 0xDF: 5}.get(first, 1)
-            size = int.from_bytes(data[1:start]) if start > 1 else first & 0xF
-            self.items = _decode_array(b"\xdd" + (2 * size).to_bytes(4) + data[start:])
-            keys = enumerate(self.items[::2])
-            self.names = {_decode_text(key): 2 * number + 1 for number, key in keys if _is_text(key)}
-
-    def position(self, step: Step, node: Node) -> int | None:
-        """Return the position in `items` that a step of the writer stands for, or None if there is none."""
-        if isinstance(step, int):
-            return step if 0 <= step < len(self.items) else None
-        names = self.names
-        if self.is_array and node.kind == "array":
-            names = dict(zip(node.names, range(len(self.items)), strict=False))
-        return names.get(step)
-
-
-def _is_text(raw: Raw) -> bool:
-    first = memoryview(raw)[0]
-    return first >> 5 == 0b101 or first in (0xD9, 0xDA, 0xDB)
-
-
-def placed(details: Details | None, decoded: Any, encoded: bytes | Raw, written: Types) -> Details | None:
+def placed(
+    details: Details | None, decoded: Any, encoded: bytes | Raw, written: Types | None = None
+) -> Details | None:
     """Return the details as `with_details` needs them for `decoded`, without those of dropped fields.
 
     Args:
@@ -78,7 +38,7 @@ def placed(details: Details | None, decoded: Any, encoded: bytes | Raw, written:
     found = replace(details)
     left = [_Level(found, decoded, encoded, written[0] if written else _ANY)]
     while left:  # a recursion could fail for a value that its writer could still store
-        left += _place(left.pop(), written)
+        left += _place(left.pop(), written or [])
     return found
 
 
@@ -209,6 +169,8 @@ def _inner(
     for step, each in (details.inner or {}).items():
         if step in own:
             found[step] = replace(each)
-        elif (position := stored.position(step, node)) in slots:
+        elif stored.is_array and step in node.names and (number := node.names.index(str(step))) in slots:
+            found.setdefault(slots[number].step, replace(each))
+        elif (position := stored.position(each.key or step)) in slots:
             found.setdefault(slots[position].step, replace(each))
     return found

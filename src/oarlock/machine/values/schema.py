@@ -136,6 +136,7 @@ class Schema:
             node.fresh += [name] * _varies(factory)
             if not sums:
                 continue
+            node.unordered |= _unordered_default(field)
             self.defaults.setdefault(name if key == name else f"#{key}", []).extend(sums)
             if isinstance(info, types.DataclassType) and factory is msgspec.NODEFAULT:
                 self.optional.setdefault(name, []).append(sums[0])
@@ -203,6 +204,15 @@ def _default_checksums(field: types.Field) -> list[int]:
         return [checksum(default), *([checksum(float(default))] if is_whole else [])]
     except Exception:  # there is no default, or it cannot be stored
         return []
+
+
+def _unordered_default(field: types.Field) -> dict[str, int]:
+    """Return a field's entry in `Node.unordered`."""
+    if not isinstance(default := field.default, frozenset) or len(default) < 2:
+        return {}
+    if all(type(each) is int for each in default):
+        return {}
+    return {field.encode_name: checksum(sorted(map(checksum, default)))}
 
 
 def _has_plain_fields(model: Any) -> bool:

@@ -1,0 +1,60 @@
+"""`Encoded`: takes one level of MessagePack apart, without decoding the values inside it."""
+
+from __future__ import annotations
+
+from msgspec import Raw
+
+from oarlock.decoders import msgpack_decoder
+
+Step = str | int
+"""A key of `Details.inner`."""
+
+_MAPS = frozenset([*range(0x80, 0x90), 0xDE, 0xDF])
+_ARRAYS = frozenset([*range(0x90, 0xA0), 0xDC, 0xDD])
+_TEXTS = frozenset([*range(0xA0, 0xC0), 0xD9, 0xDA, 0xDB])
+_decode_array = msgpack_decoder(list[Raw]).decode
+_decode_text = msgpack_decoder(str).decode
+
+
+class Encoded:
+    """One level of an encoded map or array.
+
+    Attributes:
+        items: The encoded items. In a map, keys and values alternate, as in `Details.inner`.
+        names: The position in `items` of each value whose key is a text.
+    """
+
+    def __init__(self, raw: bytes | Raw) -> None:
+        data = memoryview(raw)
+        first = data[0] if data else 0
+        self.is_map, self.is_array = first in _MAPS, first in _ARRAYS
+        self.items: list[Raw] = _decode_array(data) if self.is_array else []
+        self.names: dict[str, int] = {}
+        if self.is_map:  # it is read as an array, because an object that is a key needs its type
+            start = {0xDE: 3, 0xDF: 5}.get(first, 1)
+            size = int.from_bytes(data[1:start]) if start > 1 else first & 0xF
+            self.items = _decode_array(b"\xdd" + (2 * size).to_bytes(4) + data[start:])
+            self.names = {
+                _decode_text(key): 2 * number + 1
+                for number, key in enumerate(self.items[::2])
+                if memoryview(key)[0] in _TEXTS
+            }
+
+    @staticmethod
+    def is_container(raw: bytes | Raw) -> bool:
+        first = memoryview(raw)[0]
+        return first in _MAPS or first in _ARRAYS
+
+    def position(self, step: Step) -> int | None:
+        """Return the position in `items` that a step of the writer stands for, or None if there is none."""
+        if isinstance(step, int):
+            return step if 0 <= step < len(self.items) else None
+        return self.names.get(step)
+
+
+def header(items: int, *, is_map: bool) -> bytes:
+    """Encode the start of a map or an array with this number of `Encoded.items`."""
+    size, short, long = (items // 2, 0x80, 0xDE) if is_map else (items, 0x90, 0xDC)
+    if size < 16:
+        return bytes([short | size])
+    return bytes([long]) + size.to_bytes(2) if size < 1 << 16 else bytes([long + 1]) + size.to_bytes(4)

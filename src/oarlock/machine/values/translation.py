@@ -1,0 +1,360 @@
+"""`Translation`: rewrites an encoded value for another version of its types, by name.
+
+An encoding has only the values of enum members, only the positions of a named tuple's fields, and nothing for
+a default that its writer omits. The writer's `Types` say what those stood for. A translation gives the value
+the form in which the reader would have stored it, and the reader then decodes it like its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import Raw
+from msgspec.structs import asdict, replace
+
+from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.compatibility import (
+    Mismatch,
+    Node,
+    Problem,
+    Types,
+    Untranslatable,
+    alternative,
+    changed_default,
+    checksum,
+    field_names,
+    invented_default,
+    keeps_members,
+    known_default,
+    member_value,
+    mismatches,
+)
+from oarlock.machine.values.details import Details
+from oarlock.machine.values.encoded import Encoded, Step, header
+from oarlock.machine.values.pydantic_models import encode_value
+
+_RECORDS, _ENUMS = ("record", "array"), ("enum", "flag")
+_MAPS, _ARRAYS = ("record", "map"), ("array", "list", "tuple")
+
+
+class _Type(Node, eq=False):
+    """A type that is compared by identity, so that it can be a key."""
+
+
+_ANY = _Type("any")
+
+
+class _Value(NamedTuple):
+    """A value that is yet to be translated."""
+
+    raw: bytes | Raw
+    meant: Node
+    """The writer's type."""
+    node: Node
+    """The reader's type."""
+    details: Details | None = None
+    """A copy, which is rewritten in place."""
+
+
+class Translation:
+    """Translates values from the writer's types to the reader's. Creating one takes longer than using it.
+
+    Args:
+        writer: The list is empty if the writer's types are unknown, and then no value is changed.
+        replicated: Whether several members decode the value, so that none may compute a default of its own.
+    """
+
+    def __init__(self, reader: Types, writer: Types, *, replicated: bool = False) -> None:
+        self._reader, self._writer, self._replicated = _distinct(reader), _distinct(writer), replicated
+        self._is_same = reader == writer
+        self._affected = self._affected_pairs() if writer and not self._is_same else set()
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether any value could be changed or refused."""
+        return bool(self._affected)
+
+    def rewrite(
+        self, encoded: bytes | Raw, details: Details | None = None, retired: Collection[str] = ()
+    ) -> tuple[bytes | Raw, Details | None]:
+        """Return an encoded value and its details as the reader would have stored them.
+
+        Args:
+            retired: The fields whose stored values may be given up.
+
+        Raises:
+            Untranslatable: The reader has no name for a part of the value.
+        """
+        if not self._affected:
+            return encoded, details
+        details = None if details is None else replace(details)
+        output = bytearray()
+        left: list[_Value | bytes | Raw] = [_Value(encoded, self._writer[0], self._reader[0], details)]
+        while left:  # a recursion could fail for a value that its writer could still store
+            if isinstance(each := left.pop(), _Value):
+                left += reversed(self._pieces(each, retired))
+            else:
+                output += each
+        return bytes(output), details
+
+    def dropped(self, rewritten: bytes | Raw) -> list[Mismatch]:
+        """Return the fields that the reader would ignore in a result of `rewrite`."""
+        found = () if self._is_same else mismatches(rewritten, self._reader, self._writer or None)
+        return [each for each in found if each.problem is Problem.DROPPED]
+
+    # ---- Types
+
+    def _affected_pairs(self) -> set[tuple[Node, Node]]:
+        """Return the pairs of a writer's and a reader's type that differ, or that lead to such a pair."""
+        outer: dict[tuple[Node, Node], list[tuple[Node, Node]]] = {(self._writer[0], self._reader[0]): []}
+        left, differing = [(self._writer[0], self._reader[0])], []
+        while left:
+            pair = left.pop()
+            if self._differs(*pair):
+                differing.append(pair)
+            for inner in self._inner_pairs(*pair):
+                if inner not in outer:
+                    left.append(inner)
+                outer.setdefault(inner, []).append(pair)
+        found = set[tuple[Node, Node]]()
+        while differing:
+            if (key := differing.pop()) not in found:
+                found.add(key)
+                differing += outer[key]
+        return found
+
+    def _differs(self, meant: Node, node: Node) -> bool:
+        if meant.kind in _ENUMS and node.kind in _ENUMS:
+            return not keeps_members(meant, node)
+        if meant.kind not in _RECORDS or node.kind not in _RECORDS:
+            return meant.kind == "array" and node.kind in _ARRAYS  # its details go by name
+        if "array" in (meant.kind, node.kind) and (
+            meant.kind != node.kind or meant.names != node.names[: len(meant.names)]
+        ):
+            return True
+        if self._replicated and any(name not in meant.names for name in node.fresh):
+            return True
+        return any(changed_default(name, meant, node, self._writer, self._reader) for name in meant.names)
+
+    def _inner_pairs(self, meant: Node, node: Node) -> Iterator[tuple[Node, Node]]:
+        if "union" in (meant.kind, node.kind):
+            yield from ((each, self._counterpart(each, node)) for each in _alternatives(meant, self._writer))
+        elif meant.kind in _RECORDS and node.kind in _RECORDS:
+            for name, own in field_names(meant, node).items():
+                yield _field(meant, name, self._writer), _field(node, own, self._reader)
+        elif meant.kind in _MAPS and node.kind in _MAPS:
+            for name in meant.names + node.names:
+                yield _field(meant, name, self._writer), _field(node, name, self._reader)
+            if meant.kind == node.kind:
+                yield from (self._item_types(meant, node, position) for position in (0, 1))
+        elif meant.kind in _ARRAYS and node.kind in _ARRAYS:
+            count = max(len(meant.inner), len(node.inner))
+            yield from (self._item_types(meant, node, position) for position in range(count))
+
+    def _item_types(self, meant: Node, node: Node, position: int) -> tuple[Node, Node]:
+        return _item(meant, position, self._writer), _item(node, position, self._reader)
+
+    def _counterpart(self, meant: Node, node: Node) -> Node:
+        """Return the alternative of the reader's union that stands for one of the writer's types."""
+        form = next((kinds for kinds in (_MAPS, _ARRAYS, _ENUMS) if meant.kind in kinds), ())
+
+        def likeness(each: Node) -> tuple[bool, bool, int]:
+            same_class = bool(meant.names) and each.label == meant.label
+            return same_class, each.kind in form, len({*each.names} & {*meant.names})
+
+        found = [
+            each
+            for each in _alternatives(node, self._reader)
+            if each.kind in form or (each.kind in _RECORDS and meant.kind in _RECORDS)
+            if None in (each.tag, meant.tag) or each.tag == meant.tag
+        ]
+        return max(found, key=likeness, default=_ANY)
+
+    # ---- Values
+
+    def _pieces(self, value: _Value, retired: Collection[str]) -> list[_Value | bytes | Raw]:
+        """Translate one level of a value, and return the pieces of its new encoding."""
+        raw, meant, node, details = value
+        if (meant, node) not in self._affected:
+            return [raw]
+        if "union" in (meant.kind, node.kind):
+            if meant.kind == "union":
+                meant = alternative(_outline(raw), meant, self._writer) or _ANY
+            return [_Value(raw, meant, self._counterpart(meant, node), details)]
+        if meant.kind in _ENUMS:
+            return [encode_value(member_value(_scalar(raw), meant, node))]
+        stored = Encoded(raw)
+        if not (stored.is_map if meant.kind in _MAPS else stored.is_array):
+            return [raw]  # a model has its own way to encode this type
+        below = _details_by_position(details, stored, meant)
+        if meant.kind in _RECORDS and node.kind in _RECORDS:
+            return self._record(value, stored, below, retired)
+        if details is not None and meant.kind == "array":
+            details.inner = {position: each for position, (_, each) in below.items()}
+        pieces: list[_Value | bytes | Raw] = [header(len(stored.items), is_map=stored.is_map)]
+        names = {position: name for name, position in stored.names.items()}
+        for position, item in enumerate(stored.items):
+            if "record" not in (meant.kind, node.kind):
+                types = self._item_types(meant, node, position)
+            elif (name := names.get(position)) is not None:
+                types = _field(meant, name, self._writer), _field(node, name, self._reader)
+            else:
+                types = _ANY, _ANY
+            pieces.append(_Value(item, *types, below[position][1] if position in below else None))
+        return pieces
+
+    def _record(
+        self, value: _Value, stored: Encoded, below: dict[int, tuple[Step, Details]], retired: Collection[str]
+    ) -> list[_Value | bytes | Raw]:
+        _, meant, node, details = value
+        positions = (
+            stored.names if stored.is_map else dict(zip(meant.names, range(len(stored.items)), strict=False))
+        )
+        names = field_names(meant, node)
+        fields: dict[str, _Value] = {}
+        unknown: dict[str, _Value] = {}
+        for name, position in positions.items():
+            inner = below[position][1] if position in below else None
+            own = names.get(name, name)
+            types = _field(meant, name, self._writer), _field(node, own, self._reader)
+            is_known = own in node.names or node.kind == "record"
+            (fields if is_known else unknown)[own] = _Value(stored.items[position], *types, inner)
+        for name, own in names.items():
+            if name not in positions and name not in retired:
+                fields |= self._omitted(name, own, meant, node)
+        for name in node.fresh if self._replicated else ():
+            if name not in fields and name not in names.values():
+                raise Untranslatable(invented_default(node, name))
+        if details is not None and "array" in (meant.kind, node.kind):
+            _name_steps(
+                details, below, {position: names.get(name) for name, position in positions.items()}, meant
+            )
+        if node.kind == "array":
+            items = self._by_position(fields, node)
+            items += _unknown_tail(unknown, meant, node, retired)
+            return [header(len(items), is_map=False), *items]
+        pairs: list[_Value | bytes | Raw] = [
+            each for name, field in fields.items() for each in (encode_value(name), field)
+        ]
+        return [header(len(pairs), is_map=True), *pairs]
+
+    def _omitted(self, name: str, own: str, meant: Node, node: Node) -> dict[str, _Value]:
+        """Return a field that the writer has omitted as its default, unless that is the reader's, too."""
+        if not (problem := changed_default(name, meant, node, self._writer, self._reader)):
+            return {}
+        if (default := known_default(name, meant, self._writer)) is None:
+            raise Untranslatable(problem)
+        return {own: _Value(default, _field(meant, name, self._writer), _field(node, own, self._reader))}
+
+    def _by_position(self, fields: dict[str, _Value], node: Node) -> list[_Value | bytes | Raw]:
+        """Return fields in the reader's order, with its defaults in the gaps."""
+        items: list[_Value | bytes | Raw] = []
+        for name in node.names[: max(map(node.names.index, fields), default=-1) + 1]:
+            if name in fields:
+                items.append(fields[name])
+            elif not items and node.tag is not None:
+                items.append(encode_value(node.tag))
+            elif (default := known_default(name, node, self._reader)) is not None:
+                items.append(default)
+            else:
+                raise Untranslatable(
+                    f"no value is stored for {node.label}.{name}: add new fields at the end, with a default"
+                )
+        return items
+
+
+def _distinct(types: Types) -> Types:
+    return [_Type(**asdict(each)) for each in types]
+
+
+def _alternatives(node: Node, types: Types) -> list[Node]:
+    if node.kind != "union":
+        return [node]
+    return [each for place in node.inner for each in _alternatives(types[place], types)]
+
+
+def _field(node: Node, name: str, types: Types) -> Node:
+    """Return the type of a record's field, or of a dictionary's values."""
+    if node.kind == "map":
+        return _item(node, 1, types)
+    return types[node.inner[node.names.index(name)]] if name in node.names else _ANY
+
+
+def _item(node: Node, position: int, types: Types) -> Node:
+    if not node.inner or (node.kind in ("array", "tuple") and position >= len(node.inner)):
+        return _ANY
+    return types[node.inner[position % len(node.inner)]]
+
+
+def _scalar(raw: bytes | Raw) -> Any:
+    """Decode a value, unless it is a container."""
+    if Encoded.is_container(raw):
+        return None
+    try:
+        return msgspec.msgpack.decode(raw)
+    except DECODE_ERRORS:
+        return None
+
+
+def _outline(raw: bytes | Raw) -> Any:
+    """Decode as much of a value as it takes to tell the alternatives of a union apart."""
+    stored = Encoded(raw)
+    if stored.is_map:
+        return {name: _scalar(stored.items[position]) for name, position in stored.names.items()}
+    return [*map(_scalar, stored.items[:1])] if stored.is_array else _scalar(raw)
+
+
+def _unknown_tail(
+    unknown: dict[str, _Value], meant: Node, node: Node, retired: Collection[str]
+) -> list[_Value]:
+    """Return the last fields of an array that the reader lacks, for the usual check of unknown fields.
+
+    Raises:
+        Untranslatable: Such a field has a value, and no place in the reader's array.
+    """
+    if meant.kind == "array" and not node.closed and meant.names[: len(node.names)] == node.names:
+        return [*unknown.values()]
+    defaults = dict(zip(meant.names, meant.values, strict=False))
+    for name, each in unknown.items():
+        if name not in retired and checksum(Raw(each.raw)) not in defaults.get(name, ()):
+            raise Untranslatable(
+                f"{node.label} has no field {name!r:.100}: keep the field, or declare it as retired to "
+                "delete its values. To rename a field that is stored by position, change no other in that "
+                "deployment"
+            )
+    return []
+
+
+def _details_by_position(
+    details: Details | None, stored: Encoded, meant: Node
+) -> dict[int, tuple[Step, Details]]:
+    """Give details their own copies of those below them. Return these, with their steps, by position."""
+    if details is None or not details.inner:
+        return {}
+    details.inner = {step: replace(each) for step, each in details.inner.items()}
+    found = {}
+    for step, each in details.inner.items():
+        if isinstance(step, int):
+            is_moved = details.order and 0 <= step // 2 < len(details.order)
+            position = 2 * details.order[step // 2] + step % 2 if details.order and is_moved else step
+        elif stored.is_map:
+            position = stored.names.get(each.key or step, -1)
+        else:
+            position = meant.names.index(name) if (name := each.key or step) in meant.names else -1
+        if 0 <= position < len(stored.items):
+            found[position] = step, each
+    return found
+
+
+def _name_steps(
+    details: Details, below: dict[int, tuple[Step, Details]], names: dict[int, str | None], meant: Node
+) -> None:
+    """Let the details of a record whose fields have moved go by the reader's names."""
+    inner, details.order = details.inner or {}, None
+    for step, _ in below.values():
+        del inner[step]
+    for position, (_, each) in below.items():
+        if (name := names.get(position)) is not None:
+            inner[name], each.key = each, name
