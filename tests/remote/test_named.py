@@ -16,6 +16,7 @@ from random import Random
 from typing import ClassVar
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pydantic
 import pytest
 
@@ -24,13 +25,14 @@ from oarlock import sync
 from oarlock.batteries import Full, List
 from oarlock.library.member import waits
 from oarlock.library.named import structures
-from oarlock.library.named.structures import ITEM_BYTES, Structures
+from oarlock.library.named.structures import ITEM_BYTES, STAMP, Structures
 from oarlock.library.named.values import Values
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.machine.snapshots.incremental import freeze
 from oarlock.machine.values.calls import spec_of
 from oarlock.sync.in_memory import InMemoryMember
+from tests.machine.built_in.expiry_histories import named_value
 from tests.polling import PATIENCE
 from tests.remote.test_parts import Shop
 
@@ -207,12 +209,13 @@ async def test_a_command_wakes_only_the_callers_of_its_name_and_key(members, mon
 
 
 def random_call(random):
-    key, value, ttl = random.choice("abcd") * 2, bytes(random.randrange(9)), random.choice((None, 0.5, 3.0))
+    key, value, ttl = random.choice("abcd") * 2, named_value(random), random.choice((None, 0.5, 3.0))
     token = random.randrange(1, 12)
     method, *arguments = random.choice(
         [
             *(("dict_set", key, value, ttl), ("dict_setdefault", key, value, ttl), ("dict_pop", key)),
             *(("dict_update", {key: value, "x": b""}), ("dict_replace", key, None, value), ("dict_limit", 3)),
+            ("dict_replace", key, value, random.choice((None, named_value(random)))),
             *(
                 ("counter_add", key, random.choice((1, -1)), ttl),
                 ("set_update", [key, key]),
@@ -232,11 +235,29 @@ def random_call(random):
     return encode_call(getattr(Structures, method), (name, *arguments), {})
 
 
+def expected_size(machine, name, level):
+    """Return the size of a structure from its contents, as the manual defines it."""
+    found = machine._structures[name]
+    if found.kind in ("counter", "set"):
+        return sum(ITEM_BYTES + len(key) for key in found.battery)
+    if found.kind == "dict":
+        items = [(len(key), value) for key, value in machine.dict_copy(name).items()]
+    else:
+        stored = found.schemas.complete_all(entry.item for entry in found.battery.snapshot().entries)
+        items = [(STAMP.size, each[STAMP.size :]) for each in stored]
+    schemas = [msgspec.msgpack.decode(value)[1] for _, value in items if value[:1] == b"\x93"]
+    schemas += [b"" for _, value in items if value[-1:] == b"\xc1"]
+    assert sorted(found.schemas.table.values()) == sorted({*schemas})
+    whole = sum(ITEM_BYTES + prefix + len(value) for prefix, value in items)
+    return whole if level < 3 else whole + sum(map(len, {*schemas})) - sum(len(each) - 21 for each in schemas)
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_sizes_are_exact_and_a_snapshot_is_unaffected_by_later_commands(seed):
     random, adapter = Random(seed), MachineAdapter(Structures())
-    adapter.extensions.enable(LEVEL)
-    for first in range(1, 300, 30):
+    adapter.extensions.cleanup.step = seed % 2 or 1000  # With a step of 1, keys are hidden before they go.
+    for first in range(1, 600, 30):
+        adapter.extensions.enable(level := 2 if first < 200 else LEVEL)
         capture, twin = adapter.capture(), MachineAdapter(Structures())
         commands = [
             Command(index, 1, random_call(random), True, 100 * index) for index in range(first, first + 30)
@@ -247,23 +268,17 @@ def test_sizes_are_exact_and_a_snapshot_is_unaffected_by_later_commands(seed):
         capture.close()
         assert repr(twin.apply(commands, first + 29)) == repr(results)
         assert twin.machine.snapshot() == adapter.machine.snapshot()
-        total = 0
-        for each in adapter.machine._structures.values():
-            if each.kind == "queue":
-                sizes = [len(entry.item) for entry in each.battery.snapshot().entries]
-            else:
-                sizes = [len(key) + (each.kind == "dict" and len(each.battery[key])) for key in each.battery]
-            assert each.bytes == sum(sizes) + ITEM_BYTES * len(sizes)
-            assert each.deadlines.earliest > adapter.time
-            total += each.bytes
-        assert adapter.machine._bytes == total
+        sizes = {each.name: each.bytes for each in adapter.machine.structures()}
+        assert sizes == {name: expected_size(adapter.machine, name, level) for name in sizes}
+        assert adapter.machine._bytes == sum(sizes.values())
+        assert all(each.deadlines.earliest > adapter.time for each in adapter.machine._structures.values())
 
 
 @pytest.mark.parametrize("seed", range(10))
 def test_overlapping_snapshots_are_unaffected_by_commands_between_their_rows(seed):
     random, adapter, readers = Random(seed), MachineAdapter(Structures()), []
-    adapter.extensions.enable(LEVEL)
-    for index in range(1, 400):
+    for index in range(1, 600):
+        adapter.extensions.enable(2 if index < 300 else LEVEL)
         if random.random() < 0.2:
             expected, (frozen, reading) = adapter.machine.snapshot().rows, freeze(adapter.machine)
             assert frozen.size == len(expected)

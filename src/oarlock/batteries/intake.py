@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Iterable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 from operator import itemgetter
 from typing import Any, NamedTuple
@@ -55,7 +56,11 @@ class DeadLetters:
 
     Attributes:
         bytes: The total length of the items that are `bytes`, which is what a named queue accounts for.
+        groups: After `count_by`, the number of items in each group.
     """
+
+    groups: Counter[Any]
+    _group_of: Callable[[Any], Any] | None = None
 
     def __init__(self, entries: Iterable[Any] = ()) -> None:
         self._by_id = Timeline(DeadRun)
@@ -76,11 +81,19 @@ class DeadLetters:
     def add(self, entry: Any) -> None:
         self._by_id.add((entry.id, entry.id, entry))
         self.bytes += len(entry.item) if type(entry.item) is bytes else 0
+        if self._group_of is not None:
+            self.groups[self._group_of(entry.item)] += 1
+
+    def count_by(self, group_of: Callable[[Any], Any]) -> None:
+        """Keep `groups` up to date, so that nobody has to visit the items when they are all deleted."""
+        self._group_of, self.groups = group_of, Counter(group_of(entry.item) for entry in self)
 
     def take(self) -> DeadLetters:
         """Remove all dead letters, and return them."""
         taken = copy(self)
         self._by_id, self.bytes = Timeline(DeadRun), 0
+        if self._group_of is not None:
+            self.groups = Counter()
         return taken
 
     def get(self, id_: int) -> Any:

@@ -114,6 +114,14 @@ MACHINES: dict[str, Callable[[], Any]] = {
 _NAMED = {"table": "dict", "counts": "counter", "jobs": "queue"}
 
 
+def named_value(random: Random) -> bytes:
+    """Return any bytes, or a value with one of several schemas, in the form in which a client sends it."""
+    if random.random() < 0.4:
+        return bytes(random.randrange(9)) + random.choice((b"", b"\xc1"))
+    schema = [{"kind": "record", "label": "x" * random.choice((30, 31, 300))}]
+    return msgspec.msgpack.encode((random.randrange(2), msgspec.msgpack.encode(schema), None))
+
+
 def _battery_call(random: Random, value: Any, last_token: int) -> Call:
     key, token = random.choice(KEYS), last_token - random.randrange(8)
     ttl = random.choice((None, 1e-20, 0.1, 0.5, 0.5, 1.0, random.uniform(0.001, 2)))
@@ -148,7 +156,7 @@ def _call(random: Random, kind: str, last_token: int) -> Call:
             return random.choice(
                 (("delete", random.choice([*_NAMED])), ("limit", random.choice((9000, 10**6))))
             )
-        name, *arguments = _battery_call(random, bytes(random.randrange(9)), last_token)
+        name, *arguments = _battery_call(random, named_value(random), last_token)
         part, method = name.split(".")
         return f"{_NAMED[part]}_{method}", part, *arguments
     if random.random() < 0.9:
@@ -175,14 +183,18 @@ def _ask(machine: Any) -> list[Any]:
     """Run every query."""
     table, counts, jobs = _batteries(machine)
     found: list[Any] = []
+    if isinstance(machine, Structures):  # Its batteries have the values without their schemas.
+        found += machine.dict_size("table"), machine.dict_keys("table"), machine.dict_copy("table")
+        found += [machine.dict_get("table", key) for key in KEYS]
+        found += machine.queue_size("jobs"), machine.queue_waiting("jobs")
+        found += *machine.queue_dead_letters("jobs", 3), *machine.structures()
+        table = jobs = None
     if table is not None:
         found += table.size(), table.keys(), table.copy(), table.items(), [*map(table.get, KEYS)]
     if counts is not None:
         found += counts.size(), counts.copy(), counts.most_common(3), [key in counts for key in KEYS]
     if jobs is not None:
         found += jobs.size(), jobs.waiting(), jobs.dead_letters(3)
-    if isinstance(machine, Structures):
-        found += machine.structures()
     return found
 
 

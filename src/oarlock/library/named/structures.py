@@ -3,6 +3,10 @@
 The methods are those of the batteries, with the name first: `Dict.set(key, value)` is
 `dict_set(name, key, value)`. Their names, parameters and defaults are a stored format, because the log has
 them. Values are opaque bytes, so members never need the code of their clients.
+
+In memory, a structure always has each schema of its values once (`oarlock.library.named.schemas`). Below
+feature level 3, sizes and snapshots are still those of 0.3, in which each value has its schema. So nothing
+has to be converted when the level rises.
 """
 
 from __future__ import annotations
@@ -13,7 +17,7 @@ import weakref
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import Any, NamedTuple, cast
+from typing import Any, ClassVar, cast
 
 import msgspec
 
@@ -23,9 +27,10 @@ from oarlock.batteries.queue import Entry, Task
 from oarlock.batteries.queue import Stored as StoredQueue
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
+from oarlock.library.named.schemas import Schemas, by_digest, completed, reference_of, strip
 from oarlock.machine import StateMachine, command, now, query
-from oarlock.machine.built_in.cleanup import running_cleanup
-from oarlock.machine.built_in.deadlines import Deadlines
+from oarlock.machine.built_in.cleanup import Cleanup, running_cleanup
+from oarlock.machine.built_in.deadlines import Deadlines, GroupOf
 from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.clock import query_clock
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, freeze
@@ -43,19 +48,6 @@ STAMP = struct.Struct(">d")
 _SEARCHED_MAX = 100
 """How many of a queue's first entries are searched for the oldest item."""
 _encode = msgspec.msgpack.Encoder().encode
-
-
-class _Kind(NamedTuple):
-    battery: Any
-    decode_item: Callable[[bytes], Any]
-
-
-_KINDS = {
-    "dict": _Kind(Dict[str, bytes], msgpack_decoder(tuple[str, bytes]).decode),
-    "counter": _Kind(Counter[str], msgpack_decoder(tuple[str, int]).decode),
-    "set": _Kind(Set[str], msgpack_decoder(str).decode),
-    "queue": _Kind(PriorityQueue[bytes], msgpack_decoder(Entry[bytes]).decode),
-}
 
 
 class StructureInfo(msgspec.Struct, frozen=True):
@@ -78,7 +70,23 @@ class Stored(msgspec.Struct, array_like=True, frozen=True):
     bytes_max: int
     last_token: int
     rows: list[bytes]
-    """For each structure: its header, its items and the deadlines of its keys, each encoded separately."""
+    """For each structure: its `_Header`, its schemas, items and deadlines, each encoded separately."""
+
+
+class _Header(msgspec.Struct, array_like=True, frozen=True):
+    """The first row of a structure. Its last three fields are numbers of rows."""
+
+    name: str
+    kind: str
+    size: int
+    head: list[Any]
+    items: int
+    deadlines: int
+    schemas: int | None = None
+    """Is missing below feature level 3, where the items have complete values."""
+
+
+_decode_header = msgpack_decoder(_Header).decode
 
 
 def _weigh(table: dict[str, Any], key: str, until: float) -> int:
@@ -88,60 +96,208 @@ def _weigh(table: dict[str, Any], key: str, until: float) -> int:
 
 
 class _Structure:
-    """One battery, with its size in bytes and the TTLs of its keys."""
+    """One battery, with its size and the TTLs of its keys. Each kind has a subclass.
 
-    def __init__(self, kind: str) -> None:
-        self.kind, self.battery, self.bytes = kind, _KINDS[kind].battery(), 0
+    Attributes:
+        item_bytes: The size of the items, whose values are stripped of their schemas.
+    """
+
+    kind: ClassVar[str]
+    _battery_type: ClassVar[Any]
+    _stored_type: ClassVar[Any] = StoredItems
+    _item_decoder: ClassVar[msgspec.msgpack.Decoder[Any]]
+
+    def __init__(self, group_of: GroupOf | None = None) -> None:
+        self.battery, self.item_bytes, self.schemas = self._battery_type(), 0, Schemas()
         self.battery._maxsize = 2**63 - 1  # the limit on bytes replaces it
-        self.battery.__oarlock_deadlines__ = self.deadlines = Deadlines(weakref.ref(self.battery), _weigh)
+        self.deadlines = Deadlines(weakref.ref(self.battery), _weigh, group_of)
+        self.battery.__oarlock_deadlines__ = self.deadlines
+
+    def size(self, shared: bool) -> int:
+        """Return the size that counts against the limit, with each schema once if they are `shared`."""
+        return self.item_bytes + (self.schemas.size if shared else self.schemas.stripped)
 
     def run(self, method: str, arguments: Sequence[Any]) -> Any:
-        """Run a command of the battery, and keep `bytes` up to date."""
-        before = self.weight(method, arguments)
+        """Run a command of the battery, and keep the size up to date."""
+        if method == "clear":
+            self.item_bytes, self.schemas = 0, Schemas()
+            return self.battery.clear()
+        before = self._weight(method, arguments)
         result = getattr(self.battery, method)(*arguments)
-        added = ITEM_BYTES + len(arguments[0]) if method == "put" else 0
-        self.bytes += self.weight(method, arguments) + added - before
+        self.item_bytes += self._weight(method, arguments) - before
         return result
 
-    def weight(self, method: str, arguments: Sequence[Any]) -> int:
+    def _weight(self, method: str, arguments: Sequence[Any]) -> int:
         """Return the current size of the items that a command may remove or replace."""
-        battery = self.battery
-        if method == "clear":
-            return self.bytes if len(battery) else 0
-        if self.kind == "queue":
-            if method == "done" and (entry := battery._tasks.get(arguments[0])) is not None:
-                return ITEM_BYTES + len(entry.item)
-            dead = battery.__oarlock_dead__()
-            return int(ITEM_BYTES * len(dead) + dead.bytes) if method == "clear_dead" else 0
-        total = 0
-        for key in dict.fromkeys(arguments[0]) if method == "update" else arguments[:1]:
+        battery, total = self.battery, 0
+        for key in _keys_in(method, arguments):
             if key in battery:
                 total += ITEM_BYTES + len(key) + (len(battery[key]) if self.kind == "dict" else 0)
         return total
 
-    def rows(self, name: str, battery: Any, reading: list[bool]) -> Iterable[Iterable[Any]]:
+    def expire(self, cleanup: Cleanup | None) -> bool:
+        """Expire the keys that are due. Return whether they are only hidden, and have to be swept."""
+        deadlines, weight = self.deadlines, self.deadlines.weight
+        hidden = deadlines.expire(now(), cleanup) is None
+        self.item_bytes -= weight - deadlines.weight
+        for digest, count in deadlines.expired.items():
+            self.schemas.release(digest, count)
+        return hidden
+
+    def info(self, name: str, shared: bool) -> StructureInfo:
+        return StructureInfo(name, self.kind, len(self.battery), self.size(shared))
+
+    def rows(self, name: str, battery: Any, reading: list[bool], shared: bool) -> Iterable[Iterable[Any]]:
         """Return a view of the rows for a snapshot. `battery` keeps it valid until `reading` is emptied."""
         battery._readers = (*filter(None, battery._readers), reading)
-        frozen, deadlines = battery._freeze(), self.deadlines.freeze()
-        header = name, self.kind, self.bytes, frozen.head, frozen.size, deadlines.size
-        return (header,), frozen.items, deadlines.items()
+        frozen, deadlines, schemas = battery._freeze(), self.deadlines.freeze(), self.schemas.table.copy()
+        header = name, self.kind, self.size(shared), frozen.head, frozen.size, deadlines.size
+        if shared:
+            return ((*header, len(schemas)),), sorted(schemas.values()), frozen.items, deadlines.items()
+        items, complete = frozen.items, partial(completed, schemas=schemas)
+        if schemas:
+            items = (self._convert(each, complete) for each in frozen.items)
+        return (header,), items, deadlines.items()
 
-    def info(self, name: str) -> StructureInfo:
+    def load(self, header: _Header, rows: Iterator[bytes]) -> None:
+        """Restore the structure from the rows that follow its header."""
+        shared = header.schemas is not None
+        found = by_digest(map(msgspec.msgpack.decode, islice(rows, header.schemas or 0)))
+        items = map(self._item_decoder.decode, islice(rows, header.items))
+        if not shared:
+            items = map(partial(self._convert, convert=partial(strip, found=found)), items)
+        self.battery.restore(self._stored_type(*header.head, loaded := list(items)))
+        if found:
+            self.schemas.add(map(self._value_of, loaded), found)
+        self.item_bytes = header.size - self.size(shared)
+        self.deadlines.load(map(msgspec.msgpack.decode, islice(rows, header.deadlines)))
+
+    def _value_of(self, item: Any) -> bytes:
+        """Return the value in an item of a snapshot."""
+        return b""
+
+    def _convert(self, item: Any, convert: Callable[[bytes], bytes]) -> Any:
+        """Return an item of a snapshot with its value converted."""
+        return item
+
+
+def _keys_in(method: str, arguments: Sequence[Any]) -> Iterable[Any]:
+    return dict.fromkeys(arguments[0]) if method == "update" else arguments[:1]
+
+
+class _Counter(_Structure):
+    kind, _battery_type, _item_decoder = "counter", Counter[str], msgpack_decoder(tuple[str, int])
+
+
+class _Set(_Structure):
+    kind, _battery_type, _item_decoder = "set", Set[str], msgpack_decoder(str)
+
+
+class _Dict(_Structure):
+    kind, _battery_type, _item_decoder = "dict", Dict[str, bytes], msgpack_decoder(tuple[str, bytes])
+
+    def __init__(self) -> None:
+        super().__init__(_reference_under)
+
+    def run(self, method: str, arguments: Sequence[Any]) -> Any:
+        found: dict[bytes, bytes] = {}
+        if method == "update":
+            arguments = [{key: strip(value, found) for key, value in arguments[0].items()}]
+        else:
+            arguments = [strip(each, found) if type(each) is bytes else each for each in arguments]
+        if not (found or self.schemas.table):
+            return super().run(method, arguments)
+        before = self._values(method, arguments)
+        result = super().run(method, arguments)
+        self.schemas.add(self._values(method, arguments), found)
+        if type(result) is bytes:
+            result = completed(result, self.schemas.table)
+        self.schemas.remove(before)
+        return result
+
+    def _values(self, method: str, arguments: Sequence[Any]) -> list[bytes]:
+        """Return the current values that a command may remove or replace."""
+        return [self.battery[key] for key in _keys_in(method, arguments) if key in self.battery]
+
+    def _value_of(self, item: tuple[str, bytes]) -> bytes:
+        return item[1]
+
+    def _convert(self, item: tuple[str, bytes], convert: Callable[[bytes], bytes]) -> tuple[str, bytes]:
+        return item[0], convert(item[1])
+
+
+def _reference_under(table: dict[str, bytes], key: str) -> bytes:
+    return reference_of(table[key])
+
+
+class _Queue(_Structure):
+    kind, _battery_type, _item_decoder = "queue", PriorityQueue[bytes], msgpack_decoder(Entry[bytes])
+    _stored_type = StoredQueue
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._count_dead_letters()
+
+    def _count_dead_letters(self) -> None:
+        """Count the dead letters by schema. The queue forgets this whenever its contents are replaced."""
+        self.battery.__oarlock_dead__().count_by(reference_of)
+
+    def run(self, method: str, arguments: Sequence[Any]) -> Any:
+        battery, schemas = self.battery, self.schemas
+        match method:
+            case "put":
+                found: dict[bytes, bytes] = {}
+                battery.put(item := strip(arguments[0], found), *arguments[1:])
+                self.item_bytes += ITEM_BYTES + len(item)
+                schemas.add([item], found)
+                return None
+            case "get":
+                task = battery.get(*arguments)
+                return task and Task(task.token, completed(task.item, schemas.table), task.attempt)
+            case "done":
+                entry = battery._tasks.get(arguments[0])
+                if is_done := battery.done(*arguments):
+                    self.item_bytes -= ITEM_BYTES + len(entry.item)
+                    schemas.remove([entry.item])
+                return is_done
+            case "clear_dead":
+                dead = battery.__oarlock_dead__()
+                self.item_bytes -= ITEM_BYTES * len(dead) + dead.bytes
+                for digest, count in dead.groups.items():
+                    schemas.release(digest, count)
+            case "clear":
+                super().run(method, arguments)
+                return self._count_dead_letters()
+        return getattr(battery, method)(*arguments)
+
+    def info(self, name: str, shared: bool) -> StructureInfo:
         battery, clock = self.battery, query_clock.get()
-        if self.kind != "queue":
-            return StructureInfo(name, self.kind, len(battery), self.bytes)
         time, entries = 0.0 if clock is None else clock.now, battery._entries
         first = chain(
             battery.__oarlock_first__(_SEARCHED_MAX), (entries[id_] for _, id_ in battery._waiting[:1])
         )
-        since = [STAMP.unpack_from(each.item)[0] for each in first if each.token >= 0 and each.until <= time]
+        waiting = (each.item for each in first if each.token >= 0 and each.until <= time)
+        since = [STAMP.unpack_from(each)[0] for each in waiting]
         if since and clock is not None:  # makes an idle cluster log the time
             clock.valid_until = min(clock.valid_until, time + 1)
         busy = len(battery._deadlines) - battery._deadlines.count((time, math.inf))
         counts = battery.waiting(), busy, len(battery.__oarlock_dead__())
         return StructureInfo(
-            name, self.kind, len(battery), self.bytes, *counts, round(time - min([time, *since]), 3)
+            name, self.kind, len(battery), self.size(shared), *counts, round(time - min([time, *since]), 3)
         )
+
+    def load(self, header: _Header, rows: Iterator[bytes]) -> None:
+        super().load(header, rows)
+        self._count_dead_letters()
+
+    def _value_of(self, item: Entry[bytes]) -> bytes:
+        return item.item
+
+    def _convert(self, item: Entry[bytes], convert: Callable[[bytes], bytes]) -> Entry[bytes]:
+        return msgspec.structs.replace(item, item=convert(item.item))
+
+
+_KINDS: dict[str, Callable[[], _Structure]] = {each.kind: each for each in (_Dict, _Counter, _Set, _Queue)}
 
 
 # The topics of a call, whose first argument is the name of a structure, and whose second one may be a key.
@@ -172,18 +328,20 @@ class Structures(StateMachine, CopyOnWriteMachine):
         self._last_token = 0
         """The highest token of a deleted queue, which a worker may still hold."""
         self._captures: list[_Rows] = []
+        self._shared = False
+        """Whether sizes and snapshots have each schema once, as they do from feature level 3."""
 
     @query
     def structures(self) -> list[StructureInfo]:
         """Describe all structures, sorted by name."""
-        return [self._structures[name].info(name) for name in sorted(self._structures)]
+        return [self._structures[name].info(name, self._shared) for name in sorted(self._structures)]
 
     @command
     @topics(_changes_all)
     def delete(self, name: str) -> bool:
         """Delete a structure with its contents, and return whether it existed."""
         if (found := self._structures.pop(name, None)) is not None:
-            self._bytes -= found.bytes
+            self._bytes -= found.size(self._shared)
             self._last_token = max(self._last_token, getattr(found.battery, "_last_token", 0))
             deadlines_of(self).discard(name)
             self._before_change(name, found)
@@ -222,7 +380,8 @@ class Structures(StateMachine, CopyOnWriteMachine):
     @command
     @topics(_changes_key)
     def dict_pop(self, name: str, key: str, default: bytes | None = None) -> bytes | None:
-        return cast("bytes | None", self._run("dict", name, "pop", key, default))
+        value: bytes | None = self._run("dict", name, "pop", key)
+        return default if value is None else value
 
     @command
     @topics(_changes_all)
@@ -237,7 +396,10 @@ class Structures(StateMachine, CopyOnWriteMachine):
     @query
     @topics(_reads_key)
     def dict_get(self, name: str, key: str, default: bytes | None = None) -> bytes | None:
-        return cast("bytes | None", self._read("dict", name, "get", key, default))
+        found = self._find("dict", name)
+        if found is None or (value := found.battery.get(key)) is None:
+            return default
+        return completed(value, found.schemas.table)
 
     @query
     @topics(_reads_all)
@@ -247,7 +409,11 @@ class Structures(StateMachine, CopyOnWriteMachine):
     @query
     @topics(_reads_all)
     def dict_copy(self, name: str) -> dict[str, bytes]:
-        return cast("dict[str, bytes]", self._read("dict", name, "copy"))
+        found = self._find("dict", name) or _Dict()
+        items: dict[str, bytes] = found.battery.copy()
+        if not found.schemas.table:
+            return items
+        return dict(zip(items, found.schemas.complete_all(items.values()), strict=True))
 
     @query
     @topics(_reads_all)
@@ -402,7 +568,8 @@ class Structures(StateMachine, CopyOnWriteMachine):
     @query
     @topics(_reads_all)
     def queue_dead_letters(self, name: str, count: int = 100) -> list[bytes]:
-        return cast("list[bytes]", self._read("queue", name, "dead_letters", count))
+        found = self._find("queue", name) or _Queue()
+        return found.schemas.complete_all(found.battery.dead_letters(count))
 
     @query
     @topics(_reads_all)
@@ -419,7 +586,7 @@ class Structures(StateMachine, CopyOnWriteMachine):
 
     def _read(self, kind: str, name: str, method: str, *arguments: Any) -> Any:
         """Run a query of a battery. A structure that does not exist is empty."""
-        return getattr((self._find(kind, name) or _Structure(kind)).battery, method)(*arguments)
+        return getattr((self._find(kind, name) or _KINDS[kind]()).battery, method)(*arguments)
 
     def _run(self, kind: str, name: str, method: str, *arguments: Any, grows: bool = False) -> Any:
         """Run a command of a battery. One that `grows` creates the structure, and fails at a limit."""
@@ -434,7 +601,7 @@ class Structures(StateMachine, CopyOnWriteMachine):
             raise Full(f"there are {NAMES_MAX:,} structures, which is the limit: delete some, or use keys")
         if found is None:
             check_name(name)
-            found = _Structure(kind)
+            found = _KINDS[kind]()
             if kind == "queue":
                 found.battery._last_token = self._last_token
         before = self._before_change(name, found)
@@ -450,11 +617,11 @@ class Structures(StateMachine, CopyOnWriteMachine):
             self._captures = [each for each in self._captures if each.reading]
             for each in self._captures:
                 each.preserve(name, found)
-        return found.bytes
+        return found.size(self._shared)
 
     def _settle(self, name: str, found: _Structure, before: int) -> None:
         """Account for a change, and have the structure visited when its next key expires."""
-        self._bytes += found.bytes - before
+        self._bytes += found.size(self._shared) - before
         if (due := found.deadlines.earliest) < deadlines_of(self).until(name):
             schedule: Callable[..., None] = prepare_expiry(self, due - now() + 1)
             schedule(name, until=due)
@@ -462,10 +629,9 @@ class Structures(StateMachine, CopyOnWriteMachine):
     @topics(_changes_all)
     def __oarlock_expire__(self, key: str) -> None:
         found = self._structures[key]
-        before, weight, cleanup = self._before_change(key, found), found.deadlines.weight, running_cleanup()
-        if found.deadlines.expire(now(), cleanup) is None and cleanup is not None:
+        before, cleanup = self._before_change(key, found), running_cleanup()
+        if found.expire(cleanup) and cleanup is not None:
             cleanup.add_sweep(found, partial(self._sweep, key, found))
-        found.bytes -= weight - found.deadlines.weight
         self._settle(key, found, before)
 
     def _sweep(self, name: str, found: _Structure, limit: int) -> int:
@@ -477,6 +643,13 @@ class Structures(StateMachine, CopyOnWriteMachine):
             if each.kind == "queue":
                 self._before_change(name, each)
                 each.battery.__oarlock_release__()
+
+    def __oarlock_level__(self, level: int) -> None:
+        self._shared = level >= 3
+        self._add_up()
+
+    def _add_up(self) -> None:
+        self._bytes = sum(each.size(self._shared) for each in self._structures.values())
 
     def __oarlock_named__(self, name: str) -> Any:
         """Return the battery that a call's first argument selects, or None."""
@@ -492,19 +665,19 @@ class Structures(StateMachine, CopyOnWriteMachine):
 
     def _freeze(self) -> FrozenState:
         size = sum(1 + len(each.battery) + len(each.deadlines) for each in self._structures.values())
-        rows = _Rows(self._structures.copy(), self._readers[-1])
+        if self._shared:
+            size += sum(len(each.schemas.table) for each in self._structures.values())
+        rows = _Rows(self._structures.copy(), self._readers[-1], self._shared)
         self._captures = [*(each for each in self._captures if each.reading), rows]
         return FrozenState((self._bytes_max, self._last_token), size, rows)
 
     def restore(self, state: Stored) -> None:
         self._structures, rows = {}, iter(state.rows)
-        for name, kind, size, head, items, deadlines in map(msgspec.msgpack.decode, rows):
-            self._structures[name] = found = _Structure(kind)
-            stored: Any = StoredQueue if kind == "queue" else StoredItems
-            found.battery.restore(stored(*head, list(map(_KINDS[kind].decode_item, islice(rows, items)))))
-            found.bytes = size
-            found.deadlines.load(map(msgspec.msgpack.decode, islice(rows, deadlines)))
-        self._bytes = sum(each.bytes for each in self._structures.values())
+        for header in map(_decode_header, rows):
+            self._structures[header.name] = found = _KINDS[header.kind]()
+            found.load(header, rows)
+            self._shared = header.schemas is not None
+        self._add_up()
         self._bytes_max, self._last_token = state.bytes_max, state.last_token
 
 
@@ -515,28 +688,41 @@ class _Rows:
     its first change, and until then the thread reads the structure itself.
     """
 
-    def __init__(self, structures: dict[str, _Structure], reading: list[bool]) -> None:
-        self._structures, self.reading = structures, reading
+    def __init__(self, structures: dict[str, _Structure], reading: list[bool], shared: bool) -> None:
+        self._structures, self.reading, self._shared = structures, reading, shared
         self._preserved: dict[str, Iterable[Iterable[Any]]] = {}
 
     def preserve(self, name: str, found: _Structure) -> None:
         if name not in self._preserved and self._structures.get(name) is found:
-            self._preserved[name] = found.rows(name, found.battery, self.reading)
+            self._preserved[name] = found.rows(name, found.battery, self.reading, self._shared)
 
     def __iter__(self) -> Iterator[bytes]:
         preserved = self._preserved
         for name, each in self._structures.items():
             done = 0
-            # Freezing changes a battery, which this thread must not do.
-            live = () if name in preserved else each.rows(name, _twin(each.battery), self.reading)
-            for row in map(_encode, chain.from_iterable(live)):
-                if name in preserved:  # checked after encoding, because a change may have begun meanwhile
-                    break
+            for row in self._until_changed(name, each):
                 yield row
                 done += 1
             for place, item in enumerate(chain.from_iterable(preserved.get(name, ()))):
                 if place >= done:  # unlike `islice`, this lets other threads run
                     yield _encode(item)
+
+    def _until_changed(self, name: str, found: _Structure) -> Iterator[bytes]:
+        """Yield rows of the structure itself, for as long as no command has begun to change it."""
+        if name in self._preserved:
+            return
+        try:
+            # Freezing changes a battery, which this thread must not do.
+            live = found.rows(name, _twin(found.battery), self.reading, self._shared)
+            for row in map(_encode, chain.from_iterable(live)):
+                if (
+                    name in self._preserved
+                ):  # checked after encoding, because a change may have begun meanwhile
+                    return
+                yield row
+        except Exception:
+            if name not in self._preserved:  # Otherwise, a value that was read last is gone, or is new.
+                raise
 
 
 def _twin(battery: Any) -> Any:

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import math
 import weakref
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from copy import copy
 from itertools import compress, repeat
@@ -36,8 +37,10 @@ K = TypeVar("K")
 V = TypeVar("V")
 Weigh = Callable[[Any, Any, float], int]
 """Returns the weight of a key, given the collection's dictionary, the key and its deadline."""
+GroupOf = Callable[[Any, Any], bytes]
+"""Returns the group of a key, given the collection's dictionary and the key."""
 
-_UNTIL, _WEIGHT, _KEY = 0, 2, 3
+_UNTIL, _WEIGHT, _KEY, _GROUP = 0, 2, 3, 4
 """The fields of an entry. The second one is a serial number."""
 _BEGINNING, _NEVER = (-math.inf, 0), (math.inf, 0)
 _shared: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -54,6 +57,22 @@ class _WeighedRun(Run):
 
     def removed(self, entry: Timed) -> None:
         self.weight -= entry[_WEIGHT]
+
+
+class _GroupedRun(_WeighedRun):
+    def __init__(self, entries: Iterable[Timed]) -> None:
+        super().__init__(entries)
+        self.groups: Counter[bytes] = Counter(map(itemgetter(_GROUP), self))
+
+    def added(self, entry: Timed) -> None:
+        self.weight += entry[_WEIGHT]
+        self.groups[entry[_GROUP]] += 1
+
+    def removed(self, entry: Timed) -> None:
+        self.weight -= entry[_WEIGHT]
+        self.groups[group := entry[_GROUP]] -= 1
+        if not self.groups[group]:
+            del self.groups[group]
 
 
 class FrozenDeadlines(NamedTuple):
@@ -79,16 +98,25 @@ class Deadlines:
     Args:
         find: Returns the collection, or None if it no longer exists.
         weigh: See `Weigh`. The weight of a key must not change until the key gets another deadline.
+        group_of: See `GroupOf`. The group of a key must not change, either.
 
     Attributes:
         weight: The total weight of the keys that have not expired.
+        expired: With `group_of`, how many keys of each group the latest `expire` has deleted or hidden.
     """
 
-    def __init__(self, find: Callable[[], Any], weigh: Weigh = lambda table, key, until: 0) -> None:
-        self._find, self._weigh = find, weigh
+    def __init__(
+        self,
+        find: Callable[[], Any],
+        weigh: Weigh = lambda table, key, until: 0,
+        group_of: GroupOf | None = None,
+    ) -> None:
+        self._find, self._weigh, self._group_of = find, weigh, group_of
+        self._run_type = _WeighedRun if group_of is None else _GroupedRun
         self.weight = 0
+        self.expired: dict[bytes, int] = {}
         self._entries: dict[Any, Timed] = {}
-        self._timeline = Timeline(_WeighedRun)
+        self._timeline = Timeline(self._run_type)
         """The entries of the keys that have not expired."""
         self._serial = 0
         self._bound: Bound = _BEGINNING
@@ -149,10 +177,9 @@ class Deadlines:
         """Set the deadlines from a snapshot, after the collection has been restored."""
         table = _table_of(self._find())
         self._entries = {
-            key: (until, serial, self._weigh(table, key, until), key)
-            for serial, (key, until) in enumerate(deadlines)
+            key: self._entry(table, key, until, serial) for serial, (key, until) in enumerate(deadlines)
         }
-        self._timeline, self._serial = Timeline(_WeighedRun, self._entries.values()), len(self._entries)
+        self._timeline, self._serial = Timeline(self._run_type, self._entries.values()), len(self._entries)
         self.weight = sum(run.weight for run in self._timeline.runs)
         self._table = table if table is not None and self._entries.keys() <= table.keys() else None
 
@@ -164,8 +191,7 @@ class Deadlines:
             self.stop_hiding()
         if (old := self._entries.get(key)) is not None:
             self._unlist(old)
-        entry: Timed = until, self._serial, self._weigh(self._table, key, until), key
-        self._entries[key] = entry
+        self._entries[key] = entry = self._entry(self._table, key, until, self._serial)
         self._serial += 1
         self._timeline.add(entry)
         self.weight += entry[_WEIGHT]
@@ -178,8 +204,12 @@ class Deadlines:
     def clear(self) -> None:
         """Remove all TTLs, for a collection that drops its dictionary and the view of it."""
         release([self._entries, *self._hidden, *self._timeline.runs])
-        self._entries, self._timeline, self._hidden = {}, Timeline(_WeighedRun), []
+        self._entries, self._timeline, self._hidden = {}, Timeline(self._run_type), []
         self.weight, self._table = 0, None
+
+    def _entry(self, table: Any, key: Any, until: float, serial: int) -> Timed:
+        group = None if self._group_of is None else self._group_of(table, key)
+        return until, serial, self._weigh(table, key, until), key, group
 
     def _unlist(self, entry: Timed) -> None:
         self._timeline.remove(entry[:2])
@@ -192,11 +222,15 @@ class Deadlines:
 
         The caller has to add a sweep to `cleanup` for the hidden keys. Without `cleanup`, none is hidden.
         """
+        self.expired.clear()
         if self.earliest > now:
             return []
         battery, bound = self.battery(), (now, self._serial)
         runs = self._timeline.cut(bound)
         self.weight -= sum(run.weight for run in runs)
+        for run in runs:
+            for group, count in run.groups.items() if isinstance(run, _GroupedRun) else ():
+                self.expired[group] = self.expired.get(group, 0) + count
         if self._table is not None and cleanup is not None and not cleanup.allows(sum(map(len, runs))):
             self._bound, self._viewer = bound, weakref.ref(battery)
             self._hidden += runs
