@@ -137,7 +137,8 @@ def test_an_older_type_moves_a_value_whole_or_not_at_all(oarlock_member):
     mail.to = "bob"
     for write in (
         lambda: old.set("c", mail),
-        lambda: old.setdefault("c", replace(mail)),
+        lambda: old.setdefault("c", mail),
+        lambda: old.set("b", replace(mail)),
         lambda: cluster.dict("lists", list[Mail]).update({"c": [mail]}),
         lambda: cluster.queue("out", Mail).put(mail),
     ):

@@ -10,7 +10,7 @@ from oarlock.errors import UsageError
 from oarlock.host.concurrency.background import post
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.member.local import LocalAccess
-from oarlock.library.named import values
+from oarlock.library.named.unknown_fields import partial_values
 from oarlock.library.recipes import lease
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.lock import Lock
@@ -89,7 +89,7 @@ class InMemoryMember:
         for each in self._leases:
             if isinstance(each, Job) and each._in_run:
                 each.stop()  # or it would take its next item from the real cluster
-        values.dropped.clear()  # one test must not cause a `WrongVersion` in the next
+        partial_values.clear()  # one test must not cause a `WrongVersion` in the next
         for access in list(from_environment):
             await access.redirect(self._before.get(access) or find_endpoints(None, None, None))
         await self.client._client.close()

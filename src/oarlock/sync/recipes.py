@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Generic, Self, TypeVar
 
 from oarlock.errors import LockLost, RequestTimeout
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking, require_finished
@@ -129,6 +129,11 @@ class Job(_HeldLease[AsyncJob[T]], Generic[T]):
     def attempt(self) -> int:
         """How many times the item has been delivered, including this delivery."""
         return self._lease.attempt
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        self._lease._note_entered()  # The background thread has entered the job, but this one runs the block.
+        return self
 
     def run(self, handle: Callable[[Job[T]], object]) -> None:
         """Process items from the queue sequentially: see `oarlock.Job.run`."""

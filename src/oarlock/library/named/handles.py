@@ -102,6 +102,9 @@ class Named:
         vars(other).update(vars(self), _requests=requests)
         return other
 
+    def _linearizable(self) -> Self:
+        return self._with(self._requests._with(self._requests.machine, ""))
+
     def _encode(self, value: object) -> bytes:
         return self._values.write(value, self.name, self._retired)
 
@@ -132,7 +135,10 @@ class DictCalls(Named, Generic[V]):
     @_Either
     async def set(self, key: str, value: V, ttl: Duration | None = None) -> None:
         """Set the value of a key, which expires after `ttl`, or never."""
-        await self._submit("set", key, self._encode(value), in_seconds(ttl))
+        encoded = self._encode(value)
+        if self._values.is_outdated:
+            await self._check_overwrite(key, value)
+        await self._submit("set", key, encoded, in_seconds(ttl))
 
     @_Either
     async def setdefault(self, key: str, value: V, ttl: Duration | None = None) -> V:
@@ -153,13 +159,16 @@ class DictCalls(Named, Generic[V]):
                         "are unequal: give new fields a constant default, and avoid NaN"
                     )
                 return False
-            self._values.check_write(self.name, self._retired)
+            self._values.check_overwrite(stored, key, self.name, self._retired)
         return True
 
     @_Either
     async def update(self, items: Mapping[str, V]) -> None:
         """Set several values atomically."""
-        await self._submit("update", {key: self._encode(value) for key, value in items.items()})
+        encoded = {key: self._encode(value) for key, value in items.items()}
+        for key, value in dict(items).items() if self._values.is_outdated else ():
+            await self._check_overwrite(key, value)
+        await self._submit("update", encoded)
 
     @_Either
     async def pop(self, key: str, default: V | None = None) -> V | None:
@@ -184,6 +193,16 @@ class DictCalls(Named, Generic[V]):
     async def items(self) -> list[tuple[str, V]]:
         """Return all items as pairs."""
         return list(self._read_all(await self._query("copy")).items())
+
+    async def _check_overwrite(self, key: str, value: V) -> None:
+        """Raise `WrongVersion` if a value would replace one that has fields which the type lacks.
+
+        A write that gets between this check and the command is overwritten like any concurrent write. Only
+        `replace` protects against that.
+        """
+        if self._values.original_of(value) is None:
+            stored = await self._linearizable()._query("get", key, None)
+            self._values.check_overwrite(stored, key, self.name, self._retired)
 
     def _read(self, encoded: bytes | None, default: Any = None) -> V:
         value: V = default if encoded is None else self._values.decode(encoded, self.name, self._retired)
@@ -292,8 +311,7 @@ class QueueCalls(Named, Generic[V]):
     def _take(
         self, ttl: Duration, timeout: Duration | None, attempts: int | None, retry_delay: Duration
     ) -> Job[V]:
-        linearizable = self._with(self._requests._with(self._requests.machine, ""))
-        return Job(_AsBattery(linearizable), ttl, timeout, attempts, retry_delay)
+        return Job(_AsBattery(self._linearizable()), ttl, timeout, attempts, retry_delay)
 
 
 class _AsBattery:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Collection
 from functools import lru_cache
 from typing import Any
@@ -11,17 +10,14 @@ import msgspec
 
 from oarlock.batteries import List
 from oarlock.decoders import msgpack_decoder
-from oarlock.errors import UsageError, WrongVersion
+from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
+from oarlock.library.named.unknown_fields import Loss, partial_values, warn_of
+from oarlock.library.recipes.job import items_in_progress
 from oarlock.machine.values.calls import spec_of, was_interrupted
 from oarlock.machine.values.compatibility import Mismatch, Problem, Types, mismatches
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.schema import Schema
-
-_WHOLE_MAX = 64
-"""How many of the latest values with unknown fields a process keeps per type, to write them back whole."""
-dropped: dict[type, frozenset[str]] = {}
-"""For each class, the fields that this process has read but the class lacks."""
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -46,15 +42,43 @@ class Values:
         self._written = (
             msgspec.msgpack.encode(self._types) if any(each.names for each in self._types) else b""
         )
-        self._whole: deque[tuple[object, bytes]] = deque(maxlen=_WHOLE_MAX)
+        self._type = type_
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether this process has read fields that one of the type's classes lacks."""
+        return bool(partial_values.classes) and not partial_values.classes.isdisjoint(self._classes)
+
+    def original_of(self, value: object) -> bytes | None:
+        """Return what was stored, if a value has lost fields when it was read, and is unchanged since."""
+        loss = partial_values.loss_of(value)
+        if loss is not None and loss.type_ == self._type and value == self._decode(loss.encoded)[0]:
+            return loss.encoded
+        return None
 
     def write(self, value: object, name: str, retired: Collection[str]) -> bytes:
         """Encode a value to store it. Raises `WrongVersion` if it may have lost fields when it was read."""
-        for read, encoded in self._whole.copy():
-            if read is value and value == self._decode(encoded)[0]:
-                return encoded
-        self.check_write(name, retired)
-        return self.encode(value, name)
+        if not self.is_outdated:
+            return self.encode(value, name)
+        if (original := self.original_of(value)) is not None:
+            return original
+        encoded = self.encode(value, name)
+        for loss in partial_values.losses_in(value):
+            _refuse(f"this value for {name!r} was read from one with", loss.fields, retired)
+        # A copy of a job's item cannot be told from a new value, and the item ends with the job.
+        for loss in filter(None, map(partial_values.loss_of, items_in_progress())):
+            if not loss.classes.isdisjoint(self._classes):
+                _refuse(f"this value for {name!r} may come from the current job, with", loss.fields, retired)
+        return encoded
+
+    def check_overwrite(self, stored: bytes | None, key: str, name: str, retired: Collection[str]) -> None:
+        """Raise `WrongVersion` if the value that is stored under a key has fields that the type lacks."""
+        try:
+            found = [] if stored is None else self._mismatches(_decode(stored))
+        except DECODE_ERRORS:  # No handle has written this value, so it has no fields.
+            return
+        fields = {each.field for each in found if each.problem is Problem.DROPPED}
+        _refuse(f"the value of {key!r:.100} in {name!r} has", fields, retired)
 
     def encode(self, value: object, name: str) -> bytes:
         try:
@@ -72,19 +96,16 @@ class Values:
                 raise
             raise UsageError(f"{name!r} has a value that is no {self._label}: {error}") from error
         if lost := [each for each in lost if each.field not in retired]:
-            self._whole.append((value, encoded))
-            for cls in self._classes:
-                if fields := {each.field for each in lost if each.label == cls.__name__}:
-                    dropped[cls] = dropped.get(cls, frozenset()) | fields
+            labels = {each.label for each in lost}
+            classes = [each for each in self._classes if each.__name__ in labels] or self._classes
+            loss = Loss(frozenset(each.field for each in lost), frozenset(classes), self._type, encoded)
+            partial_values.add(value, loss)
+            warn_of(loss, name)
         return value
 
     def _decode(self, encoded: bytes) -> tuple[Any, list[Mismatch]]:
         """Return a value, and the fields that it has lost."""
-        stored, found = _decode(encoded), []
-        if self._written and stored.types != self._written:
-            found = [
-                *mismatches(stored.value, self._types, _decode_types(stored.types) if stored.types else None)
-            ]
+        found = self._mismatches(stored := _decode(encoded))
         for each in found:
             if each.problem is Problem.MISREAD:
                 raise ValueError(each.text)
@@ -96,14 +117,19 @@ class Values:
         value = with_details(value, details, trusted=False)
         return value, [each for each in found if each.problem is Problem.DROPPED]
 
-    def check_write(self, name: str, retired: Collection[str]) -> None:
-        """Raise `WrongVersion` if this process has dropped fields of one of the type's classes."""
-        for cls in self._classes if dropped else ():
-            if fields := sorted(each for each in dropped.get(cls, ()) if each not in retired):
-                raise WrongVersion(
-                    f"this process has read fields that its {cls.__name__} lacks, which a write to {name!r} "
-                    f"could erase: run the newer code, or pass retired={fields} if they are obsolete"
-                )
+    def _mismatches(self, stored: _Stored) -> list[Mismatch]:
+        if not self._written or stored.types == self._written:
+            return []
+        return [*mismatches(stored.value, self._types, _decode_types(stored.types) if stored.types else None)]
+
+
+def _refuse(subject: str, fields: Collection[str], retired: Collection[str]) -> None:
+    """Raise `WrongVersion` unless all these unknown fields are retired."""
+    if lost := sorted(each for each in fields if each not in retired):
+        raise WrongVersion(
+            f"{subject} fields that this process's classes lack, so the write could erase them: run the "
+            f"newer code, or pass retired={lost} if they are obsolete"
+        )
 
 
 values_of = lru_cache(maxsize=1024)(Values)

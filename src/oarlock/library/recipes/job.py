@@ -13,11 +13,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 import msgspec
 
@@ -46,6 +48,17 @@ _log = logging.getLogger("oarlock.library")
 _DOUBLINGS_MAX = 10
 """The retry delay doubles with each failed attempt, up to this many times."""
 _decode_task = msgpack_decoder(Task[msgspec.Raw]).decode
+_entered: ContextVar[tuple[weakref.ref[Job[Any]], ...]] = ContextVar("oarlock_jobs", default=())
+"""The jobs whose blocks the current thread or task has entered. Some may have ended since."""
+
+
+def items_in_progress() -> list[Any]:
+    """Return the items of the jobs in whose blocks the current thread or task is."""
+    return [job.item for job in _jobs_in_progress()]
+
+
+def _jobs_in_progress() -> list[Job[Any]]:
+    return [job for each in _entered.get() if (job := each()) is not None and not job._ended]
 
 
 class _Stop:
@@ -119,6 +132,14 @@ class Job(Lease, Generic[T]):
     def stop(self) -> None:
         """Make `run` finish its current item and return. Safe in any thread, and in a signal handler."""
         self._stop.request()
+
+    async def __aenter__(self) -> Self:
+        await super().__aenter__()
+        self._note_entered()
+        return self
+
+    def _note_entered(self) -> None:
+        _entered.set(tuple(map(weakref.ref, [*_jobs_in_progress(), self])))
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
