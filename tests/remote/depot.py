@@ -1,0 +1,125 @@
+"""The members and clients of a rolling upgrade, as a program that runs with 0.3 and with today's release.
+
+Each answers a line on its standard input with a number that shows its progress, and ends with that input.
+"""
+
+from __future__ import annotations
+
+import enum
+import os
+import signal
+import sys
+import threading
+from dataclasses import dataclass, replace
+from datetime import datetime
+from types import SimpleNamespace
+from zoneinfo import ZoneInfo
+
+from oarlock import sync
+from oarlock.batteries import Counter, Dict, Parts, Queue
+from oarlock.cli import main
+from oarlock.library.consistency import replica_check
+from oarlock.machine import MachineAdapter
+
+PATIENCE = 60
+progress = SimpleNamespace(count=0)
+
+
+class Size(enum.Enum):
+    SMALL = 1
+    LARGE = 2
+
+
+@dataclass
+class Order:
+    number: int
+    size: Size = Size.LARGE
+    due: datetime = datetime(2030, 3, 1, tzinfo=ZoneInfo("Europe/Oslo"))
+
+
+class Depot(Parts):
+    def __init__(self) -> None:
+        self.orders, self.hits, self.jobs = Dict[str, Order](), Counter[str](), Queue[Order]()
+
+
+class Calls:
+    """Gives a part the interface of a named structure."""
+
+    def __init__(self, part) -> None:
+        self._part, self.take = part, part.take
+
+    def __getattr__(self, name):
+        method = getattr(type(self._part.machine), name)
+        run = self._part.query if name == "get" else self._part.submit
+        return lambda *args, **kwargs: run(method, *args, **kwargs)
+
+
+def answer() -> None:
+    for _ in sys.stdin:
+        print(progress.count, flush=True)
+
+
+def count_comparisons() -> None:
+    """Compare the replicas' states often, and count the checksums as this member's progress."""
+    capture_state = MachineAdapter.capture_state
+
+    def counted(adapter):
+        progress.count += 1
+        return capture_state(adapter)
+
+    MachineAdapter.capture_state = counted
+    replica_check.INTERVAL, replica_check.STATE_INTERVAL, replica_check._STATE_SHARE = 0.1, 0.1, 10
+
+
+def library_member(name: str, directory: str, peers: str, url: str, monitor: str) -> None:
+    count_comparisons()
+    options = {"initial_cluster": peers, "serve": url, "monitor": int(monitor)}
+    with sync.Replica(Depot(), name=name, data_dir=directory, **options) as replica:
+        for line in sys.stdin:
+            if line == "upgrade\n":
+                replica.upgrade()
+            print(progress.count, flush=True)
+
+
+def ready_member(config: str) -> None:
+    count_comparisons()
+    threading.Thread(target=lambda: (answer(), os.kill(os.getpid(), signal.SIGTERM)), daemon=True).start()
+    sys.argv[1:] = "replica", "serve", "--config", config
+    main()
+
+
+def library_client(name: str, urls: str) -> None:
+    with sync.connect(Depot, urls, request_timeout=PATIENCE) as client:
+        depot = client.machine
+        work(name, client, *(Calls(client.part(each)) for each in (depot.orders, depot.hits, depot.jobs)))
+
+
+def ready_client(name: str, config: str) -> None:
+    with sync.connect(config, request_timeout=PATIENCE) as client:
+        work(name, client, client.dict("orders", Order), client.counter("hits"), client.queue("jobs", Order))
+
+
+def work(name: str, client, orders, hits, jobs) -> None:
+    """Change what the other client has written, and check every result."""
+    (reader := threading.Thread(target=answer, daemon=True)).start()
+    token = 0
+    while reader.is_alive():
+        count = progress.count + 1
+        assert hits.add(name, ttl=3600) == count
+        orders.set(f"{name} {count}", Order(count), ttl=0.2)
+        orders.set(f"{name} kept {count % 50}", Order(count), ttl=3600)
+        with client.lock("door", ttl=600) as held:
+            assert token < held.token
+            token, latest = held.token, orders.setdefault("latest", Order(0))
+            assert latest.number < token
+            order = replace(latest, number=token)
+            assert orders.replace("latest", latest, order)
+            assert not orders.replace("latest", latest, order)
+            jobs.put(order)
+            with jobs.take(ttl=600) as job:
+                assert repr(job.item) == repr(orders.get("latest")) == repr(Order(token))
+        progress.count = count
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]](*sys.argv[2:])

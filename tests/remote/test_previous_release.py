@@ -1,0 +1,158 @@
+"""A cluster of 0.3 is upgraded under load, and can roll back until its operator raises the feature level."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+import urllib.request
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import oarlock
+from oarlock.library.ready.files import create, parse_hosts
+from oarlock.server.processes import HOST, PortReservation
+from tests.older_release import environment_of
+from tests.polling import PATIENCE, comes_true, eventually
+from tests.ready.test_member import edit
+from tests.remote import depot
+
+MEMBERS, CLIENTS = ("a", "b", "c"), ("old client", "new client")
+NEW: dict[str, str] = {}
+
+
+class Cluster:
+    """The processes of `tests.remote.depot`. A subclass knows their arguments."""
+
+    def __init__(self, directory: Path, ports: PortReservation) -> None:
+        self.directory, self.running = directory, {}
+        self.peer, self.serve, self.monitor = ({name: ports.take() for name in MEMBERS} for _ in range(3))
+
+    async def start(self, name, release):
+        command = sys.executable, "-P", depot.__file__, *map(str, self.arguments(name))
+        with (self.directory / f"{name}.log").open("a") as log:
+            self.running[name] = await asyncio.create_subprocess_exec(
+                *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=os.environ | release
+            )
+
+    def log(self, name):
+        return (self.directory / f"{name}.log").read_text()
+
+    async def stop(self, name):
+        self.running[name].stdin.close()
+        assert await asyncio.wait_for(self.running[name].wait(), PATIENCE) == 0, self.log(name)
+        del self.running[name]
+
+    async def ask(self, name, line=b"\n"):
+        process = self.running[name]
+        process.stdin.write(line)
+        answer = await asyncio.wait_for(process.stdout.readline(), PATIENCE)
+        assert answer, self.log(name)
+        return int(answer)
+
+    async def status(self, name):
+        def fetch():
+            with urllib.request.urlopen(
+                f"http://{HOST}:{self.monitor[name]}/status", timeout=PATIENCE
+            ) as page:
+                return json.load(page)
+
+        return await comes_true(lambda: asyncio.to_thread(fetch), OSError)
+
+    async def advance(self, names, steps):
+        """Wait until clients have done more rounds, or members have computed more checksums of the state."""
+        goals = {name: await self.ask(name) + steps for name in names}
+
+        async def reached():
+            return all([await self.ask(name) >= goal for name, goal in goals.items()])
+
+        await eventually(reached)
+
+    async def check(self):
+        """Let all processes make progress, and check that the members have found no difference."""
+        await asyncio.gather(self.advance(CLIENTS, 3), self.advance(MEMBERS, 2))
+        for name in MEMBERS:
+            status = await self.status(name)
+            assert (status.get("difference"), status["machine"].get("halted", "")) == (None, ""), name
+
+    async def deploy(self, names, release):
+        for name in names:
+            await self.stop(name)
+            await self.start(name, release)
+            await self.check()
+
+    async def close(self):
+        for process in self.running.values():
+            if process.returncode is None:
+                process.kill()
+            await process.communicate()
+
+
+class LibraryCluster(Cluster):
+    def arguments(self, name):
+        urls = {each: f"http://{HOST}:{port}" for each, port in self.serve.items()}
+        if name in CLIENTS:
+            return "library_client", name, ",".join(urls.values())
+        peers = ",".join(f"{each}=http://{HOST}:{port}" for each, port in self.peer.items())
+        return "library_member", name, self.directory / name, peers, urls[name], self.monitor[name]
+
+    async def upgrade(self):
+        await self.ask("a", b"upgrade\n")
+
+
+class ReadyCluster(Cluster):
+    def __init__(self, directory: Path, ports: PortReservation) -> None:
+        super().__init__(directory, ports)
+        create(directory, parse_hosts(f"{name}={HOST}" for name in MEMBERS), 1)
+        for path in directory.glob("*.toml"):
+            for first, taken in ((7001, self.peer), (7101, self.serve), (7201, self.monitor)):
+                for usual, port in enumerate(taken.values(), first):
+                    edit(path, f"{HOST}:{usual}", f"{HOST}:{port}")
+
+    def arguments(self, name):
+        if name in CLIENTS:
+            return "ready_client", name, self.directory / "client.toml"
+        return "ready_member", self.directory / f"{name}.toml"
+
+    async def upgrade(self):
+        """Raise the level as an operator does, and check that the stored values shrink."""
+        async with oarlock.connect(self.directory / "client.toml", request_timeout=PATIENCE) as client:
+            await client.dict("archive", depot.Order).update(
+                {str(each): depot.Order(each) for each in range(99)}
+            )
+            before = (await client.structures())[0].bytes
+            command = sys.executable, "-m", "oarlock", "replica", "upgrade", self.directory / "a.data"
+            assert await (await asyncio.create_subprocess_exec(*command)).wait() == 0
+            assert (await client.structures())[0].bytes < 0.8 * before
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("kind", [LibraryCluster, ReadyCluster])
+async def test_a_rolling_upgrade_from_0_3_under_load_from_clients_of_both_releases(
+    kind, tmp_path, tmp_path_factory
+):
+    old = environment_of("10075acc", tmp_path_factory)
+    with closing(PortReservation()) as ports:
+        cluster = kind(tmp_path, ports)
+        try:
+            for name in (*MEMBERS, "old client"):
+                await cluster.start(name, old)
+            await cluster.start("new client", NEW)
+            await cluster.check()
+            await cluster.deploy(MEMBERS, NEW)
+            await cluster.deploy("c", old)
+            await cluster.deploy("c", NEW)
+            await cluster.upgrade()
+            await cluster.check()
+            for name in (*CLIENTS, "c"):
+                await cluster.stop(name)
+            await cluster.start("c", old)
+            assert await asyncio.wait_for(cluster.running["c"].wait(), PATIENCE)
+            assert "format 5, which needs a newer Oarlock" in cluster.log("c")
+            assert not [name for name in MEMBERS if "differ" in cluster.log(name)]
+        finally:
+            await cluster.close()
