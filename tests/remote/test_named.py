@@ -162,8 +162,13 @@ def test_a_value_keeps_its_zone_and_a_renumbered_enum_is_not_misread(oarlock_mem
     old, new = enum.Enum("State", "NEW PAID"), enum.Enum("State", "NEW CANCELLED PAID")
     cluster.dict("states", old).update({"a": old.NEW, "b": old.PAID})
     assert cluster.dict("states", new).get("a") is new.NEW
-    with pytest.raises(oarlock.UsageError, match="PAID would be read as CANCELLED"):
-        cluster.dict("states", new).get("b")
+    assert cluster.dict("states", new).get("b") is new.PAID
+    assert not cluster.dict("states", new).replace("a", new.PAID, None)
+    assert not cluster.dict("states", new).replace("b", new.CANCELLED, None)
+    assert cluster.dict("states", new).replace("b", new.PAID, new.PAID)
+    cluster.dict("states", old).set("b", old.PAID)
+    with pytest.raises(oarlock.UsageError, match="PAID, which would be read as CANCELLED"):
+        cluster.dict("states", enum.Enum("State", "NEW CANCELLED SETTLED")).get("b")
 
 
 def test_at_a_limit_only_writes_fail(oarlock_member, monkeypatch):

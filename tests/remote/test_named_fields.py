@@ -6,7 +6,7 @@ import asyncio
 import gc
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TypedDict
 
 import msgspec
@@ -95,6 +95,17 @@ def test_a_key_is_protected_for_as_long_as_its_value_has_the_field(oarlock_membe
     new.set("user 0", NewUser("ann"))
     old.set("user 0", bob)
     cluster.dict("users", kind, retired=["plan"]).set("user 1", bob)
+
+
+def test_a_change_that_equality_ignores_is_not_lost(oarlock_member):
+    @dataclass
+    class Uncompared:
+        name: str = field(compare=False)
+
+    cluster.dict("users", NewUser).set("ann", ANN)
+    old = cluster.dict("users", Uncompared)
+    with refused():
+        old.set("ann", rename(old.get("ann")))
 
 
 def test_a_stale_handle_checks_the_current_value(oarlock_member):

@@ -200,7 +200,7 @@ class DictCalls(Named, Generic[V]):
         A write that gets between this check and the command is overwritten like any concurrent write. Only
         `replace` protects against that.
         """
-        if self._values.original_of(value) is None:
+        if self._values.original_of(value, self.name) is None:
             stored = await self._linearizable()._query("get", key, None)
             self._values.check_overwrite(stored, key, self.name, self._retired)
 

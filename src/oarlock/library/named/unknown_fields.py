@@ -32,6 +32,8 @@ class Loss(NamedTuple):
     """The reader's classes that lack the fields."""
     type_: Any
     """The reader's type for the whole value."""
+    retired: Collection[str]
+    """The fields that the reader has given up on purpose."""
     encoded: bytes
     """The whole value as it was stored."""
 

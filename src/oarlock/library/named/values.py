@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from functools import lru_cache
+from contextlib import suppress
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -14,10 +15,14 @@ from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
 from oarlock.library.named.unknown_fields import Loss, partial_values, warn_of
 from oarlock.library.recipes.job import items_in_progress
 from oarlock.machine.values.calls import spec_of, was_interrupted
-from oarlock.machine.values.compatibility import Mismatch, Problem, Types, mismatches
+from oarlock.machine.values.compatibility import Mismatch, Types, Untranslatable
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.schema import Schema
+from oarlock.machine.values.translation import Translation
+
+_WRITERS_MAX = 16
+"""For how many schemas of other writers a type keeps its translation."""
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -29,7 +34,7 @@ class _Stored(msgspec.Struct, array_like=True):
     details: Details | None
 
 
-_decode, _decode_types = msgpack_decoder(_Stored).decode, lru_cache(64)(msgpack_decoder(Types).decode)
+_decode, _decode_types = msgpack_decoder(_Stored).decode, msgpack_decoder(Types).decode
 
 
 class Values:
@@ -43,24 +48,28 @@ class Values:
             msgspec.msgpack.encode(self._types) if any(each.names for each in self._types) else b""
         )
         self._type = type_
+        self._translation = lru_cache(_WRITERS_MAX)(self._translate_from)
 
     @property
     def is_outdated(self) -> bool:
         """Whether this process has read fields that one of the type's classes lacks."""
         return bool(partial_values.classes) and not partial_values.classes.isdisjoint(self._classes)
 
-    def original_of(self, value: object) -> bytes | None:
+    def original_of(self, value: object, name: str) -> bytes | None:
         """Return what was stored, if a value has lost fields when it was read, and is unchanged since."""
         loss = partial_values.loss_of(value)
-        if loss is not None and loss.type_ == self._type and value == self._decode(loss.encoded)[0]:
-            return loss.encoded
-        return None
+        if loss is None or loss.type_ != self._type:
+            return None
+        read, _ = self._decode(loss.encoded, loss.retired)
+        # `==` alone would miss a change of a time zone, or of a field that is not compared.
+        is_same = value == read and self.encode(value, name) == self.encode(read, name)
+        return loss.encoded if is_same else None
 
     def write(self, value: object, name: str, retired: Collection[str]) -> bytes:
         """Encode a value to store it. Raises `WrongVersion` if it may have lost fields when it was read."""
         if not self.is_outdated:
             return self.encode(value, name)
-        if (original := self.original_of(value)) is not None:
+        if (original := self.original_of(value, name)) is not None:
             return original
         encoded = self.encode(value, name)
         for loss in partial_values.losses_in(value):
@@ -73,11 +82,17 @@ class Values:
 
     def check_overwrite(self, stored: bytes | None, key: str, name: str, retired: Collection[str]) -> None:
         """Raise `WrongVersion` if the value that is stored under a key has fields that the type lacks."""
+        if stored is None or not self._written:
+            return
         try:
-            found = [] if stored is None else self._mismatches(_decode(stored))
+            other = _decode(stored)
+            translation = self._translation(other.types)
+            raw: bytes | msgspec.Raw = other.value
+            with suppress(Untranslatable):  # Most unknown fields are found without the translation, too.
+                raw, _ = translation.rewrite(raw, None, retired)
+            fields = {each.field for each in translation.dropped(raw)}
         except DECODE_ERRORS:  # No handle has written this value, so it has no fields.
             return
-        fields = {each.field for each in found if each.problem is Problem.DROPPED}
         _refuse(f"the value of {key!r:.100} in {name!r} has", fields, retired)
 
     def encode(self, value: object, name: str) -> bytes:
@@ -90,37 +105,31 @@ class Values:
 
     def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
         try:
-            value, lost = self._decode(encoded)
+            value, lost = self._decode(encoded, retired)
         except Exception as error:  # a validator can raise anything
-            if was_interrupted(self._decode, encoded):
+            if was_interrupted(partial(self._decode, retired=retired), encoded):
                 raise
             raise UsageError(f"{name!r} has a value that is no {self._label}: {error}") from error
         if lost := [each for each in lost if each.field not in retired]:
             labels = {each.label for each in lost}
             classes = [each for each in self._classes if each.__name__ in labels] or self._classes
-            loss = Loss(frozenset(each.field for each in lost), frozenset(classes), self._type, encoded)
+            fields = frozenset(each.field for each in lost)
+            loss = Loss(fields, frozenset(classes), self._type, retired, encoded)
             partial_values.add(value, loss)
             warn_of(loss, name)
         return value
 
-    def _decode(self, encoded: bytes) -> tuple[Any, list[Mismatch]]:
+    def _decode(self, encoded: bytes, retired: Collection[str]) -> tuple[Any, list[Mismatch]]:
         """Return a value, and the fields that it has lost."""
-        found = self._mismatches(stored := _decode(encoded))
-        for each in found:
-            if each.problem is Problem.MISREAD:
-                raise ValueError(each.text)
-        value, details = self._spec.decoders[0](stored.value), stored.details
-        if details is not None and stored.types != self._written:
-            details = placed(
-                details, value, stored.value, _decode_types(stored.types) if stored.types else []
-            )
-        value = with_details(value, details, trusted=False)
-        return value, [each for each in found if each.problem is Problem.DROPPED]
+        stored = _decode(encoded)
+        translation = self._translation(stored.types)
+        raw, details = translation.rewrite(stored.value, stored.details, retired)
+        value = self._spec.decoders[0](raw)
+        value = with_details(value, placed(details, value, raw), trusted=False)
+        return value, translation.dropped(raw) if self._written else []
 
-    def _mismatches(self, stored: _Stored) -> list[Mismatch]:
-        if not self._written or stored.types == self._written:
-            return []
-        return [*mismatches(stored.value, self._types, _decode_types(stored.types) if stored.types else None)]
+    def _translate_from(self, written: bytes) -> Translation:
+        return Translation(self._types, _decode_types(written) if written else [])
 
 
 def _refuse(subject: str, fields: Collection[str], retired: Collection[str]) -> None:
