@@ -3,6 +3,9 @@
 The member sends the name of the exception's class, the arguments and the attributes. The client rebuilds the
 exception if its class is allowed, and otherwise raises `CommandFailed`. The client never imports a module to
 rebuild an exception, and never calls an `__init__` that is written in Python.
+
+Each argument and attribute is sent as a scalar or as text. If it is data, it is also sent exactly
+(`oarlock.library.remote.exception_data`), and the text is for a client that cannot rebuild it.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from msgspec.structs import replace
 from oarlock import errors
 from oarlock.batteries.battery import Full
 from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, ResultTooLarge
+from oarlock.library.remote.exception_data import DataEncoder, decode_data, is_record_or_enum
 from oarlock.library.type_reference import module_of
 from oarlock.machine import Refused
 
@@ -28,7 +32,7 @@ _TEXT_MAX = 10_000
 _INTEGER_MAX = 1 << 63
 
 FindClass = Callable[[str, str], Any]
-"""Looks up an exception class by module name and qualified name, and returns it or None."""
+"""Looks up a class by module name and qualified name, and returns it or None."""
 
 
 def any_imported(module: str, name: str) -> Any:
@@ -40,21 +44,22 @@ def any_imported(module: str, name: str) -> Any:
 
 
 def known_to(machines: Collection[object]) -> FindClass:
-    """Accept Python's and Oarlock's exceptions, and those found in the state machine's modules."""
+    """Accept Python's and Oarlock's exceptions, and the classes in the state machine's modules."""
     modules = {kind.__module__ for machine in machines for kind in type(machine).__mro__}
     scopes: list[Mapping[str, Any]] = [vars(kind) for machine in machines for kind in type(machine).__mro__]
     scopes += [vars(sys.modules[name]) for name in sorted(modules) if name in sys.modules]
     candidates = [*vars(builtins).values(), *vars(errors).values(), Full, Refused]
     candidates += [value for scope in scopes for value in scope.values()]
-    classes = {
-        (module_of(kind), kind.__qualname__): kind
-        for kind in candidates
-        if isinstance(kind, type) and issubclass(kind, Exception)
-        if not isinstance(kind.__new__, types.FunctionType)
-    }
+    classes = {(module_of(kind), kind.__qualname__): kind for kind in candidates if _is_accepted(kind)}
     # One side may run the state machine's module as its main program.
     own = {name: kind for (module, name), kind in classes.items() if module in modules - {"builtins"}}
     return lambda module, name: classes.get((module, name)) or own.get(name)
+
+
+def _is_accepted(kind: Any) -> bool:
+    if isinstance(kind, type) and issubclass(kind, Exception):
+        return not isinstance(kind.__new__, types.FunctionType)
+    return is_record_or_enum(kind)
 
 
 class Failure(msgspec.Struct, frozen=True, tag="failure"):
@@ -70,6 +75,8 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     """The member's applied index. A command that fails may have changed the state."""
     subclass: str = ""
     """The exact class, if 0.2 lacks it and must not fall back on `CommandFailed`."""
+    data: dict[str | int, bytes] = {}
+    """By position or name: the exact arguments and attributes that have become text. 0.3 ignores them."""
 
     @classmethod
     def of(cls, error: BaseException) -> Failure:
@@ -77,12 +84,14 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
         if type(error) is ResultTooLarge:
             return replace(cls.of(errors.OarlockError(*error.args)), subclass=type(error).__name__)
         cause = error.__cause__ if isinstance(error, CommandFailed) else None
+        attributes = {name: value for name, value in vars(error).items() if not name.startswith("__")}
         return cls(
             module_of(type(error)),
             type(error).__qualname__,
             [_plain(each) for each in error.args],
-            {name: _plain(value) for name, value in vars(error).items() if not name.startswith("__")},
+            {name: _plain(value) for name, value in attributes.items()},
             None if cause is None else cls.of(cause),
+            data=_data([*enumerate(error.args), *attributes.items()]),
         )
 
     def exception(self, find: FindClass = any_imported) -> Exception:
@@ -92,12 +101,22 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
         accepted = isinstance(kind, type) and issubclass(kind, Exception)
         if accepted and not issubclass(kind, StopIteration | StopAsyncIteration):  # they would end a loop
             with suppress(Exception):  # an argument has become text, such as the list in an `ExceptionGroup`
-                error = self._build(kind)
+                error = self._with_data(find)._build(kind)
         if error is None:
             return CommandFailed(f"{self.name}: {', '.join(map(str, self.arguments))}")
         if self.cause is not None:
             error.__cause__ = self.cause.exception(find)
         return error
+
+    def _with_data(self, find: FindClass) -> Failure:
+        def exact(key: str | int, text: Any) -> Any:
+            return decode_data(self.data[key], find, text) if key in self.data else text
+
+        return replace(
+            self,
+            arguments=[exact(*each) for each in enumerate(self.arguments)],
+            attributes={name: exact(name, each) for name, each in self.attributes.items()},
+        )
 
     def _build(self, kind: Any) -> Exception:
         error: Exception = kind.__new__(kind, *self.arguments)
@@ -109,6 +128,16 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
         if isinstance(error, ChangeRefused):
             error.reason = ChangeReason(error.reason)
         return error
+
+
+def _data(values: list[tuple[str | int, object]]) -> dict[str | int, bytes]:
+    encoder = DataEncoder()
+    found = {key: encoder.encode(value) for key, value in values if not _is_sent_exactly(value)}
+    return {key: each for key, each in found.items() if each}
+
+
+def _is_sent_exactly(value: object) -> bool:
+    return type(value) in (int, float, bool, type(None), str, bytes) and _plain(value) == value
 
 
 def _plain(value: object) -> Any:
