@@ -204,9 +204,9 @@ class _SimulationBatch:
         tally = self._progress.tally
         if self.interrupted:
             click.echo("interrupted: unfinished seeds are not counted")
-        if tally.accidents:
-            counts = ", ".join(f"{kind} {seeds:,}" for kind, seeds in sorted(tally.accidents.items()))
-            click.echo(f"accidents: {counts}")
+        for title, kinds in (("accidents", tally.accidents), ("repairs", tally.repairs)):
+            if counts := ", ".join(f"{kind} {number:,}" for kind, number in sorted(kinds.items())):
+                click.echo(f"{title}: {counts}")
         click.echo(self._progress.account())
         if tally.failed:
             return FAILED

@@ -62,6 +62,15 @@ PROCEDURES: tuple[Procedure, ...] = get_args(Procedure)
 _RECIPES = {6: "recipes", 14: "named"}
 """The workloads with remote clients, by seed modulo 16. A fixed rule leaves the other seeds' plans alone."""
 
+DivergenceKind = Literal["extra_lock", "lost_locks", "extra_key", "wrong_count"]
+DIVERGENCE_KINDS: tuple[DivergenceKind, ...] = get_args(DivergenceKind)
+"""See `oarlock.sim.workloads.recipes.diverging_member`."""
+DIVERGENCES_OF: dict[str, tuple[DivergenceKind, ...]] = {
+    "recipes": DIVERGENCE_KINDS,
+    "named": ("extra_lock", "lost_locks"),
+}
+"""The divergences that each workload can have."""
+
 _DATA: tuple[FaultKind, ...] = ("lose_data", "old_copy", "small_disk")
 BANDWIDTH_KINDS: tuple[FaultKind, ...] = ("narrow_link",)
 """Fault kinds that are drawn from separate random streams."""
@@ -87,6 +96,15 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
 
     `oarlock.sim.engine.faults` explains what the severity means for each kind of fault.
     """
+
+
+class Divergence(msgspec.Struct, frozen=True):
+    """Damage to one member's state, which the consistency check has to find and repair."""
+
+    at: Seconds
+    """The earliest time, in seconds from the start. A divergence waits until the previous one is repaired."""
+    kind: DivergenceKind
+    on_leader: bool
 
 
 class LinkQuality(msgspec.Struct, frozen=True):
@@ -161,6 +179,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The correlated failure that is injected after the linearizability check."""
     procedures: Annotated[tuple[Procedure, ...], Meta(max_length=100)] = ()
     """What an operator does at the end of `recipes` and `named`, which have no accident."""
+    divergences: Annotated[tuple[Divergence, ...], Meta(max_length=100)] = ()
+    """Ordered by time. Only `recipes` and `named` can have any."""
     format: int = FORMAT
 
 
@@ -210,7 +230,14 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
         # Mutual exclusion depends on accurate clock rates.
         faults = tuple(fault for fault in faults if fault.kind not in ("drift", "jump"))
         procedures = random.Random(f"{seed}/plan/procedures").choices(PROCEDURES, (1, 1, 2, 1), k=3)
-        return Plan(seed=seed, parameters=parameters, faults=faults, procedures=tuple(procedures))
+        divergences = _draw_divergences(parameters, random.Random(f"{seed}/plan/divergences"))
+        return Plan(
+            seed=seed,
+            parameters=parameters,
+            faults=faults,
+            procedures=tuple(procedures),
+            divergences=divergences,
+        )
     weights = _ACCIDENT_WEIGHTS.get(parameters.workload)
     accident = random.Random(f"{seed}/plan/accident").choices(ACCIDENTS, weights)[0] if weights else None
     return Plan(seed=seed, parameters=parameters, faults=faults, accident=accident)
@@ -245,6 +272,13 @@ def _draw_rare(
         for kind in kinds
         for _ in range(rng.randint(1, 4))
     )
+
+
+def _draw_divergences(parameters: Parameters, rng: random.Random) -> tuple[Divergence, ...]:
+    """Draw up to three. A run without any shows that the consistency check raises no false alarm."""
+    kinds = DIVERGENCES_OF[parameters.workload]
+    times = sorted(rng.uniform(0.0, 0.75 * parameters.safety_seconds) for _ in range(rng.randint(0, 3)))
+    return tuple(Divergence(time, rng.choice(kinds), on_leader=rng.random() < 0.5) for time in times)
 
 
 def _draw_fault(kind: FaultKind, time: float, parameters: Parameters, rng: random.Random) -> Fault:
@@ -283,6 +317,9 @@ def describe(plan: Plan) -> Iterator[str]:
         yield f"    {_fault(fault)}"
     if len(plan.faults) > _SHOWN_MAX:
         yield f"    and {len(plan.faults) - _SHOWN_MAX} more"
+    for each in plan.divergences:
+        role = LEADER if each.on_leader else "follower"
+        yield f"  {'divergence':<20} {each.kind} on the {role}, from {each.at:.3f} s"
     if plan.accident:
         yield f"  {'accident':<20} {plan.accident}"
     if plan.procedures:

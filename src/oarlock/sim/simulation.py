@@ -1,7 +1,8 @@
 """Runs one simulation: first with faults, then without, and finally checks the clients' history.
 
 **Safety phase.** Clients send requests while the scheduled faults are injected. In the safety phase, the
-cluster need not make progress, but every event is checked against the safety properties.
+cluster need not make progress, but every event is checked against the safety properties. With remote
+clients, the state of single members is damaged too, and has to be repaired.
 
 **Liveness phase.** All faults end, and all members that can start are started. Within a time limit, a leader
 must be elected, every member must apply all committed entries, and requests must succeed. In runs with
@@ -17,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -33,7 +34,7 @@ from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.network import Network
 from oarlock.sim.engine.scratch import ScratchDirectory
 from oarlock.sim.engine.world import Livelock, World
-from oarlock.sim.plan import Plan
+from oarlock.sim.plan import DIVERGENCES_OF, DivergenceKind, Plan
 from oarlock.sim.workloads.sessions import SessionsWorkload
 from oarlock.sim.workloads.workload import CLIENTS, Client, Workload, serving
 
@@ -42,6 +43,8 @@ LIVENESS_TIMEOUTS = 40
 LIVENESS_SECONDS = 20.0
 PROGRESS_REQUESTS = 3
 """Number of linearizable requests per client that must succeed after the faults end."""
+_LOCK_HOLDER = 2000
+"""The number of the client that holds a lock during divergences, above the numbers of all others."""
 
 
 def _kv() -> Workload:
@@ -101,6 +104,8 @@ class Report(msgspec.Struct, frozen=True):
     """Whether the linearizability check reached its step limit, which is neither a failure nor a pass."""
     page: str | None = None
     """HTML page that visualizes a linearizability violation."""
+    repairs: tuple[DivergenceKind, ...] = ()
+    """The divergences of the plan that the consistency check has found and repaired."""
 
     @property
     def passed(self) -> bool:
@@ -143,8 +148,13 @@ class Simulation:
         self._phase = "safety"
         self._clients: list[Client] = []
         self._working = 0
+        self._repairs: list[DivergenceKind] = []
 
     def run(self) -> Report:
+        workload = self.plan.parameters.workload
+        for divergence in self.plan.divergences:
+            if divergence.kind not in DIVERGENCES_OF.get(workload, ()):
+                raise UsageError(f"the workload `{workload}` cannot have the divergence {divergence.kind}")
         with ScratchDirectory() as directory:
             return self._run(Path(directory))
 
@@ -192,7 +202,18 @@ class Simulation:
             client = Client(cluster, self.recorder, number)
             self._clients.append(client)
             self._task(self._workload.client(client))
+        if self.plan.divergences:
+            self._divergences(cluster)
         self._run_until(lambda: False, parameters.safety_seconds)
+
+    def _divergences(self, cluster: Cluster) -> None:
+        from oarlock.sim.workloads.recipes.divergences import Divergences
+        from oarlock.sim.workloads.recipes.workload import RecipesWorkload
+
+        workload = cast(RecipesWorkload, self._workload)
+        self._clients.append(holder := Client(cluster, Recorder(), _LOCK_HOLDER))
+        self._repairs = workload.repairs
+        self._task(Divergences(workload, holder).run(self.plan.divergences))
 
     def _liveness(self, cluster: Cluster) -> None:
         self._begin("liveness")
@@ -220,7 +241,7 @@ class Simulation:
         if parameters.large_command_timeouts and self._large_command is not None:
             check = LargeCommandCheck(cluster, self._end_with, self._run_until, self._demand)
             check.run(self._large_command, self._has_recovered)
-        self._task(self._workload.final(Client(cluster, self.recorder, len(self._clients), "final")))
+        self._task(self._workload.final(Client(cluster, self.recorder, parameters.clients, "final")))
         self._demand(lambda: self._working == 0, lambda: "the last reads were not answered")
 
     def _has_recovered(self) -> bool:
@@ -364,4 +385,5 @@ class Simulation:
             unknown=sum(call.returned is None and not call.failed for call in calls),
             undecided=self._judgement.undecided,
             page=self._judgement.page,
+            repairs=tuple(self._repairs),
         )

@@ -184,6 +184,8 @@ class CampaignStats(msgspec.Struct):
     faults: int = 0
     accidents: dict[str, int] = {}
     """Number of simulations for each kind of correlated failure or procedure: see `oarlock.sim.plan`."""
+    repairs: dict[str, int] = {}
+    """Number of repairs while remote clients held locks, for each kind of divergence."""
 
     @property
     def done(self) -> int:
@@ -199,6 +201,8 @@ class CampaignStats(msgspec.Struct):
         if outcome.report is not None:
             self.simulated_seconds += outcome.report.seconds
             self.calls += outcome.report.calls
+            for repaired in outcome.report.repairs:
+                self.repairs[repaired] = self.repairs.get(repaired, 0) + 1
             if outcome.report.phase == "accident":
                 plan = outcome.plan
                 for kind in [plan.accident] if plan.accident else dict.fromkeys(plan.procedures):

@@ -89,6 +89,7 @@ class Shrinker:
         before = self.best
         await self._first(self._ended_at_failure())
         await self._first(self._fewer_procedures())
+        await self._first(self._fewer_divergences())
         await self._fewer_faults()
         for name in ("members", "clients", "keys"):
             await self._first(self._fewer(name))
@@ -151,6 +152,11 @@ class Shrinker:
         procedures = self.best.plan.procedures
         for number in range(len(procedures)):
             yield _replace(self.best.plan, procedures=procedures[:number] + procedures[number + 1 :])
+
+    def _fewer_divergences(self) -> Iterator[Plan]:
+        divergences = self.best.plan.divergences
+        for number in range(len(divergences)):
+            yield _replace(self.best.plan, divergences=divergences[:number] + divergences[number + 1 :])
 
     def _fewer(self, name: str) -> Iterator[Plan]:
         plan = self.best.plan

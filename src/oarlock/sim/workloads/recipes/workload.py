@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import count, cycle
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from oarlock.library.member.listener import RemoteService
 from oarlock.library.named.structures import Structures
@@ -24,7 +24,9 @@ from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.network import ENDED_PORT
-from oarlock.sim.workloads.library_member import LibraryMember, running_host
+from oarlock.sim.plan import DivergenceKind
+from oarlock.sim.workloads.library_member import running_host
+from oarlock.sim.workloads.recipes.diverging_member import DivergingMember
 from oarlock.sim.workloads.recipes.history import Operation, problems
 from oarlock.sim.workloads.recipes.operations import Operations
 from oarlock.sim.workloads.recipes.streams import Stream
@@ -59,6 +61,10 @@ class RecipesWorkload:
 
     Args:
         named: Use the named structures of a ready member, instead of a class with batteries.
+
+    Attributes:
+        processes: The latest process of each host.
+        repairs: The divergences that were repaired.
     """
 
     def __init__(self, *, named: bool = False) -> None:
@@ -66,8 +72,10 @@ class RecipesWorkload:
         self._handle: type[RemoteClient[Any]] = NamedClient if named else RemoteClient
         self._steps = cycle((0, 1, STEP))
         self.history: dict[str, Operation] = {}
-        self.processes: dict[str, LibraryMember] = {}
-        """The latest process of each host."""
+        self.processes: dict[str, DivergingMember] = {}
+        self.repairs: list[DivergenceKind] = []
+        self._has_diverged = False
+        self._problem: str | None = None
         self._streams: list[Stream] = []
         """The server-side ends of the client connections."""
         self._stalled_until: dict[int, float] = {}
@@ -86,8 +94,22 @@ class RecipesWorkload:
             token_file="",
             admin_token_file="",
         )
-        self.processes[name] = LibraryMember(adapter, lambda is_repair: None, serving=settings)
+        self.processes[name] = DivergingMember(adapter, partial(self._installed, name), settings)
         return self.processes[name]
+
+    def _installed(self, name: str, is_repair: bool) -> None:
+        process = self.processes[name]
+        if is_repair and process.divergence is not None:
+            self.repairs.append(process.divergence)
+        elif is_repair and not process.has_diverged:
+            self._problem = f"{name} was repaired, although its state was right"
+
+    def diverge(self, member: SimMember, kind: DivergenceKind) -> None:
+        """Damage the state of a running member."""
+        process = self.processes[member.name]
+        member.log("fault", f"diverges at index {process.applied_index}: {kind}")
+        process.diverge(kind)
+        self._has_diverged = True
 
     filler = staticmethod(padded_close)
 
@@ -132,7 +154,15 @@ class RecipesWorkload:
         await handle.close()
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
-        return HistoryVerdict(next(problems(list(self.history.values())), None) or unequal(cluster.running()))
+        problem = self._problem or next(problems(list(self.history.values())), None)
+        return HistoryVerdict(problem or unequal(cluster.running()) or self._false_alarm(cluster))
+
+    def _false_alarm(self, cluster: Cluster) -> str | None:
+        for member in cluster.running():
+            difference = None if member.runtime is None else member.runtime.difference
+            if difference is not None and not self._has_diverged:
+                return f"{member.name} raises a false alarm: {difference.text}"
+        return None
 
     def _stall(self, client: Client, seconds: float) -> None:
         client.log("fault", f"is cut off for {seconds:.2f} s")
@@ -167,10 +197,11 @@ class RecipesWorkload:
         while stalled() or not (member.host.powered and network.connected(CLIENTS, member.name)):  # noqa: ASYNC110
             await asyncio.sleep(1.0)
         process, library = member.host.process, self.processes.get(member.name)
-        service = None if library is None else library.components.service
-        if process is None or service is None or service.frontend.runtime is not member.runtime:
+        if process is None or library is None or library.runtime is None:
             raise ConnectionRefusedError
-        accepted = _Accepted(service)
+        if library.runtime is not member.runtime or library.misleads:
+            raise ConnectionRefusedError
+        accepted = _Accepted(library)
         near = Stream(network, client.random, CLIENTS, channel, stalled)
         far = Stream(network, client.random, member.name, accepted, stalled)
         near.peer, far.peer = far, near
@@ -186,12 +217,14 @@ class RecipesWorkload:
 class _Accepted(asyncio.Protocol):
     """Creates the service's protocol in the member's process, which may be paused when a client connects."""
 
-    def __init__(self, service: RemoteService) -> None:
-        self._service = service
+    def __init__(self, member: DivergingMember) -> None:
+        self._member = member
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._protocol = self._service.protocol()
+        self._protocol = cast(RemoteService, self._member.components.service).protocol()
         self._protocol.connection_made(transport)
+        if self._member.misleads:  # It has diverged while it was paused.
+            transport.close()
 
     def data_received(self, data: bytes) -> None:
         self._protocol.data_received(data)
