@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import enum
+
 import pytest
 
 from oarlock.errors import IncompatibleCode, OarlockError
@@ -52,6 +54,17 @@ def test_added_and_changed_commands_differ() -> None:
 def test_a_command_is_probed_if_either_side_validates_it() -> None:
     edited = {2: ClassSchema(validated=["tip"]), 3: ClassSchema()}
     assert rules.commands_to_probe(ClassSchema(validated=["pay"]), edited) == {"pay": [2, 3], "tip": [2]}
+
+
+def test_a_member_with_a_renumbered_enum_is_recognized() -> None:
+    def schema_with(names: str) -> ClassSchema:
+        annotations = {"phase": (phase := enum.Enum("Phase", names))}
+        order = type("Order", (Till,), {"__annotations__": annotations, "phase": phase["NEW"]})
+        return MachineAdapter(order()).schema
+
+    own = schema_with("NEW DONE")
+    schemas = {1: own, 2: schema_with("NEW DONE LOST"), 3: schema_with("NEW PAID DONE")}
+    assert rules.renumbered_members(own, schemas) == {3}
 
 
 def test_a_field_is_provisional_while_a_quorum_lacks_it() -> None:

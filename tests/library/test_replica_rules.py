@@ -122,6 +122,11 @@ def test_a_part_without_a_common_checksum_clears_nobody() -> None:
     assert judge({"|a": 1, "jobs:new": 5}, others, others).verdict is Verdict.UNCONFIRMED
 
 
+def test_only_columns_and_extensions_go_by_name() -> None:
+    kept = {"|a": 1, "oarlock/locks": 2}
+    assert rules.by_name(parse_sums(kept | {":1f": 3, "jobs:2e": 4})) == parse_sums(kept)
+
+
 def test_checksums_with_caches_count_only_while_a_difference_is_open() -> None:
     def difference(settled: bool) -> Difference:
         return Difference(command="", index=1, state=False, members=(), wrong=True, settled=settled)

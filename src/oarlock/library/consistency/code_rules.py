@@ -14,6 +14,7 @@ from typing import NamedTuple
 from oarlock.errors import IncompatibleCode
 from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.machine.values.compatibility import ClassSchema
+from oarlock.machine.values.other_versions import numbers_differently
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, NodeId
 from oarlock.runtime.divergence import agreed_value
@@ -60,6 +61,16 @@ def provisional_names(configuration: Configuration, own: ClassSchema, schemas: S
         for name in own.names
         if is_quorum(configuration, (member for member in known if name not in known[member]))
     ]
+
+
+def renumbered_members(own: ClassSchema, schemas: Schemas) -> set[NodeId]:
+    """Return the members that encode equal results or states differently, as with a renumbered enum."""
+    return {
+        member
+        for member, schema in schemas.items()
+        if schema is not own
+        and (numbers_differently(own.results, schema.results) or numbers_differently(own.state, schema.state))
+    }
 
 
 # ---- Taking a peer's state

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
-from oarlock.errors import RequestTimeout, WrongVersion
+from oarlock.errors import IncompatibleCode, RequestTimeout, WrongVersion
 from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code
@@ -71,6 +71,7 @@ class PeerCode:
         self._schemas: dict[NodeId, ClassSchema] = {}
         self._differing: set[str] = set()
         """The commands whose parameters differ on some member."""
+        self._renumbered: set[NodeId] = set()
         self.unsure: dict[str, list[NodeId]] = {}
         self._on_majority = on_majority
         self._probes = CallProbes(runtime, machine)
@@ -111,6 +112,9 @@ class PeerCode:
                 self._update()
         elif schema is not None:
             self._reports[sender], self._schemas[sender] = report, schema
+            if problem := machine.commands.other_versions.learn(machine.schema.parameters, schema.parameters):
+                # This member has applied one of the sender's entries before it knew the sender's types.
+                self._runtime.halt(IncompatibleCode(problem))
             self._update()
         if report.knows != machine.schema_checksum or self._reports.get(sender) is not report:
             self._announce(sender, None if schema is machine.schema else machine.schema)
@@ -124,6 +128,7 @@ class PeerCode:
             self._on_majority(agreed_value(configuration, sources) or 0)
         edited = {each: self._schemas[each] for each in sources if sources[each] != self._code.sources}
         self._differing = rules.differing_commands(own, self._schemas)
+        self._renumbered = rules.renumbered_members(own, self._schemas)
         self.unsure = rules.commands_to_probe(own, edited)
         self.known |= self._is_quorum(self._schemas) and self._ticks_with_quorum >= self._ticks_to_wait()
         self.uniform = self.known and not (self._differing or self.unsure)
@@ -218,6 +223,10 @@ class PeerCode:
         }
         own = rules.MemberCode(self._machine.schema, self._code.whole)
         return rules.state_sources(self._runtime.configuration, obstacle, own, running)
+
+    def is_renumbered(self, member: NodeId) -> bool:
+        """Whether a member encodes equal values differently, so that only checksums by name can agree."""
+        return member in self._renumbered
 
     def all_halted(self) -> bool:
         return all(each in self._reports and self._reports[each].halted for each in self._runtime.others)

@@ -81,6 +81,7 @@ class ReplayCheck:
         self._lossy = any(LOSSY in each or LIVE in each for each in self._states.values())
         """Whether a clean stop of the previous code would not have written a snapshot."""
         ours, theirs = adapter.schema.parameters, recorded.code.parameters if recorded.code else {}
+        adapter.commands.other_versions.learn(ours, theirs)
         self._reshaped = {
             name: (ours[name], each, checksum(each))
             for name, each in theirs.items()

@@ -38,6 +38,7 @@ from oarlock.library.consistency.checksum_messages import (
     StateChecksums,
 )
 from oarlock.library.consistency.extension_checksums import extension_sums, mark_disabled
+from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replay_check import NAMES_MAX, state_sums
 from oarlock.library.in_thread import in_thread
@@ -95,7 +96,6 @@ class ReplicaCheck:
     Args:
         trusted: This check clears the event while the state is suspect or wrong, and must not be read.
         holding: Holds requests back while this member follows another. A majority may follow at once.
-        describe_pythons: Returns a sentence about the members' versions of Python, for a report.
         cpu_time: The clock that measures what the checksums cost.
 
     Attributes:
@@ -107,13 +107,14 @@ class ReplicaCheck:
         runtime: Runtime,
         machine: CheckedMachine,
         repair: Repair,
+        peers: PeerCode,
         *,
         trusted: asyncio.Event,
         holding: Callable[[], AbstractAsyncContextManager[None]],
-        describe_pythons: Callable[[], str],
         cpu_time: Callable[[], float],
     ) -> None:
-        self._describe_pythons, self._cpu_time = describe_pythons, cpu_time
+        self._peers = peers
+        self._cpu_time = cpu_time
         self._runtime = runtime
         self._checked = machine
         self._machine = machine.adapter
@@ -221,7 +222,9 @@ class ReplicaCheck:
         runtime, own = self._runtime, self._machine.fingerprints
         configuration = runtime.configuration
         self._results = {
-            each: messages for each, messages in self._results.items() if each in configuration.ids
+            each: messages
+            for each, messages in self._results.items()
+            if each in configuration.ids and not self._peers.is_renumbered(each)
         }
         found = rules.judge_results(configuration, runtime.node_id, own, self._results, self._compared)
         if found is None:
@@ -358,7 +361,10 @@ class ReplicaCheck:
         runtime, index = self._runtime, state.index
         is_repeated = member in self._states.get(index, ())
         self._latest_of[member] = state
-        stated = self._states[index] = {**self._states.get(index, {}), member: parse_sums(state.sums)}
+        sums = parse_sums(state.sums)
+        if self._peers.is_renumbered(member):
+            sums = rules.by_name(sums)
+        stated = self._states[index] = {**self._states.get(index, {}), member: sums}
         self._states = dict(sorted(self._states.items())[-_KEPT:])
         if runtime.node_id not in stated or index < self._machine.replaced_at or runtime.halted is not None:
             return
@@ -464,5 +470,5 @@ class ReplicaCheck:
             "change with oarlock.machine_version()%s",
             self._machine.commands.label,
             found.text + (where and f", in {where}"),
-            self._describe_pythons(),
+            self._peers.describe_pythons(),
         )

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from oarlock.library.consistency.checksum_messages import ResultChecksums, StateChecksums
+from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.fingerprints import Fingerprints, conflict, first_conflict
 from oarlock.machine.snapshots.state_sums import LIVE, ParsedSums, SumKey, parse_key
 from oarlock.raft.types import Configuration, NodeId
@@ -83,6 +84,13 @@ class StateVerdict(NamedTuple):
     """If the verdict is WRONG, the members whose state may replace this member's."""
     mismatch: Checksums | None
     """The values of the first differing checksum, unless it is too early to report them."""
+
+
+def by_name(sums: ParsedSums) -> ParsedSums:
+    """Return the checksums that do not depend on how a class numbers its enum members and fields."""
+    return {
+        key: each for key, each in sums.items() if key.column is not None or key.part.startswith(BUILT_IN)
+    }
 
 
 def may_judge(stated: Iterable[ParsedSums], difference: Difference | None) -> bool:

@@ -72,9 +72,9 @@ class Safeguards:
             runtime,
             machine,
             self._repair,
+            peers,
             trusted=trusted,
             holding=holding,
-            describe_pythons=peers.describe_pythons,
             cpu_time=cpu_time,
         )
 
