@@ -171,7 +171,7 @@ class Held(ABC):
                 self._entered.set()
         finally:
             if self._poll is not None:
-                self._poll.cancel()  # it would wake the thread
+                self._poll.cancel()  # The timer would keep waking the background thread after the release.
             self._released.set()
 
     def _poll_exit(self, method: weakref.ref[MethodType]) -> None:

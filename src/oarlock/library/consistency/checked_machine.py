@@ -72,11 +72,11 @@ class CheckedMachine:
         self._opened = False
         self._stops: dict[int, list[Callable[[], None]]] = {}
         self.code = identify(adapter)
-        self._outside = OutsideState(adapter)
+        self._outside_state = OutsideState(adapter)
         self.replay = ReplayCheck(adapter, RecordedChecksums())
         self.omissions: Sequence[str] = ()
         self._reported: set[str] = set()
-        self._previous = self._majority = 0
+        self._previous_sources = self._majority_sources = 0
         """The `Code.sources` that this member ran before, and that a majority of the members runs."""
 
     @property
@@ -109,9 +109,9 @@ class CheckedMachine:
 
     def note_majority(self, sources: int) -> None:
         """Record whether this member is a canary, whose own results do not count after a rollback."""
-        self._majority = sources
+        self._majority_sources = sources
         if self.files is not None:
-            self.files.set_canary_of(sources if sources == self._previous else 0)
+            self.files.set_canary_of(sources if sources == self._previous_sources else 0)
 
     def note(self, omissions: Sequence[str]) -> None:
         """Publish what a snapshot would omit, and log each finding once."""
@@ -133,7 +133,11 @@ class CheckedMachine:
             f"a snapshot does not restore {label}: {each}, {then}. {OMISSION_ADVICE}"
             for each in self.omissions
         )
-        return (*omitted, *filter(None, [self._outside.problem]), *self.adapter.backend.surprises.values())
+        return (
+            *omitted,
+            *filter(None, [self._outside_state.problem]),
+            *self.adapter.backend.surprises.values(),
+        )
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
@@ -246,10 +250,10 @@ class CheckedMachine:
         self.files = ChecksumFiles(directory, owner, recorded.last, self.code)
         if recorded.code is not None:
             is_same = recorded.code.sources == self.code.sources
-            self._previous = recorded.canary_of if is_same else recorded.code.sources
+            self._previous_sources = recorded.canary_of if is_same else recorded.code.sources
             common = [name for name in self.code.commands if name in recorded.code.commands]
             self.new_logic = [] if is_same else self.code.changed(recorded.code, common)
-        self.note_majority(self._majority)
+        self.note_majority(self._majority_sources)
         self.expect(ReplayCheck(self.adapter, recorded, self.code, str(directory)))
 
     def _check(self, first: int, last: int) -> None:

@@ -59,7 +59,7 @@ class _Unavailable(ConnectionError):
 
 
 class _OwnClusterUnavailable(_Unavailable):
-    """Such a member belongs to the cluster that this client has used."""
+    """A member that cannot serve yet has the cluster ID and history that this client has used so far."""
 
 
 class Endpoints:
