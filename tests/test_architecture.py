@@ -28,9 +28,15 @@ LAYERS = {"" if name == "oarlock" else name: set(below.split(", ")) - {"nothing"
 
 PURE = tuple(name for name, _, pure in _ROWS if pure.startswith("yes"))
 IMPURE_FILES = {"rpc/http2/aio.py"} | {
-    # These recognize shared objects by `id()`, and `details` loads time zones.
+    # These recognize shared objects by `id()`, `details` loads time zones, and `warnings` logs.
     f"machine/{name}.py"
-    for name in ("values/details", "values/graph", "values/loans", "snapshots/verification")
+    for name in (
+        "values/details",
+        "values/graph",
+        "values/loans",
+        "values/warnings",
+        "snapshots/verification",
+    )
 }
 PURE_FILES = (
     "rpc/grpc/framing.py",
@@ -199,6 +205,9 @@ PURE_PATHS = [path for path in modules() if is_pure(path)]
 def test_pure_modules_import_no_impure_module(path: Path) -> None:
     for line, name in imports(path):
         root = name.split(".")[0]
+        if root in ("datetime", "uuid") and label(path).startswith("machine/values/"):
+            assert not re.search(r"\b(now|utcnow|today|uuid\d)\(", path.read_text()), label(path)
+            continue  # These files name the classes of values.
         assert root not in IMPURE_MODULES, f"{label(path)}:{line} imports {name}; it is to be pure"
         if root == "pathlib":
             assert label(path) == "errors.py", f"{label(path)}:{line} imports pathlib; it is to be pure"

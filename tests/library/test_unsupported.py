@@ -48,7 +48,7 @@ def test_a_recursive_alias_is_explained_and_works_in_a_model() -> None:
         replica(List[names["Tree"]]())
     model = pydantic.create_model("Forest", trees=(names["Tree"], ...))
     spec, forest = spec_of(List.pop, List[model]()), model(trees=[1, [2]])
-    assert spec.decode_result(spec.encode_result(forest)) == forest
+    assert spec.results.decode(spec.results.encode(forest)) == forest
 
 
 CALLS = {

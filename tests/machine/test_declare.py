@@ -134,7 +134,7 @@ def test_a_wrong_argument_is_refused_before_the_command_is_submitted(
 def test_a_recursive_argument_is_refused() -> None:
     endless: list[Any] = []
     endless.append(endless)
-    with pytest.raises(UsageError, match=r"recursion|Stack overflow"):
+    with pytest.raises(UsageError, match="nested more than 200 levels"):
         encode_call(Shop.anything, (endless,), {})
 
 

@@ -385,7 +385,7 @@ class Interruptible:
 def test_an_exception_from_a_signal_handler_is_not_mistaken_for_an_unreadable_value():
     spec, values = spec_of(List.pop, List[Interruptible]()), Values(Interruptible)
     stored = values.encode(Interruptible(), "name")
-    for decode in (lambda: spec.decode_result(b"\x80"), lambda: values.decode(stored, "name")):
+    for decode in (lambda: spec.results.decode(b"\x80"), lambda: values.decode(stored, "name")):
         Interruptible.signals.append(TimeLimit())
         with pytest.raises(TimeLimit):
             decode()

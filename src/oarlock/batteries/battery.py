@@ -11,8 +11,10 @@ import msgspec
 
 from oarlock.errors import OarlockError
 from oarlock.machine import StateMachine, command, query
+from oarlock.machine.clock import running_extensions
 from oarlock.machine.values.calls import spec_of
 from oarlock.machine.values.generics import GenericMachine
+from oarlock.machine.values.items import items_of
 from oarlock.machine.values.loans import Holder, current_loans
 from oarlock.machine.values.round_trip import ATOMS
 
@@ -88,7 +90,13 @@ class Battery(GenericMachine, StateMachine):
         """
         if (loans := current_loans.get()) is not None and loans.direct and loans.enabled():
             return list(values)
-        return spec_of(method, self).pack(values, {})[1]
+        extensions = running_extensions()
+        items = items_of(spec_of(method, self))
+        return (
+            items.copies(values)
+            if extensions is None or extensions.level > 2
+            else items.copies_of_0_3(values)
+        )
 
 
 def lend(battery: Holder, place: Any, item: T, copy: T) -> T:

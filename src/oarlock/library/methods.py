@@ -17,8 +17,9 @@ from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_
 from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call, encode_decoded, spec_of
+from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.generics import hints_of
-from oarlock.machine.values.pydantic_models import from_fields
+from oarlock.machine.values.pydantic_models import encode_value, from_fields
 
 
 class _Method(NamedTuple):
@@ -68,7 +69,7 @@ class Methods:
     def decoder(self, name: str) -> Callable[[bytes], Any]:
         """Return the function that decodes a method's results. It raises `UsageError` for a wrong type."""
         method = self._by_name.get(name)
-        return msgspec.msgpack.decode if method is None else method.spec.decode_result
+        return msgspec.msgpack.decode if method is None else method.spec.results.decode
 
     def prepare_query(self, call: bytes, bytes_max: int | None = None) -> PreparedQuery:
         """Validate an encoded query call. Raises `UsageError` for a wrong name or wrong arguments."""
@@ -120,7 +121,7 @@ def _run_query(
 ) -> Draft:
     result = method.function(method.machine, *arguments)
     if is_small_atom(result):  # the most common case
-        return method.spec.encode_for(call, result)
+        return method.spec.results.encode_for(call.shape, result)
     return draft_of(result, method.spec, call, bytes_max, in_slices)
 
 
@@ -139,6 +140,8 @@ def locate(machine: Any, prefix: str, method: Callable[..., Any]) -> tuple[Any, 
 
 def _from_json(text: bytes, hint: Any) -> Any:
     """Decode an argument. A word such as 4711 or true is a string where only a string fits."""
+    if (codec := Codec(hint)).is_extended:
+        return codec.decode(encode_value(msgspec.json.decode(text)))
     decode = json_decoder(hint, from_fields).decode
     try:
         return decode(text)

@@ -157,7 +157,9 @@ class Requests(Generic[M]):
             spec = self._access.commands.find(prefix + command.__name__).spec
             checked = self._checked = command, prefix, spec
         _, prefix, spec = checked
-        return await self._access.submit(spec.encode(prefix, args, kwargs), spec.decode_result, self._timeout)
+        return await self._access.submit(
+            spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout
+        )
 
     @overload
     async def query(

@@ -45,7 +45,7 @@ class LongResult:
         size = len(pieces[0])
         for columns in self._slices():
             await asyncio.sleep(0)
-            if not all(map(_are_immutable, columns)):
+            if not all(_are_immutable(column, self._spec) for column in columns):
                 return None
             if (piece := self._encode_slice(columns, size)) is None:
                 return TooLarge()
@@ -70,8 +70,8 @@ class LongResult:
         for place, column in enumerate(columns):
             items[place :: len(columns)] = column
         if self._limit is None:
-            return self._spec.encode_result(items)[header_bytes:]
-        encoded = self._spec.encode_result_within(items, self._limit - used + header_bytes)
+            return self._spec.results.encode(items)[header_bytes:]
+        encoded = self._spec.results.encode_within(items, self._limit - used + header_bytes)
         return None if encoded is None else encoded[header_bytes:]
 
 
@@ -86,22 +86,25 @@ def is_small_atom(result: Any) -> bool:
 
 def draft_of(result: Any, spec: MethodSignature, call: Call, limit: int | None, in_slices: bool) -> Draft:
     """Encode a result, unless it exceeds a limit in bytes or is better encoded in slices."""
-    if in_slices and type(result) in (list, dict, set) and len(result) >= SLICE and _seems_immutable(result):
+    is_long = type(result) in (list, dict, set) and len(result) >= SLICE
+    if in_slices and is_long and _seems_immutable(result, spec):
         return LongResult(result, spec, limit)
     if limit is None:
-        return spec.encode_for(call, result)
-    if (plain := spec.encode_result_within(result, limit)) is None:
+        return spec.results.encode_for(call.shape, result)
+    if (plain := spec.results.encode_within(result, limit)) is None:
         return TooLarge()
-    encoded = spec.encode_for(call, result, spec.exact_result(result, plain) or plain)
+    encoded = spec.results.encode_for(call.shape, result, plain)
     return TooLarge() if len(encoded) > limit else encoded  # Time zones and details add to the size.
 
 
-def _seems_immutable(collection: Any) -> bool:
+def _seems_immutable(collection: Any, spec: MethodSignature) -> bool:
     columns = (collection, collection.values()) if type(collection) is dict else (collection,)
-    return all(_are_immutable(list(islice(column, _SAMPLE))) for column in columns)
+    return all(_are_immutable(list(islice(column, _SAMPLE)), spec) for column in columns)
 
 
-def _are_immutable(items: list[Any]) -> bool:
-    """Whether all items are strings, bytes, numbers or None, or all are tuples of those."""
+def _are_immutable(items: list[Any], spec: MethodSignature) -> bool:
+    """Whether all items are strings, bytes, numbers or None, or all are tuples of those that need no tag."""
     kinds = set(map(type, items))
+    if spec.results.has_untyped_items:
+        return kinds <= ATOMS
     return kinds <= ATOMS or (kinds == {tuple} and ATOMS.issuperset(map(type, chain.from_iterable(items))))

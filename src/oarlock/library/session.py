@@ -175,7 +175,7 @@ class Session(Generic[M]):
             spec_of_command(command, machine)
             method = getattr(type(machine), command.__name__)  # the method that will run may be an override
             spec = spec_of_command(method, machine)
-            call, decode = spec.encode(prefix, args, kwargs), spec.decode_result
+            call, decode = spec.encode(prefix, args, kwargs), spec.results.decode
         deadline = self._loop.time() + self._request_timeout
         return decode(await relay(self._loop, partial(self._run, call, self._request_timeout, deadline)))
 

@@ -86,9 +86,11 @@ class CommandTable:
         kind, highest = type(machine), self.declared.version
         check_version(declared_by(kind).version, f"the version of the part {kind.__name__}", highest)
         for function in queries_of(kind):
-            self.queries[prefix + function.__name__] = spec_of(function, machine)
+            self.queries[prefix + function.__name__] = spec_of(function, machine, current=True)
         for name, function in commands_of(kind).items():
-            target = BoundCommand(prefix + name, MethodType(function, machine), spec_of(function, machine))
+            target = BoundCommand(
+                prefix + name, MethodType(function, machine), spec_of(function, machine, current=True)
+            )
             check_version(max(target.spec.since), f"{function.__qualname__}: since", highest)
             for each in (name, *target.spec.former_names):
                 if self.by_name.setdefault(prefix + each, target) is not target:
@@ -137,6 +139,8 @@ class CommandTable:
         if any(map(is_too_deep, call.arguments)) or (call.details and are_too_deep(call.details)):
             raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
         arguments = spec.arguments_of(call)
+        if call.tagged:
+            self._check_tags(call, spec)
         if self.extensions.level < 2 and name.count(".") > 1:
             raise NotEnabled(f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply")
         if not (self.extensions.level or self.lowest_level) and name.startswith(BUILT_IN):
@@ -151,7 +155,18 @@ class CommandTable:
             )
         if call.shape == spec.shape or (adopted := spec.adopt(call, arguments)) is call:
             return data
+        if adopted.tagged:
+            self._check_tags(adopted, spec)
         return encode_decoded(msgspec.structs.replace(adopted, original=call.original or checksum_of(call)))
+
+    def _check_tags(self, call: Call, spec: MethodSignature) -> None:
+        spec.check_tags(call)
+        if self.extensions.level < 3:
+            raise NotEnabled(
+                f"an argument of {call.name} has a subclass, a union of classes, or fields that Oarlock 0.3 "
+                "would lose",
+                3,
+            )
 
     def check_fields(self, call: Call, spec: MethodSignature, version: int) -> None:
         """Raise `UsageError` if decoding would drop a field of an argument, or give it another meaning."""

@@ -47,7 +47,6 @@ from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
 from oarlock.machine.values.compatibility import ClassSchema, checksum
 from oarlock.machine.values.loans import Loans, current_loans
-from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
@@ -368,7 +367,7 @@ class MachineAdapter:
                 try:
                     name, method, spec, decoders = shortcuts[call.name]
                     if len(raw := call.arguments) == len(decoders) and (
-                        call.defaults is None or (call.shape == spec.shape and call.details is None)
+                        call.defaults is None or (call.shape, call.details, call.tagged) == spec.usual_call
                     ):
                         arguments = [*map(operator.call, decoders, raw)]
                 except Exception:
@@ -393,7 +392,7 @@ class MachineAdapter:
                 results.append(result)
                 continue
             try:
-                results.append(spec.copy_result(result))
+                results.append(spec.results.copy(result))
             except UsageError as error:
                 results.append(error)
 
@@ -406,9 +405,9 @@ class MachineAdapter:
                 return self._switch(call, command)
             spec, result = self._execute(call, command)
             if command.request is call:
-                return spec.encode_for(call, result)
+                return spec.results.encode_for(call.shape, result)
             # Without a local caller, nobody can mutate the result, so skip the copy.
-            return result if command.request is None else spec.copy_result(result)
+            return result if command.request is None else spec.results.copy(result)
         except (RequestError, UsageError) as error:
             return self._as_result(error, command)
 
@@ -437,8 +436,7 @@ class MachineAdapter:
             self._exclude(call, command)
         try:
             name, method, spec = self.commands.by_name.get(call.name) or self.commands.find(call.name)
-            plain = call.details is None or self.extensions.level < 2
-            arguments = spec.check(call.arguments) if plain else spec.arguments_of(call)
+            arguments = spec.logged_arguments(call, self.extensions.level)
             if call.defaults is not None and call.shape != spec.shape:
                 self.commands.check_fields(call, spec, self._version.number)
         except MemoryError:
@@ -458,7 +456,7 @@ class MachineAdapter:
                 self._settle(name)
             if self.on_change is not None:
                 self.on_change(name, arguments)
-        shown = spec.comparable(result) if spec.converts_result else result
+        shown = spec.results.comparable(result) if spec.converts_result else result
         self.fingerprints.add(index, name, shown, spec.result_shape)
         return spec, result
 
@@ -579,17 +577,16 @@ class MachineAdapter:
             return self._result_of(call, command, known)
         try:
             spec, result = self._execute(call, command)
-            encoded = spec.encode_result(result)
+            encoded = spec.results.encode(result)
         except CommandFailed as failure:
             self._sessions.leave(id_, serial, Outcome.of_error(FAILED, failure, called))
             raise
         except UsageError as error:
             self._sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, called))
             raise
-        exact = b"" if type(result) in ATOMS else spec.exact_result(result, encoded)
-        if call.shape and command.request is not None:
-            exact = spec.encode_for(call, result, exact or encoded)
-        outcome = Outcome(VALUE, encoded, exact, called)
+        # Every member keeps the exact result, because a retry may reach any of them.
+        exact = spec.results.encode_for(call.shape, result, encoded)
+        outcome = Outcome(VALUE, encoded, b"" if exact is encoded else exact, called)
         self._sessions.leave(id_, serial, outcome)
         return None if command.request is None else self._result_of(call, command, outcome)
 
@@ -601,7 +598,7 @@ class MachineAdapter:
             raise outcome.error()
         encoded = outcome.exact or outcome.data
         return (
-            encoded if command.request is call else self.commands.find(call.name).spec.decode_result(encoded)
+            encoded if command.request is call else self.commands.find(call.name).spec.results.decode(encoded)
         )
 
 

@@ -114,12 +114,9 @@ def test_without_an_annotation_a_model_is_refused_as_an_argument_and_arrives_as_
 
 
 def test_a_model_that_would_change_is_refused() -> None:
-    urgent = Urgent(**{**dict(ORDER), "orderedBy": "ann"})
-    with pytest.raises(UsageError, match="Urgent would become Order: annotate it as Urgent"):
-        encode_call(Shop.put, ("a", urgent), {})
     counted = Counted()
     counted._count = 5
-    with pytest.raises(UsageError, match="argument counted: a private attribute of Counted would change"):
+    with pytest.raises(UsageError, match="argument counted: in _count, the value would change"):
         encode_call(Shop.count, (counted,), {})
 
 

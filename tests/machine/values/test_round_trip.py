@@ -153,13 +153,14 @@ def test_the_error_says_what_to_do(value: Any, way_out: str) -> None:
 
 
 @pytest.mark.parametrize("annotation", [Booking, list[Booking], Booking | None])
-def test_an_object_that_would_lose_fields_is_refused(annotation: Any) -> None:
+def test_a_subclass_that_no_tag_can_name_is_refused(annotation: Any) -> None:
     @dataclasses.dataclass(frozen=True)
     class Late(Booking):
         minutes: int = 5
 
+    Late.__name__ = "Booking"
     booking = Late(PARTY)
-    with pytest.raises(UsageError, match="Late would become Booking: annotate it as Late"):
+    with pytest.raises(UsageError, match=r"Booking would become Booking: .* a name of its own"):
         arrival(annotation, [booking] if annotation == list[Booking] else booking)
 
 
@@ -244,9 +245,7 @@ def test_lists_are_converted_to_a_set_of_tuples() -> None:
     assert MachineAdapter(Parties()).apply([get], 1) == [{(PARTY, 1)}]
 
 
-def test_a_result_whose_own_code_fails_is_reported() -> None:
-    """It must not end the member."""
-
+def test_a_result_arrives_although_its_own_code_rejects_it() -> None:
     class Ticket(msgspec.Struct):
         seat: str
 
@@ -262,9 +261,8 @@ def test_a_result_whose_own_code_fails_is_reported() -> None:
 
     Tickets.sell.__annotations__["return"] = Ticket
     sell = Command(1, 1, encode_call(Tickets.sell, (), {}), request=True)
-    [error] = MachineAdapter(Tickets()).apply([sell], 1)
-    assert isinstance(error, UsageError)
-    assert "sell ran, but its result cannot be returned" in str(error)
+    [ticket] = MachineAdapter(Tickets()).apply([sell], 1)
+    assert ticket.seat == "b"
 
 
 def test_dates_in_utc_are_stored_as_before() -> None:
@@ -303,7 +301,7 @@ def test_recursive_types_are_compared() -> None:
     keep.__annotations__ = {"tree": Tree}
     globals()["Tree"] = Tree
     try:
-        _, [tree] = MethodSignature(keep).pack((Tree(PARTY, [Tree(PARTY)]),), {})
+        [tree] = MethodSignature(keep).copy_arguments((Tree(PARTY, [Tree(PARTY)]),), {})
     finally:
         del globals()["Tree"]
     assert tree.below[0].at.day == 1

@@ -21,6 +21,7 @@ from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.values.calls import Call, decode_call
+from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.runtime import Runtime
 from oarlock.runtime.proposals import settle
 from oarlock.runtime.rollout import Rollout
@@ -116,7 +117,7 @@ class Frontend:
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
         machine, proposer = self.machine, self.proposer
-        if self._versioned or (self._leveled and machine.extensions.level < 2):
+        if self._versioned or (self._leveled and machine.extensions.level < 2) or ENCODED_TAG in data:
             try:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:

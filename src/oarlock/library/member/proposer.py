@@ -48,7 +48,7 @@ class Proposer:
         self._runtime = runtime
         self._waits = waits
         self._table = machine.extensions.locks
-        self._decode_acquire = machine.commands.find(_ACQUIRE).spec.check
+        self._decode_acquire = machine.commands.find(_ACQUIRE).spec.arguments_of
         self._loop = asyncio.get_running_loop()
         self.batch: list[tuple[bytes, object, asyncio.Future[Any], float]] = []
         """The deferred commands, each with its `Command.request`, its future and its timeout."""
@@ -70,7 +70,7 @@ class Proposer:
 
     async def _acquire(self, command: bytes, call: Call, timeout: float) -> bytes:
         """Replicate `LockTable.acquire`. If the lock is granted shortly afterwards, return the new token."""
-        name, owner, ttl, queues, _ = self._decode_acquire(call.arguments)
+        name, owner, ttl, queues, _ = self._decode_acquire(call)
         table, longest = self._table, _SHARE * min(ttl, timeout)
         if not (queues and longest > 0 and self.is_open):
             return await self.propose(command, call, timeout, 0.0)

@@ -17,7 +17,7 @@ from oarlock.library.named.values import values_of
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.watch import Watch
 from oarlock.library.requests import Requests
-from oarlock.machine.values.calls import UnreadableResult
+from oarlock.machine.values.results import UnreadableResult
 
 P = ParamSpec("P")
 R = TypeVar("R")

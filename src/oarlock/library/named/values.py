@@ -9,14 +9,14 @@ from typing import Any
 
 import msgspec
 
-from oarlock.batteries import List
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
 from oarlock.library.named.unknown_fields import Loss, partial_values, warn_of
 from oarlock.library.recipes.job import items_in_progress
-from oarlock.machine.values.calls import spec_of, was_interrupted
+from oarlock.machine.values.codec import was_interrupted
 from oarlock.machine.values.compatibility import Mismatch, Types, Untranslatable
 from oarlock.machine.values.details import Details, details_of, with_details
+from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.schema import Schema
 from oarlock.machine.values.translation import Translation
@@ -42,7 +42,10 @@ class Values:
 
     def __init__(self, type_: Any) -> None:
         self._label = type_.__name__ if isinstance(type_, type) else str(type_)
-        self._spec = spec_of(List.append, List[type_]())
+        try:
+            self._gate = Gate(type_, Boundary.GENERIC_ARGUMENT, f"a value of the type {self._label}")
+        except TypeError as error:
+            raise UsageError(f"the type {self._label} cannot be stored: {error}") from None
         self._types, self._classes = (schema := Schema(type_)).types, schema.classes
         self._written = (
             msgspec.msgpack.encode(self._types) if any(each.names for each in self._types) else b""
@@ -97,11 +100,12 @@ class Values:
 
     def encode(self, value: object, name: str) -> bytes:
         try:
-            [raw], [copy] = self._spec.pack((value,), {})
-            return msgspec.msgpack.encode(_Stored(raw, self._written, details_of(value, copy)))
-        except UsageError as error:
-            why = str(error).removeprefix("List.append: ").replace("argument item", "the value", 1)
-            raise UsageError(f"{name!r} holds {self._label}: {why}") from None
+            passed = self._gate.pass_(value)
+        except (Rejected, RecursionError) as error:
+            verb = " does not match" if isinstance(error, Mismatched) else ""
+            raise UsageError(f"{name!r} holds {self._label}: the value{verb}: {error}") from None
+        details = passed.details or details_of(value, passed.received)
+        return msgspec.msgpack.encode(_Stored(msgspec.Raw(passed.encoded), self._written, details))
 
     def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
         try:
@@ -124,7 +128,7 @@ class Values:
         stored = _decode(encoded)
         translation = self._translation(stored.types)
         raw, details = translation.rewrite(stored.value, stored.details, retired)
-        value = self._spec.decoders[0](raw)
+        value = self._gate.codec.load(raw)
         value = with_details(value, placed(details, value, raw), trusted=False)
         return value, translation.dropped(raw) if self._written else []
 

@@ -39,7 +39,7 @@ from oarlock.host.concurrency.termination import begin_work, end_work, is_shutdo
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
 from oarlock.library.recipes.watch import OUTAGE, pause_after
-from oarlock.machine.values.calls import UnreadableResult
+from oarlock.machine.values.results import UnreadableResult
 
 T = TypeVar("T")
 

@@ -21,7 +21,6 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError, WrongVersion
 from oarlock.machine import clock
 from oarlock.machine.built_in.cleanup import Cleanup
@@ -30,8 +29,9 @@ from oarlock.machine.built_in.lock_table import LockTable, Semaphore
 from oarlock.machine.declare import StateMachine, command
 from oarlock.machine.parts import by_prefix
 from oarlock.machine.snapshots.state_capture import array_header, map_header
+from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.generics import hints_of
-from oarlock.machine.values.pydantic_models import fields_of, from_fields
+from oarlock.machine.values.pydantic_models import fields_of
 
 BUILT_IN = "oarlock/"
 """The prefix of the built-in commands. The prefix cannot collide with a method or attribute name."""
@@ -188,9 +188,14 @@ class Extensions(StateMachine):
             array_header(3 + len(newer)),
             *map(_encode, (self.locks.last_token, self.locks.semaphores)),
             map_header(len(frozen)),
-            *map(_encode_deadlines, frozen, frozen.values()),
+            *(_encode_deadlines(prefix, each, self._key_encoder(prefix)) for prefix, each in frozen.items()),
             *map(_encode, newer),
         ]
+
+    def _key_encoder(self, prefix: str) -> Callable[[Any], bytes]:
+        """Return the function that encodes a list of a collection's keys."""
+        battery = self._find(prefix)
+        return _encode if battery is None or self.level < 3 else _codec_of_keys(battery).encode
 
     def encode(self) -> bytes:
         """Encode the state all at once: see `capture`."""
@@ -208,10 +213,8 @@ class Extensions(StateMachine):
         self.cleanup.cancel_sweeps()
         for prefix, (keys, times) in stored.deadlines.items():
             if (battery := self._find(prefix)) is not None:  # unless the part is retired
-                key_type = hints_of(battery.__oarlock_expire__, battery)["key"]
-                decode = msgpack_decoder(list[key_type], from_fields).decode  # type: ignore[valid-type]
                 deadlines = self.deadlines[prefix] = Deadlines(partial(self._find, prefix), _checksum)
-                deadlines.load(zip(decode(keys), times, strict=True))
+                deadlines.load(zip(_codec_of_keys(battery).load(keys), times, strict=True))
                 _deadlines_among(self.deadlines.values(), battery)  # `restore` may have given it two names
 
     def _find(self, prefix: str) -> Any:
@@ -230,14 +233,21 @@ def _checksum(table: Any, key: Any, until: float) -> int:
     return crc32(_encode(until))
 
 
-def _encode_deadlines(prefix: str, frozen: FrozenDeadlines) -> Iterator[bytes]:
+def _codec_of_keys(battery: Any) -> Codec:
+    key_type = hints_of(battery.__oarlock_expire__, battery)["key"]
+    return Codec(list[key_type])  # type: ignore[valid-type]
+
+
+def _encode_deadlines(
+    prefix: str, frozen: FrozenDeadlines, encode_keys: Callable[[Any], bytes]
+) -> Iterator[bytes]:
     """Yield one item of `StoredExtensions.deadlines`."""
     yield _encode(prefix) + array_header(2)
-    for field in (0, 1):
+    for field, encode in enumerate((encode_keys, _encode)):
         yield array_header(frozen.size)
         items = frozen.items()
         while values := [item[field] for item in islice(items, _SLICE_KEYS)]:
-            yield _encode(values)[len(array_header(len(values))) :]
+            yield encode(values)[len(array_header(len(values))) :]
 
 
 def encode_enable(level: int) -> bytes:

@@ -144,9 +144,9 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     data: bytes
     """The encoded result for `VALUE`, empty for `REFUSED`, otherwise the exception's message."""
     exact: bytes = b""
-    """A second encoding of the result that preserves time zones; set only if `data` loses them.
+    """The result with its time zones, tags and details; set only if `data` lacks some.
 
-    Oarlock 0.1 lacks this field, so the field is excluded from `size` and from snapshots.
+    It does not count for `size`, which all releases have to agree on.
     """
     call: int = 0
     """The `checksum_of` the command; 0 if the outcome is from a snapshot in the format of 0.2."""
@@ -186,6 +186,8 @@ class SessionRecord(msgspec.Struct, array_like=True, frozen=True):
     """The kind and data of each cached outcome, by serial number."""
     calls: list[int] = []
     """`Outcome.call` of each outcome. Stored from feature level 2 on."""
+    exact: list[bytes] = []
+    """`Outcome.exact` of each outcome. Stored from feature level 3 on."""
 
 
 class _Session:
@@ -373,13 +375,15 @@ class Sessions:
                 *(one.id, one.timeout, one.used, one.lowest),
                 [(serial, (outcome.kind, outcome.data)) for serial, outcome in sorted(one.outcomes.items())],
                 [outcome.call for _, outcome in sorted(one.outcomes.items())],
+                [outcome.exact for _, outcome in sorted(one.outcomes.items())],
             )
             for _, one in sorted(self._sessions.items())
         ]
 
     def stored(self, level: int) -> list[tuple[object, ...]]:
         """Return `records` with the fields that the snapshots of a feature level have."""
-        return [msgspec.structs.astuple(each)[: None if level > 1 else -1] for each in self.records()]
+        missing = {0: -2, 1: -2, 2: -1}.get(level)
+        return [msgspec.structs.astuple(each)[:missing] for each in self.records()]
 
     @classmethod
     def from_records(cls, now: int, records: Iterable[SessionRecord]) -> Sessions:
@@ -389,8 +393,8 @@ class Sessions:
         for record in records:
             session = _Session(record.id, record.timeout, record.used)
             session.lowest = record.lowest
-            calls = iter(record.calls)
+            calls, exact = iter(record.calls), iter(record.exact)
             for serial, outcome in record.outcomes:
-                sessions._remember(session, serial, Outcome(*outcome, call=next(calls, 0)))
+                sessions._remember(session, serial, Outcome(*outcome, next(exact, b""), next(calls, 0)))
             sessions._add(session)
         return sessions

@@ -51,6 +51,7 @@ from oarlock.machine.snapshots.state_capture import (
     map_header,
 )
 from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
+from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.compatibility import (
     SILENT,
     Types,
@@ -82,6 +83,7 @@ from oarlock.machine.values.round_trip import (
 )
 from oarlock.machine.values.schema import Defaults, Schema
 from oarlock.machine.values.unordered_checksum import in_order, unordered
+from oarlock.machine.values.warnings import warn_once
 from oarlock.machine.versions import VersionDeclaration, at_version, declared_by
 
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
@@ -136,10 +138,10 @@ class SnapshotMethods:
         else:
             type_ = derived.type
         try:
-            self._decoder = msgpack_decoder(type_, from_fields)
+            self._codec = Codec(type_, pinned=True)
         except TypeError as error:
             raise UsageError(f"{self._name}.restore: the annotated type cannot be stored: {error}") from None
-        self._schema = Schema(type_)
+        self._schema = Schema(type_, subclasses=True)
         self._compare = comparison_for(type_) if has_annotated_dates(type_) else None
         self._checked: set[type] = set()
         """The model classes already checked for the current snapshot."""
@@ -261,6 +263,7 @@ class SnapshotMethods:
             built_in = [*extensions.capture(), encode_value(self.types())]
         # A derived snapshot never loses anything, because the class would be right without one.
         inspection = Inspection(level > 1, self._dropping(version, {}), whole or self.is_derived)
+        inspection.tags = level > 2
         fields = len(head) + 1 + len(tail) + (2 if built_in else 0) + inspection.detailed
         first = array_header(fields) + b"".join(map(encode_value, head))
         pieces = [first, *self._pieces(inspection), *map(encode_value, tail), *built_in]
@@ -269,6 +272,7 @@ class SnapshotMethods:
     def capture_state(self, level: int) -> StateCapture:
         """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
         inspection = Inspection(level > 1 or self.is_derived)
+        inspection.tags = level > 2
         return StateCapture(self._pieces(inspection), inspection)
 
     def encoded_state(self) -> bytes:
@@ -296,7 +300,7 @@ class SnapshotMethods:
 
     def _encode_whole(self, inspection: Inspection) -> CapturedPart:
         try:
-            encoded = self._with_zones(state := self.snapshot())
+            encoded = self._encode_state(state := self.snapshot(), tags=inspection.tags)
         except Exception as error:
             raise self._failed(error) from error
         for_snapshot, twin, found = inspection.drop is not None, None, list[Difference]()
@@ -324,13 +328,15 @@ class SnapshotMethods:
 
     def _read_back(self, state: Any, encoded: bytes, inspection: Inspection) -> tuple[Any, list[Difference]]:
         """Restore a twin, and return it with its differences. Details are added if it needs them."""
+        if not inspection.tags and self._codec.tree.has_code:
+            self._codec.decode(encoded)  # Oarlock 0.3 could not load a value that a validator rejects.
         decoded = self._decode_state(encoded, inspection.drop or _ignore)
         if (twin := verification.clone(self._initial)) is None:
             if inspection.strict:
                 raise TypeError("the state machine cannot be copied for a trial restore")
             return None, []
         detailed = inspection.detailed and (self._needs_details or inspection.drop is None)
-        if detailed and (details := details_of(state, decoded)):
+        if detailed and (details := details_of(state, decoded, containers=self._codec.is_extended)):
             inspection.details[self._path] = [msgspec.Raw(encode_value(details))]
             decoded = with_details(decoded, details)
         self._pair.restore(twin, decoded)
@@ -367,7 +373,7 @@ class SnapshotMethods:
             return
         yield _frozen_header(state, state.size)
         first = 0
-        for items, encoded, decoded in self._slices(state):
+        for items, encoded, decoded in self._slices(state, inspection.tags):
             if found := self._check_items(first, items, decoded, inspection):
                 self._refuse(verification.distortion(items, decoded, found))
                 self._omit(found, inspection)
@@ -389,7 +395,7 @@ class SnapshotMethods:
             comparison.rewind(seen)
         inner: dict[str | int, Details] = {}
         for place, item in enumerate(items):  # one by one, because items must not share objects
-            if details := details_of(item, decoded[place]):
+            if details := details_of(item, decoded[place], containers=self._codec.is_extended):
                 inner[first + place], decoded[place] = details, with_details(decoded[place], details)
         if inner and inspection.drop is not None:
             inspection.details.setdefault(self._path, []).append(msgspec.Raw(encode_value(Details(inner))))
@@ -400,7 +406,7 @@ class SnapshotMethods:
         state, columns = part.state, dict[str, int]()
         try:
             if isinstance(state, bytes):
-                typed = encode_value(self._decoder.decode(state)) if self._schema.has_decimals else state
+                typed = encode_value(self._codec.load(state)) if self._schema.has_decimals else state
                 sums[self.key] = unordered(typed, self._schema.optional)
                 yield
                 if part.twin is not None:
@@ -410,7 +416,7 @@ class SnapshotMethods:
             else:
                 walk, whole = Checksums(_VALUES_MAX), checksum(state.head)
                 walk.add([raw := whole])
-                for items, encoded, decoded in self._slices(state):
+                for items, encoded, decoded in self._slices(state, inspection.tags):
                     if not inspection.detailed:
                         whole = self._add_whole(decoded, whole)
                     self._omit(self._check_items(0, items, decoded, inspection), inspection)
@@ -434,28 +440,30 @@ class SnapshotMethods:
         sums = in_order(encode_value(decoded), self._schema.optional)
         return crc32(b"".join(each.to_bytes(4) for each in sums), total)
 
-    def _slices(self, state: FrozenState) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
+    def _slices(self, state: FrozenState, tags: bool) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
         """Yield a captured collection's items in batches, each with its encoding and a decoded copy."""
         left, count = iter(state.items), 1
         while items := list(islice(left, count)):
             header = _frozen_header(state, len(items))
             try:
-                whole = self._with_zones((*state.head, items))
+                whole = self._encode_state((*state.head, items), tags=tags)
             except Exception as error:
                 raise self._failed(error) from error
             try:
-                decoded = msgspec.structs.astuple(self._decoder.decode(whole))[-1]
+                decoded = msgspec.structs.astuple((self._codec.load if tags else self._codec.decode)(whole))[
+                    -1
+                ]
             except Exception as error:
                 raise self._unreadable(f"{type(error).__name__}: {error}") from error
             yield items, whole[len(header) :], decoded
             count = min(4 * count, _SLICE_ITEMS_MAX, count * _SLICE_BYTES // len(whole) + 1)
 
-    def _with_zones(self, state: Any) -> bytes:
-        """Encode a state in a form that keeps its time zones."""
-        encoded = self._encode(state)
+    def _encode_state(self, state: Any, *, tags: bool = True) -> bytes:
+        """Encode a state in a form that keeps its time zones, and from feature level 3 its classes."""
+        encoded = self._encode(form := self._codec.tagged(state, tags=tags))
         if self._compare is None or not may_lose_zones(encoded):
             return encoded
-        return with_zones(state, encoded, self._decoder.decode, self._compare) or encoded
+        return with_zones(form, encoded, self._codec.load, self._compare) or encoded
 
     def _fields_of(self, value: Any) -> Any:
         """Return the fields of a model. Raises `ValueError` if the fields do not round-trip."""
@@ -464,9 +472,13 @@ class SnapshotMethods:
         fields, kind = fields_of(value), type(value)
         # Check one instance per class, for speed: the cause is usually a field type such as `SecretStr`.
         if kind not in self._checked:
-            if lost := compare_models(value, from_fields(kind, fields)):
-                raise ValueError(lost)
             self._checked.add(kind)
+            try:
+                restored = from_fields(kind, fields)
+            except ValueError:  # A validator rejects it, which the trial restore judges.
+                return fields
+            if lost := compare_models(value, restored):
+                raise ValueError(lost)
         return fields
 
     def _defaults(self) -> Defaults:
@@ -492,7 +504,7 @@ class SnapshotMethods:
     def _blank_state(self) -> bytes:
         """Encode the initial state, before any command has run."""
         if not self._parts:
-            return self._with_zones(self.snapshot())
+            return self._encode_state(self.snapshot())
         return encode_value({name: msgspec.Raw(part._blank) for name, part in self._parts.items()})
 
     # ---- Decoding
@@ -533,7 +545,7 @@ class SnapshotMethods:
             if name in state
             and initial not in written.get(name, ())
             and checksum(state[name]) in written.get(name, ())
-            and state[name] != self._decoder.decode(self._blank)[name]  # the order of a set varies
+            and state[name] != self._codec.load(self._blank)[name]  # the order of a set varies
         ]
 
     def restore(self, restored: DecodedSnapshot, *, used: bool = True) -> None:
@@ -573,28 +585,7 @@ class SnapshotMethods:
         self, encoded: bytes | msgspec.Raw, drop: Drop, content: SnapshotContent | None = None
     ) -> Any:
         if not self._parts:
-            if content is not None:
-                self._check_meaning(encoded, content.types.get(self._path))
-            state = self._decoder.decode(encoded)
-            schema = self._schema
-            differs = (
-                (schema.has_fields or schema.validates)
-                and drop is not _ignore
-                and not self._is_complete(state, encoded)
-            )
-            if differs:
-                derived = cache(partial(self._derived_fields, encoded))
-                for name, value in self._schema.unknown_fields(encoded):
-                    try:
-                        drop(name, value)
-                    except IncompatibleCode:
-                        if (name, unordered(encode_value(value))) not in derived():
-                            raise
-            if content is not None:
-                state = self._with_stored_details(state, encoded, content)
-            if differs and schema.validates and content is not None and content.format >= LEVEL_FORMATS[2]:
-                self._check_values(encoded, state)
-            return state
+            return self._decode_own_state(encoded, drop, content)
         stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
         for name in [name for name in stored if name not in self._parts]:
             drop(name, stored[name])
@@ -603,6 +594,33 @@ class SnapshotMethods:
             for name, part in self._parts.items()
             if name in stored or type(self._machine).restore is Parts.restore  # type: ignore[attr-defined]
         }
+
+    def _decode_own_state(
+        self, encoded: bytes | msgspec.Raw, drop: Drop, content: SnapshotContent | None
+    ) -> Any:
+        """Decode the state of a state machine that has no parts."""
+        if content is not None:
+            self._check_meaning(encoded, content.types.get(self._path))
+        state, schema = self._codec.load(encoded), self._schema
+        may_differ = (schema.has_fields or schema.validates) and drop is not _ignore
+        differs = may_differ and not self._is_complete(state, encoded)
+        if differs:
+            self._drop_unknown_fields(encoded, drop)
+        if content is None:
+            return state
+        state = self._with_stored_details(state, encoded, content)
+        if differs and schema.validates and content.format >= LEVEL_FORMATS[2]:
+            return self._as_stored(state, encoded, content)
+        return state
+
+    def _drop_unknown_fields(self, encoded: bytes | msgspec.Raw, drop: Drop) -> None:
+        derived = cache(partial(self._derived_fields, encoded))
+        for name, value in self._schema.unknown_fields(encoded):
+            try:
+                drop(name, value)
+            except IncompatibleCode:
+                if (name, unordered(encode_value(value))) not in derived():
+                    raise
 
     def _with_stored_details(self, state: Any, encoded: bytes | msgspec.Raw, content: SnapshotContent) -> Any:
         """Return a decoded state with its details. Raises `ValueError` for an unknown time zone."""
@@ -618,14 +636,21 @@ class SnapshotMethods:
                 if each.problem in SILENT:
                     raise IncompatibleCode(f"this code cannot read the snapshot: {each.text}")
 
-    def _check_values(self, encoded: bytes | msgspec.Raw, state: Any) -> None:
-        """Raise `IncompatibleCode` if a validator or `__post_init__` has changed a stored value."""
-        if field := rewritten_field(encoded, self._with_zones(state)):
-            raise IncompatibleCode(
-                f"this code would change the stored value of {f'{self._path}.{field}'.strip('.'):.100} while "
-                "it reads the snapshot. Validators and `__post_init__` also run on stored values: first "
-                "convert those with a command or an upgrade, and then deploy this code"
-            )
+    def _as_stored(self, state: Any, encoded: bytes | msgspec.Raw, content: SnapshotContent) -> Any:
+        """Undo what validators have changed in a decoded state. Raises `IncompatibleCode`."""
+        if not (field := rewritten_field(encoded, self._encode_state(state))):
+            return state
+        where = f"{self._path}.{field}".strip(".")[:100]
+        with suppress(*DECODE_ERRORS):
+            state = self._with_stored_details(self._codec.rebuild(encoded), encoded, content)
+            if not rewritten_field(encoded, self._encode_state(state)):
+                warn_once(self, f"{where} keeps its stored value, although its class would now change it")
+                return state
+        raise IncompatibleCode(
+            f"this code would change the stored value of {where} while it reads the snapshot. Validators and "
+            "`__post_init__` also run on stored values: first convert those with a command or an upgrade, "
+            "and then deploy this code"
+        )
 
     def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
         """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
@@ -633,7 +658,7 @@ class SnapshotMethods:
         if twin is None:
             return set()
         try:
-            self._pair.restore(twin, self._decoder.decode(encoded))
+            self._pair.restore(twin, self._codec.load(encoded))
             again = encode_value(self._pair.snapshot(twin))
         except Exception:  # the caller reports the field
             return set()

@@ -37,10 +37,12 @@ class Inspection:
         detailed: Whether the snapshot may have details.
         drop: Raises if a restore would refuse to drop a field. None if the capture is only for checksums.
         strict: Whether an omission fails the capture.
+        tags: Whether the snapshot may have tags, and values that their validators reject.
     """
 
     def __init__(self, detailed: bool, drop: Drop | None = None, strict: bool = False) -> None:
         self.detailed, self.drop, self.strict = detailed, drop, strict
+        self.tags = False
         self.items = Comparison()
         self.details: dict[str, list[msgspec.Raw]] = {}
         self.omissions: list[str] = []

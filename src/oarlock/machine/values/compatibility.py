@@ -14,9 +14,11 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.tags import OPEN, TAG
 
 
 class Node(msgspec.Struct, omit_defaults=True):
@@ -41,6 +43,8 @@ class Node(msgspec.Struct, omit_defaults=True):
     label: str = ""
     unordered: dict[str, int] = {}
     """For each default that is a set whose order differs between processes, a checksum without that order."""
+    subclasses: list[int] = []
+    """The subclasses of a record that a tag can name, as positions in the list."""
 
 
 Types = list[Node]
@@ -121,24 +125,58 @@ def mismatches(
     writer = writer or []
     while left:
         value, ours, theirs = left.pop()
-        meant = alternative(value, theirs, writer) or ANY
-        if (node := alternative(value, ours, reader)) is None:
-            if meant is not ANY:  # otherwise, a model has its own way to encode this type
-                yield Mismatch(
-                    Problem.REJECTED, f"{value!r:.40} is not of the type {ours.label or ours.kind}"
-                )
-        elif node.kind in ("record", "array"):
-            yield from _check_stored_fields(value, node, meant)
-            yield from _check_missing_fields(value, node, meant)
-            yield from _check_defaults(value, node, meant, reader, writer)
-            left += _field_values(value, _fields(node, reader), _fields(meant, writer))
-        elif node.kind in ("enum", "flag", "literal"):
-            yield from _check_member(value, node, meant)
-        elif node.kind == "tuple" and len(value) != len(node.inner):
-            yield Mismatch(Problem.REJECTED, f"a tuple has {len(node.inner)} items, not {len(value)}")
-        elif node.inner:
-            items = [each for pair in value.items() for each in pair] if node.kind == "map" else value
-            left += _item_values(items, _inner(node, reader), _inner(meant, writer))
+        if (name := tag_in(value, ours, reader)) is not None:
+            if (tagged := tagged_as(name, ours, reader)) is None:
+                yield Mismatch(Problem.REJECTED, f"no class {name!r:.100} is known")
+                continue
+            value, ours, theirs = _without_tag(value, tagged), tagged, tagged_as(name, theirs, writer) or ANY
+        yield from _check_value(value, ours, theirs, reader, writer, left)
+
+
+def _check_value(
+    value: Any, ours: Node, theirs: Node, reader: Types, writer: Types, left: list[tuple[Any, Node, Node]]
+) -> Iterator[Mismatch]:
+    """Check one value, and add the values inside it to `left`."""
+    meant = alternative(value, theirs, writer) or ANY
+    if (node := alternative(value, ours, reader)) is None:
+        if meant is not ANY:  # otherwise, a model has its own way to encode this type
+            yield Mismatch(Problem.REJECTED, f"{value!r:.40} is not of the type {ours.label or ours.kind}")
+    elif node.kind in ("record", "array"):
+        yield from _check_stored_fields(value, node, meant)
+        yield from _check_missing_fields(value, node, meant)
+        yield from _check_defaults(value, node, meant, reader, writer)
+        left += _field_values(value, _fields(node, reader), _fields(meant, writer))
+    elif node.kind in ("enum", "flag", "literal"):
+        yield from _check_member(value, node, meant)
+    elif node.kind == "tuple" and len(value) != len(node.inner):
+        yield Mismatch(Problem.REJECTED, f"a tuple has {len(node.inner)} items, not {len(value)}")
+    elif node.inner:
+        items = [each for pair in value.items() for each in pair] if node.kind == "map" else value
+        left += _item_values(items, _inner(node, reader), _inner(meant, writer))
+
+
+def tag_in(value: Any, node: Node, types: Types) -> str | None:
+    """Return the tag of a plain value in the place of a type, or None."""
+    if type(value) is not dict or type(name := value.get(TAG)) is not str:
+        return None
+    kinds = {types[each].kind for each in node.inner} if node.kind == "union" else {node.kind}
+    may_be_data = not kinds.isdisjoint(("map", "any")) and tagged_as(name, node, types) is None
+    return None if may_be_data or kinds.isdisjoint(("record", "array")) else name
+
+
+def _without_tag(value: dict[Any, Any], node: Node) -> dict[Any, Any]:
+    """Return the fields that decoding could drop. A `TypedDict` with a tag keeps its undeclared keys."""
+    is_open = value[TAG].endswith(OPEN)
+    return {key: each for key, each in value.items() if (key in node.names if is_open else key != TAG)}
+
+
+def tagged_as(name: str, node: Node, types: Types) -> Node | None:
+    """Return the record that a tag names in the place of a type. With a tag, it is stored by name."""
+    declared = [types[each] for each in node.inner] if node.kind == "union" else [node]
+    for each in (*declared, *(types[place] for base in declared for place in base.subclasses)):
+        if each.label == name.removesuffix(OPEN) and each.kind in ("record", "array", "any"):
+            return each if each.kind == "any" else replace(each, kind="record", tag=None)
+    return None
 
 
 def _field_values(value: Any, ours: dict[Any, Node], theirs: dict[Any, Node]) -> list[tuple[Any, Node, Node]]:

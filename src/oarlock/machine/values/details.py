@@ -47,54 +47,62 @@ class Details(msgspec.Struct, omit_defaults=True):
     """A number that all occurrences of one object have in common."""
     key: str = ""
     """The name under which the value is stored, if it is a field of a `Struct` that renames its fields."""
+    tagged: bytes = b""
+    """Of a whole result: its encoding with tags, which replaces the one that Oarlock 0.3 reads."""
+    verbatim: bool = False
+    """Of a whole result: whether its fields must keep their values, whatever `__post_init__` does."""
+    refusal: str = ""
+    """Of a whole result: how it would change, so that the caller must not take it."""
 
 
 _NONE = Details()
 decode_details = msgpack_decoder(Details).decode
 
 
-def details_of(value: Any, decoded: Any) -> Details | None:
-    """Return what a decoded copy lacks, or None. Differences that details cannot express are ignored."""
+def details_of(value: Any, decoded: Any, *, containers: bool = False) -> Details | None:
+    """Return what a decoded copy lacks, or None. Differences that details cannot express are ignored.
+
+    Args:
+        containers: Whether the annotation may have decoded a `deque`, `defaultdict`, `Counter` or
+            `OrderedDict` as such. Oarlock 0.3 has no such annotations, and applies no details to these.
+    """
     kind, _, read = layout(cls := type(value))
     if kind is OBJECT and read and cls is type(decoded):  # a shortcut for the most common case
         ours = read(value)
         if ATOMS.issuperset(map(type, ours.values())) and ours == read(decoded):
             return Details(unset=unset) if (unset := _unset(value)) else None
-    finder = _Finder()
-    found = finder.visit(value, decoded)
-    return finder.visit(value, decoded, again=True) if finder.shared else found
+    search = _Search(containers)
+    found = search.visit(value, decoded)
+    if not search.shared:
+        return found
+    search.seen = {}  # In the second pass, the first occurrence of each shared object is known as such.
+    return search.visit(value, decoded)
 
 
-class _Finder:
-    def __init__(self) -> None:
+class _Search:
+    """Walks a value and its decoded copy side by side, and collects the details."""
+
+    def __init__(self, containers: bool) -> None:
+        self._containers = containers
         self.shared: dict[int, int] = {}
-        self._seen: dict[int, Any] = {}
+        self.seen: dict[int, Any] = {}
         self._outer: set[int] = set()
 
-    def visit(self, value: Any, decoded: Any, *, again: bool = False) -> Details | None:
-        if again:  # now, the first occurrence of each shared object is known as such
-            self._seen = {}
+    def visit(self, value: Any, decoded: Any) -> Details | None:
         kind, mutable, read = layout(cls := type(value))
         if kind is LEAF:
-            if cls is datetime is type(decoded) and type(zone := value.tzinfo) is ZoneInfo and zone.key:
-                return Details(zone=(zone.key, value.utcoffset().total_seconds(), value.fold))
-            return None
+            return _zone(value) if cls is datetime is type(decoded) else None
         number = id(value)
         if number in self._outer or (cls is not type(decoded) and layout(type(decoded)).kind is not kind):
             return None
-        if mutable and number in self._seen:
+        if mutable and number in self.seen:
             self.shared.setdefault(number, len(self.shared) + 1)
-        self._seen[number] = value
+        self.seen[number] = value
         found, pairs = Details(shared=self.shared.get(number, 0)), []
         if kind is OBJECT and read and cls is type(decoded):
-            pairs = _object(found, value, read(value), read(decoded))
+            pairs = _own_attributes(found, value, read(value), read(decoded))
         elif kind in (SEQUENCE, MAP) and len(value) == len(decoded):
-            found.container = None if cls is type(decoded) else _container(value)
-            if cls is OrderedDict and [*value] != [*decoded] and value.keys() == decoded.keys():
-                places = {key: place for place, key in enumerate(decoded)}
-                found.order, decoded = [places[key] for key in value], {key: decoded[key] for key in value}
-            if not ATOMS.issuperset(map(type, items := _items(value))):
-                pairs = list(zip(range(len(items)), items, _items(decoded), strict=True))
+            pairs = self._own_items(found, value, decoded)
         if pairs:
             self._outer.add(number)
             found.inner = {
@@ -105,6 +113,25 @@ class _Finder:
             self._outer.remove(number)
             _add_keys(found, value)
         return None if found == _NONE else found
+
+    def _own_items(self, found: Details, value: Any, decoded: Any) -> list[Any]:
+        """Fill in a container's own details, and return the items that may have more."""
+        cls = type(value)
+        if cls is not type(decoded) or self._containers:
+            found.container = _container(value)
+        if cls is OrderedDict and [*value] != [*decoded] and value.keys() == decoded.keys():
+            places = {key: place for place, key in enumerate(decoded)}
+            found.order, decoded = [places[key] for key in value], {key: decoded[key] for key in value}
+        if ATOMS.issuperset(map(type, items := _items(value))):
+            return []
+        return list(zip(range(len(items)), items, _items(decoded), strict=True))
+
+
+def _zone(value: datetime) -> Details | None:
+    zone, offset = value.tzinfo, value.utcoffset()
+    if type(zone) is not ZoneInfo or not zone.key or offset is None:
+        return None
+    return Details(zone=(zone.key, offset.total_seconds(), value.fold))
 
 
 def _add_keys(found: Details, value: Any) -> None:
@@ -119,7 +146,7 @@ def _unset(value: Any) -> list[str] | None:
     return None if given is None else [*filterfalse(given.__contains__, value.__dict__)] or None
 
 
-def _object(found: Details, value: Any, ours: dict[str, Any], theirs: dict[str, Any]) -> list[Any]:
+def _own_attributes(found: Details, value: Any, ours: dict[str, Any], theirs: dict[str, Any]) -> list[Any]:
     """Fill in an object's own details, and return the attributes that may have more."""
     found.unset = _unset(value)
     pairs = []
@@ -173,38 +200,54 @@ def _apply(value: Any, details: Details, shared: dict[int, Any], trusted: bool) 
         given.difference_update(details.unset)
         if not (details.inner or details.extra or details.shared):
             return value
-    kind, inner = layout(cls := type(value)).kind, details.inner or {}
+    cls = type(value)
     if details.zone and cls is datetime and value.tzinfo:
-        name, offset, fold = details.zone
-        try:
-            local = value.astimezone(timezone(timedelta(seconds=offset)))
-            return local.replace(tzinfo=ZoneInfo(name), fold=fold)
-        except (LookupError, OSError, OverflowError):
-            raise ValueError(f"this host does not know the time zone {name!r:.60}: install tzdata") from None
-    if kind is OBJECT:
-        known = attributes(value) if inner else {}
-        new = {name: _apply(known[name], inner[name], shared, trusted) for name in known if name in inner}
-        new |= {
-            name: each for name, each in (details.extra or {}).items() if trusted or _is_undeclared(cls, name)
-        }
-        for name, each in new.items():
-            value = _with_attribute(value, name, each)
+        return _in_zone(value, *details.zone)
+    if layout(cls).kind is OBJECT:
+        value = _apply_to_object(value, details, shared, trusted)
     elif cls in (list, tuple, dict):
-        if details.order and cls is dict and sorted(details.order) == [*range(len(value))]:
-            value = dict(map([*value.items()].__getitem__, details.order))
-        if inner:
-            items = _items(value)
-            for step, each in inner.items():
-                if type(step) is int and 0 <= step < len(items):
-                    items[step] = _apply(items[step], each, shared, trusted)
-            value = dict(zip(items[::2], items[1::2], strict=True)) if cls is dict else cls(items)
-        if cls is list and type(size := details.container) is int:
-            value = deque(value, None if size < 0 else size)
-        elif cls is dict and type(label := details.container) is str:
-            factory = _FACTORIES.get(label[3:])
-            value = _MAPS[label](value) if label in _MAPS else defaultdict(factory, value)
+        value = _apply_to_container(value, details, shared, trusted)
+    elif cls in (deque, defaultdict, *_MAPS.values()) and details.container is not None:
+        value = _apply_to_container((list if cls is deque else dict)(value), details, shared, trusted)
     first = shared.setdefault(details.shared, value) if details.shared and trusted else value
     return first if type(first) is type(value) else value
+
+
+def _in_zone(value: datetime, name: str, offset: float, fold: int) -> datetime:
+    try:
+        local = value.astimezone(timezone(timedelta(seconds=offset)))
+        return local.replace(tzinfo=ZoneInfo(name), fold=fold)
+    except (LookupError, OSError, OverflowError):
+        raise ValueError(f"this host does not know the time zone {name!r:.60}: install tzdata") from None
+
+
+def _apply_to_object(value: Any, details: Details, shared: dict[int, Any], trusted: bool) -> Any:
+    cls, inner = type(value), details.inner or {}
+    known = attributes(value) if inner else {}
+    new = {name: _apply(known[name], inner[name], shared, trusted) for name in known if name in inner}
+    new |= {
+        name: each for name, each in (details.extra or {}).items() if trusted or _is_undeclared(cls, name)
+    }
+    for name, each in new.items():
+        value = _with_attribute(value, name, each)
+    return value
+
+
+def _apply_to_container(value: Any, details: Details, shared: dict[int, Any], trusted: bool) -> Any:
+    cls = type(value)
+    if details.order and cls is dict and sorted(details.order) == [*range(len(value))]:
+        value = dict(map([*value.items()].__getitem__, details.order))
+    if details.inner:
+        items = _items(value)
+        for step, each in details.inner.items():
+            if type(step) is int and 0 <= step < len(items):
+                items[step] = _apply(items[step], each, shared, trusted)
+        value = dict(zip(items[::2], items[1::2], strict=True)) if cls is dict else cls(items)
+    if cls is list and type(size := details.container) is int:
+        return deque(value, None if size < 0 else size)
+    if cls is dict and type(label := details.container) is str:
+        return _MAPS[label](value) if label in _MAPS else defaultdict(_FACTORIES.get(label[3:]), value)
+    return value
 
 
 def _is_undeclared(cls: Any, name: str) -> bool:

@@ -8,6 +8,7 @@ from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine.direct_calls import original_function
+from oarlock.machine.values.type_variables import bindings_of, substituted
 
 
 class GenericMachine:
@@ -41,35 +42,10 @@ def hints_of(function: Callable[..., Any], machine: object) -> dict[str, Any]:
     found = type_arguments(machine)
     for base in type(machine).__mro__:
         if original_function(base.__dict__.get(plain.__name__)) is plain:
-            return {name: _replace(hint, found.get(base, {})) for name, hint in hints.items()}
+            return {name: substituted(hint, found.get(base, {})) for name, hint in hints.items()}
     return hints
 
 
 def type_arguments(machine: object) -> dict[type, dict[Any, Any]]:
     """Return the type variable bindings of the machine's class and its base classes."""
-    found: dict[type, dict[Any, Any]] = {}
-
-    def visit(hint: Any, outer: dict[Any, Any]) -> None:
-        kind = typing.get_origin(hint) or hint
-        if not isinstance(kind, type) or kind in found:
-            return
-        given = (_replace(each, outer) for each in typing.get_args(hint))
-        found[kind] = dict(zip(getattr(kind, "__parameters__", ()), given, strict=False))
-        for base in kind.__dict__.get("__orig_bases__", kind.__bases__):
-            visit(base, found[kind])
-
-    visit(getattr(machine, "__orig_class__", type(machine)), {})
-    return found
-
-
-def _replace(hint: Any, known: dict[Any, Any]) -> Any:
-    """Substitute type variables in an annotation.
-
-    Unbound type variables are left in place, and match any value.
-    """
-    if isinstance(hint, typing.TypeVar):
-        return known.get(hint, hint)
-    variables = getattr(hint, "__parameters__", ())
-    if not variables or typing.get_origin(hint) is None:
-        return hint
-    return hint[tuple(known.get(each, each) for each in variables)]
+    return bindings_of(getattr(machine, "__orig_class__", type(machine)))

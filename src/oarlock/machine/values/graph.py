@@ -194,12 +194,17 @@ class Difference(NamedTuple):
     classes: tuple[type, type] | None = None
     """The classes of the original and of the copy, if they differ."""
 
+    @property
+    def is_sharing(self) -> bool:
+        return self.what in (_SPLIT, _MERGED)
+
     def __str__(self) -> str:
         return f"in the attribute {self.path}, {self.what}" if self.path else self.what
 
 
 _Columns = tuple[str, list[Any], list[Any]]
 _VALUE = "a value would change"
+_SPLIT, _MERGED = "a shared object would become two", "two objects would become one"
 
 
 class Comparison:
@@ -275,11 +280,15 @@ class Comparison:
             ours, theirs = self._unseen(path, mutable, ours, theirs)
         if read is not None and ours:
             yield from self._attributes(path, _read_all(cls, read, ours), _read_all(cls, read, theirs))
-        if kind is OBJECT:
-            if is_model(cls) and not self.unset_differs:
-                given = operator.attrgetter("__pydantic_fields_set__")
-                self.unset_differs = list(map(given, ours)) != list(map(given, theirs))
-            return
+        if kind is not OBJECT:
+            yield from self._items(path, cls, kind, ours, theirs)
+        elif is_model(cls) and not self.unset_differs:
+            given = operator.attrgetter("__pydantic_fields_set__")
+            self.unset_differs = list(map(given, ours)) != list(map(given, theirs))
+
+    def _items(
+        self, path: str, cls: type, kind: str, ours: list[Any], theirs: list[Any]
+    ) -> Iterator[_Columns]:
         if cls is defaultdict:
             ours, theirs = list(map(_written, ours)), list(map(_written, theirs))
         if list(map(len, ours)) != list(map(len, theirs)):
@@ -316,8 +325,7 @@ class Comparison:
             if known is other or one is other:
                 continue
             if mutable and (known is not None or id(other) in originals):
-                what = "two objects would become one" if known is None else "a shared object would become two"
-                self._found[Difference(path, what)] = None
+                self._found[Difference(path, _MERGED if known is None else _SPLIT)] = None
                 continue
             copies[id(one)], originals[id(other)] = other, one
             some.append(one)

@@ -90,7 +90,7 @@ def _copy(item: Any, decoded: Any, encoded: bytes | None) -> Any:
         theirs = vars(decoded)
         if own == theirs and classes == [*map(type, map(theirs.get, own))]:
             return decoded  # the most common case
-    if encoded == _encoded(item) and not hasattr(item, "__post_init__"):
+    if encoded is not None and encoded == _encoded(item) and not hasattr(item, "__post_init__"):
         return completed(decoded, item)
     try:
         return deepcopy(item)

@@ -6,6 +6,9 @@ Pydantic is not a dependency.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import date, datetime
 from typing import Any
 
 import msgspec
@@ -42,3 +45,84 @@ def from_fields(kind: Any, value: Any) -> Any:
         return value
     # Go through JSON: strict models accept dates and decimals as strings only in JSON mode.
     return kind.model_validate_json(msgspec.json.encode(value), by_alias=False, by_name=True)
+
+
+def validate(kind: Any, plain: dict[str, Any], built: dict[str, Any]) -> Any:
+    """Build a model from some fields as plain data, and others that are decoded already."""
+    if not built:
+        return from_fields(kind, plain["root"] if kind.__pydantic_root_model__ else plain)
+    fields = built["root"] if kind.__pydantic_root_model__ else plain | built
+    return kind.model_validate(fields, strict=False, by_alias=False, by_name=True)
+
+
+def rebuild(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Callable[[str], Any]) -> Any:
+    """Like `validate`, but the fields keep their stored values, even if a validator changes or rejects them.
+
+    Args:
+        read: Decodes a stored field without the model's validators.
+    """
+    try:
+        model = validate(kind, plain, built)
+    except (MemoryError, RecursionError):
+        raise
+    except Exception:
+        model = _construct(kind, plain, built, read)
+        if model is None or _changed_fields(model, plain):
+            raise
+        return model
+    for name in _changed_fields(model, plain):
+        with suppress(
+            ValueError, msgspec.ValidationError
+        ):  # A validator converts the field from an older type.
+            vars(model)[name] = read(name)
+    return model
+
+
+def _construct(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Callable[[str], Any]) -> Any:
+    """Return a model without running its validators, or None if it might lack something."""
+    fields, stored = kind.model_fields, plain.keys() | built.keys()
+    if kind.__private_attributes__ and kind.__pydantic_decorators__.model_validators:
+        return None  # These validators may compute the private attributes.
+    if any(each.is_required() and name not in stored for name, each in fields.items()):
+        return None
+    if kind.model_config.get("extra") == "forbid" and not stored <= fields.keys():
+        return None
+    values = {name: read(name) if name in fields else each for name, each in plain.items()} | built
+    model = kind.model_construct(**values)
+    vars(model).update({name: each for name, each in values.items() if name in fields})  # despite aliases
+    return model
+
+
+def _changed_fields(model: Any, stored: dict[str, Any]) -> list[str]:
+    """Return the stored fields of a model that would now be stored with other values."""
+    fields = fields_of(model)
+    fields = {"root": fields} if type(model).__pydantic_root_model__ else fields
+    known = [name for name in stored if name in type(model).model_fields and name in fields]
+    return [name for name in known if not _is_alike(fields[name], stored[name], getattr(model, name))]
+
+
+def _is_alike(new: Any, stored: Any, value: Any) -> bool:
+    if isinstance(value, set | frozenset) and type(stored) is list:  # Its order differs between processes.
+        return sorted(map(repr, new)) == sorted(map(repr, stored))
+    return bool(new == stored)
+
+
+def read_field(tree: Any, plain: Any, model: Any) -> Any:
+    """Decode a part of a model's field, without the constraints in its annotation. Raises `ValueError`."""
+    if ("adapter", model) not in tree.memo:
+        import pydantic  # It is installed, because it has made the model.
+
+        clock_bound = dict.fromkeys((pydantic.FutureDatetime, pydantic.PastDatetime), datetime)
+        clock_bound |= dict.fromkeys((pydantic.FutureDate, pydantic.PastDate), date)  # type: ignore[arg-type]
+        annotation = (
+            tree.annotation.__origin__ if hasattr(tree.annotation, "__metadata__") else tree.annotation
+        )
+        # A tuple takes the model's configuration, which a class with its own would refuse.
+        wrapped: Any = tuple[clock_bound.get(tree.cls, annotation)]  # type: ignore[misc]
+        config: Any = {key: each for key, each in model.model_config.items() if key in _ENCODING_OPTIONS}
+        tree.memo["adapter", model] = pydantic.TypeAdapter(wrapped, config=config)
+    adapter = tree.memo["adapter", model]
+    return adapter.validate_json(msgspec.json.encode([plain]), by_alias=False, by_name=True)[0]
+
+
+_ENCODING_OPTIONS = ("arbitrary_types_allowed", "use_enum_values", "val_json_bytes", "val_temporal_unit")

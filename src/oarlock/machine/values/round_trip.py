@@ -1,10 +1,8 @@
-"""Detects values that would not survive a round trip through MessagePack.
+"""What MessagePack changes in a round trip, and the checks with which Oarlock 0.3 looked for that.
 
-A value with a type annotation is decoded as that type, so it usually survives a round trip. Two kinds of
-values may change in a round trip:
-
-- Values without an annotation: a tuple becomes a list, for example, because MessagePack has no tuples.
-- A timezone-aware `datetime`: it is converted to UTC, so its date may change.
+A tuple without an annotation becomes a list, for example, and a timezone-aware `datetime` is converted to
+UTC. Today's check is `oarlock.machine.values.gate`. These comparisons must not change: they decide what a
+battery accepts in an entry from before feature level 3, and which snapshots store their datetimes as text.
 """
 
 from __future__ import annotations
@@ -17,6 +15,8 @@ from msgspec import inspect as types
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.pydantic_models import encode_value, fields_of, is_model
+from oarlock.machine.values.type_info import info_of
+from oarlock.machine.values.type_tree import tree_of
 
 Comparison = Callable[[Any, Any], str]
 """A function that compares a value with its decoded copy.
@@ -37,7 +37,7 @@ def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | No
         objects: Whether values annotated as `object` must keep their type, like unannotated values.
     """
     known: dict[Any, Comparison] = {types.CustomType: _compare_untyped} if objects else {}
-    compare = _comparison(types.type_info(annotation), known)
+    compare = _comparison(info_of(tree_of(annotation)), known)
     if compare is None:
         return None
 
@@ -56,7 +56,7 @@ def has_annotated_dates(annotation: Any) -> bool:
     `with_zones` can preserve the time zones in values of such a type.
     """
     found: dict[Any, Comparison] = {}
-    _comparison(types.type_info(annotation), found)
+    _comparison(info_of(tree_of(annotation)), found)
     return types.DateTimeType in found and types.AnyType not in found
 
 
@@ -87,23 +87,25 @@ def may_lose_zones(encoded: bytes) -> bool:
 
 
 def _compare_untyped(given: Any, decoded: Any) -> str:
-    return "" if _is_plain(given) else changed_type(given, decoded)
+    return "" if is_plain(given) else changed_type(given, decoded)
 
 
 def _compare_objects(given: Any, decoded: Any) -> str:
     """Compare a value annotated as `object` with its decoded copy: only their encodings must match."""
-    same = _is_plain(given) or encode_value(given) == encode_value(decoded)
+    same = is_plain(given) or encode_value(given) == encode_value(decoded)
     return "" if same else "a date would become text: annotate it as datetime, or pass all dates in UTC"
 
 
-def _is_plain(value: Any) -> bool:
-    """Whether a value contains only native MessagePack types. This is the fast path."""
+def is_plain(value: Any, without_key: str | None = None) -> bool:
+    """Whether a value contains only native MessagePack types, and no dictionary with a certain key."""
     left = [value]
     while left:  # iterative, because the available stack depth depends on the caller
         each = left.pop()
         if type(each) is list:
             left += each
         elif type(each) is dict and ATOMS.issuperset(map(type, each)):
+            if without_key is not None and without_key in each:
+                return False
             left += each.values()
         elif type(each) not in ATOMS:
             return False

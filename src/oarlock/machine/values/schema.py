@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator
+from copy import deepcopy
 from decimal import Decimal
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, get_origin
 from zlib import crc32
 
 import msgspec
@@ -15,6 +16,8 @@ from msgspec import inspect as types
 from oarlock.machine.values.compatibility import Node, Problem, Types, checksum, mismatches
 from oarlock.machine.values.pydantic_models import is_model
 from oarlock.machine.values.round_trip import ATOMS
+from oarlock.machine.values.type_info import info_of
+from oarlock.machine.values.type_tree import Tree, subclass_trees, tree_of, with_subclasses
 
 Defaults = dict[str, list[int]]
 """Maps the name of each field or nested state machine to the checksums of its default values."""
@@ -52,6 +55,9 @@ _VARYING = frozenset(
 class Schema:
     """The structure of the values that match an annotation.
 
+    Args:
+        subclasses: Whether `types` also describes the loaded subclasses that a tag can name.
+
     Attributes:
         types: The description that is stored and announced.
         has_details: Whether values usually have details (`oarlock.machine.values.details`).
@@ -66,14 +72,30 @@ class Schema:
         ordered: Whether equal values have the same encoding in every process. Sets do not.
     """
 
-    def __init__(self, annotation: Any) -> None:
+    def __init__(self, annotation: Any, *, subclasses: bool = False) -> None:
         self.defaults: Defaults = {}
         self.optional: Defaults = {}
         self.converts = self.has_decimals = self.has_details = self.validates = False
         self.ordered = True
         self.types: Types = []
         self._records: dict[Any, int] = {}
-        self.shape = crc32(self._visit(types.type_info(annotation), Node("")).encode())
+        tree = tree_of(annotation)
+        self.shape = crc32(self._visit(info_of(tree), Node("")).encode())
+        self.has_details |= tree.native is None
+        if subclasses:
+            self._add_subclasses(tree)
+
+    def _add_subclasses(self, tree: Tree) -> None:
+        """Describe the subclasses. They do not change checksums, because each process may load others."""
+        kept = deepcopy(self.optional), self.converts, self.has_decimals, self.ordered
+        for record in with_subclasses(tree):
+            place = next(
+                (at for cls, at in self._records.items() if (get_origin(cls) or cls) is record.cls), None
+            )
+            for each in subclass_trees(record) if place is not None else ():
+                self._visit(info_of(each), holder := Node(""))
+                self.types[place or 0].subclasses += holder.inner
+        self.optional, self.converts, self.has_decimals, self.ordered = kept
 
     @property
     def has_fields(self) -> bool:

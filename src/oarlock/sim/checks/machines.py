@@ -190,7 +190,7 @@ class ObservedMachine:
         if not (isinstance(call, Call) and isinstance(result, bytes) and machine is not None):
             return result
         found = machine.commands.by_name.get(call.name)
-        return msgspec.msgpack.decode(result) if found is None else found.spec.decode_result(result)
+        return msgspec.msgpack.decode(result) if found is None else found.spec.results.decode(result)
 
     def _cuts(self, commands: Sequence[Command], applied_index: int) -> Iterable[tuple[int, int]]:
         """Yield the points at which to split a batch to compare states, as (command count, log index)."""

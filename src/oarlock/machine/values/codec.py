@@ -1,0 +1,102 @@
+"""`Codec`: encodes and decodes the values of one annotation, with their tags."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec import Raw
+
+from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.reader import ENCODED_TAG, Reader, tags_in
+from oarlock.machine.values.tags import Tagger
+from oarlock.machine.values.type_tree import Tree, check, tree_of, with_subclasses
+from oarlock.machine.values.warnings import warn_once
+
+
+class Codec:
+    """The encoding of one type. A value without tags is encoded and decoded exactly as msgspec does it.
+
+    Args:
+        pinned: Whether tags may only name the subclasses that are loaded now. A member has to read its
+            snapshot at its next start, before any command has imported another one.
+
+    Attributes:
+        decode_untagged: Decodes what is known to have no tags, or was written before there were any.
+        is_extended: Whether the type is one that msgspec, and so Oarlock 0.3, cannot decode.
+
+    Raises:
+        TypeError: The values of the type cannot be decoded.
+    """
+
+    def __init__(self, annotation: Any, *, pinned: bool = False) -> None:
+        self.tree: Tree = tree_of(annotation)
+        check(self.tree)
+        self._known = {each.cls for each in with_subclasses(self.tree)} if pinned else None
+        self.decode_untagged: Callable[[bytes | Raw], Any] = self.tree.native or self._read
+        self.is_extended = self.tree.native is None
+        self._has_records = bool(self.tree.records)
+
+    def tagged(self, value: Any, *, tags: bool = True, untyped: bool = False) -> Any:
+        """Return what msgspec has to encode for a value: see `Tagger`. Raises `TypeError`."""
+        if not self.is_extended and not (tags and (self._has_records or untyped)):
+            return value
+        try:
+            return Tagger(self._known, tags=tags, untyped=untyped).visit(self.tree, value)
+        except RecursionError:  # msgspec gets further. If a tag is missing, the comparison finds that.
+            return value
+
+    def encode(self, value: Any) -> bytes:
+        return encode_value(self.tagged(value))
+
+    def has_tags(self, encoded: bytes | Raw) -> bool:
+        return self._has_records and ENCODED_TAG in bytes(encoded) and any(tags_in(self.tree, encoded))
+
+    def decode(self, encoded: bytes | Raw) -> Any:
+        """Decode a value that enters the cluster, and so has to pass its validators."""
+        return self._read(encoded) if self.has_tags(encoded) else self.decode_untagged(encoded)
+
+    def _read(self, encoded: bytes | Raw) -> Any:
+        return Reader().read(self.tree, encoded)
+
+    def load(
+        self, encoded: bytes | Raw, decode: Callable[[Any], Any] | None = None, untyped: bool = False
+    ) -> Any:
+        """Decode a value that has been stored, even if a validator now rejects it, for example by its date.
+
+        Args:
+            decode: Makes the first attempt instead of `decode`.
+            untyped: Whether values under `Any` can have tags.
+        """
+        decode = decode or self.decode
+        try:
+            return decode(encoded)
+        except (MemoryError, RecursionError):
+            raise
+        except Exception as error:  # A validator can raise anything.
+            if not self._has_code() or was_interrupted(decode, encoded):
+                raise
+            try:
+                value = self.rebuild(encoded, untyped=untyped)
+            except (MemoryError, RecursionError):
+                raise
+            except Exception:
+                raise error from error.__cause__
+            warn_once(self, f"a stored value is loaded although its class now rejects it: {error!s:.300}")
+            return value
+
+    def _has_code(self) -> bool:
+        return any(each.record.has_code for each in with_subclasses(self.tree))
+
+    def rebuild(self, encoded: bytes | Raw, *, untyped: bool = False) -> Any:
+        """Decode a value whose fields keep their stored values, whatever validators make of them."""
+        return Reader(untyped=untyped, verbatim=True).read(self.tree, encoded)
+
+
+def was_interrupted(decode: Callable[[Any], object], encoded: bytes | Raw) -> bool:
+    """Return whether a failed decoding succeeds now, so that its exception came from a signal handler."""
+    try:
+        decode(encoded)
+    except Exception:
+        return False
+    return True

@@ -1,0 +1,325 @@
+"""The conversions that a value may undergo, as the manual's table lists them. Any other change is refused.
+
+If the graph comparison finds that a decoded value differs from the original, `Conversions` follows both along
+their annotation. Where a rule of the table applies, it continues inside the converted value. Everything else
+goes back to the comparison.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from datetime import datetime, time
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.graph import LEAF, OBJECT, Comparison, Difference, attributes, layout
+from oarlock.machine.values.pydantic_models import encode_value, is_model
+from oarlock.machine.values.reader import Reader
+from oarlock.machine.values.records import Style, style_of
+from oarlock.machine.values.round_trip import ATOMS
+from oarlock.machine.values.tags import SEQUENCES, Tagger, alternative_for
+from oarlock.machine.values.type_tree import Kind, Tree, tree_of
+
+_ANY = tree_of(Any)
+_ABSENT = object()
+_CODE_ADVICE = (
+    "`__post_init__` and validators run again whenever a value is decoded, so let them keep a value that is "
+    "already set, or move this code into a function that creates the object"
+)
+
+
+class TimeChange(enum.Enum):
+    """What an aware datetime loses, although it remains the same instant."""
+
+    ZONE = "its ZoneInfo"
+    OFFSET = "its offset from UTC"
+
+
+class Change(NamedTuple):
+    """One way in which a value would differ after its trip."""
+
+    path: str
+    what: str
+    advice: str
+    time: TimeChange | None = None
+
+    def __str__(self) -> str:
+        place = f"in {self.path.removeprefix('.')}, " if self.path else ""
+        return f"{place}{self.what}: {self.advice}"
+
+
+class Place(NamedTuple):
+    """Where in a value the walk is."""
+
+    path: str = ""
+    under_code: bool = False
+    """Whether an enclosing record has validators or `__post_init__`."""
+    in_set: bool = False
+
+    def below(self, step: str) -> Place:
+        return self._replace(path=self.path + step)
+
+
+class Conversions:
+    """Finds the changes of one value that the table does not list.
+
+    Args:
+        is_lossy: Says whether a value that has this untyped annotation may become plain data.
+        other_models: Whether a model may become the model that is annotated.
+
+    Attributes:
+        noted: The listed conversions that lose something, and so deserve a warning.
+        built: Whether a record was built from a dictionary or from another object.
+    """
+
+    def __init__(self, is_lossy: Callable[[Tree], bool], *, other_models: bool) -> None:
+        self._is_lossy, self._other_models = is_lossy, other_models
+        self.noted: list[Change] = []
+        self.built = False
+
+    def unlisted(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        if type(given) in ATOMS and type(given) is type(received) and given == received:
+            return iter(())
+        return _RULES[tree.kind](self, tree, given, received, place)
+
+    def _untyped(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        if type(given) is type(received) and type(given) in (list, tuple, dict):
+            # These rules name the exact place of a change.
+            yield from (self._pairs if type(given) is dict else self._items)(
+                _like(tree, given), given, received, place
+            )
+            return
+        changes = _compared(given, received, place)
+        if changes and self._is_lossy(tree) and (not place.under_code or _encodes_alike(given, received)):
+            self.noted += changes
+        else:
+            yield from changes
+
+    def _leaf(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        if type(given) is datetime is type(received) and place.in_set:
+            if given.isoformat() == received.isoformat():
+                return  # Details have no place in a set, so only the offset remains.
+        elif type(given) is not type(received) and _is_convertible(given, received):
+            given = _as_annotated(tree, given)
+        yield from _compared(given, received, place)
+
+    def _items(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        if not (isinstance(given, SEQUENCES) and type(received) in (type(given), tree.cls)):
+            yield from self._as_plain(given, received, place)
+        elif isinstance(received, set | frozenset):
+            yield from self._set(tree.inner[0], given, received, place._replace(in_set=True))
+        elif len(given) != len(received):
+            yield from _compared(list(given), list(received), place)
+        else:
+            trees = tree.inner if tree.kind is Kind.PLACES else tree.inner * len(given)
+            for number, triple in enumerate(zip(trees, given, received, strict=False)):
+                yield from self.unlisted(*triple, place.below(f"[{number}]"))
+
+    def _set(self, item: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        """Pair the items of two sets by their encoding, because converted items may be unequal."""
+        if ATOMS.issuperset(map(type, given)) and set(given) == received:
+            return
+        arrived = {_identity(item, each): each for each in received}
+        for each in given:
+            counterpart = arrived.get(_identity(item, each), _ABSENT)
+            if counterpart is _ABSENT:
+                counterpart = arrived.get(_identity(item, _as_annotated(item, each)), _ABSENT)
+            if counterpart is _ABSENT:
+                yield Change(place.path, f"the item {each!r:.60} would change", _advice(place))
+            else:
+                yield from self.unlisted(item, each, counterpart, place.below("{...}"))
+
+    def _pairs(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        if not (isinstance(given, dict) and type(received) in (type(given), tree.cls)):
+            yield from self._as_plain(given, received, place)
+            return
+        if len(given) != len(received):
+            yield from _compared(dict(given), dict(received), place)
+            return
+        if tree.cls is defaultdict and _has_factory(given) and not _has_factory(received):
+            yield Change(place.path, "a defaultdict would lose its factory", "annotate it as dict")
+        if given.keys() == received.keys():  # As a plain dictionary, an `OrderedDict` may have another order.
+            keys = {key: key for key in received}
+            received = {keys[key]: received[key] for key in given}
+        for (key, value), (new_key, new_value) in zip(given.items(), received.items(), strict=True):
+            below = place.below(f"[{key!r:.40}]")
+            yield from self.unlisted(tree.inner[0], key, new_key, below)
+            yield from self.unlisted(tree.inner[1], value, new_value, below)
+
+    def _as_plain(self, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        """Accept a record in the place of a dictionary, if that holds exactly what the record would."""
+        changes = _compared(given, received, place)
+        if changes and style_of(type(given)) and _encodes_alike(given, received):
+            self.noted += changes
+        else:
+            yield from changes
+
+    def _choice(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        untyped = next((each for each in tree.inner if each.kind is Kind.UNTYPED), None)
+        alternative = untyped or alternative_for(tree, received)
+        if alternative is None:
+            return iter(_compared(given, received, place))
+        return self.unlisted(alternative, given, received, place)
+
+    def _record(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        if tree.record.style is Style.TYPED_DICT:
+            own = tree if type(received) is dict else None
+        else:
+            own = tree.for_class(type(received)) if isinstance(received, tree.cls) else None
+        if own is None:
+            yield from _compared(given, received, place)
+        elif own.is_model and is_model(type(given)) and _is_equal(given, received):
+            # Pydantic's equality covers the classes and all fields, but no time zones.
+            yield from (each for each in self._attributes(own, given, received, place) if each.time)
+        elif type(given) is type(received) and own.record.style is not Style.TYPED_DICT:
+            yield from self._attributes(own, given, received, place)
+        else:
+            yield from self._built(own, given, received, place)
+
+    def _attributes(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        ours, theirs = attributes(given), attributes(received)
+        declared = dict(tree.fields.values())
+        place = place._replace(under_code=place.under_code or tree.record.has_code)
+        for name, value in ours.items():
+            below = place.below(f".{name}")
+            if name in theirs:
+                changes = list(self.unlisted(declared.get(name, _ANY), value, theirs[name], below))
+            else:
+                changes = [Change(below.path, "the value would be lost", "declare it as a field")]
+            if name.startswith("_") and name not in declared and not tree.is_model:
+                self.noted += changes  # It is a helper or a cache, which the class has to create again.
+            else:
+                yield from changes
+
+    def _built(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        """Check a record that was built from a dictionary, a tuple or an object of an unrelated class."""
+        name, is_dict = tree.cls.__name__, tree.record.style is Style.TYPED_DICT
+        change = Change(place.path, f"{type(given).__name__} would become {name}", f"pass {name}")
+        fields = _fields_of(tree, given)
+        is_sliced = not is_dict and isinstance(given, tree.cls)
+        if (
+            fields is None
+            or is_sliced
+            or (is_model(type(given)) and tree.is_model and not self._other_models)
+        ):
+            yield change._replace(advice=f"annotate it as {type(given).__name__}")
+            return
+        self.built |= not is_dict
+        if not isinstance(given, dict | tuple | list):
+            self.noted.append(change)
+        arrived = tree.record.read(received)
+        for key, value in fields.items():
+            below = place.below(f".{key}")
+            inner = tree.fields[key][1] if key in tree.fields else _ANY
+            if key not in arrived and not tree.is_model:
+                self.noted.append(Change(below.path, "the value would be lost", f"{name} has no such field"))
+            elif not tree.is_model and (inner.has_untyped or not tree.record.has_code):
+                yield from self.unlisted(inner, value, arrived[key], below)
+
+
+_RULES: dict[Kind, Callable[[Conversions, Tree, Any, Any, Place], Iterator[Change]]] = {
+    Kind.LEAF: Conversions._leaf,
+    Kind.UNTYPED: Conversions._untyped,
+    Kind.ITEMS: Conversions._items,
+    Kind.PLACES: Conversions._items,
+    Kind.PAIRS: Conversions._pairs,
+    Kind.CHOICE: Conversions._choice,
+    Kind.RECORD: Conversions._record,
+}
+
+
+def _like(untyped: Tree, container: Any) -> Tree:
+    """Return the type of a container in an untyped place."""
+    is_dict = type(container) is dict
+    tree = Tree(untyped.annotation, Kind.PAIRS if is_dict else Kind.ITEMS, type(container))
+    tree.inner = [untyped] * (1 + is_dict)
+    return tree
+
+
+def _compared(given: Any, received: Any, place: Place) -> list[Change]:
+    found = Comparison().differences(given, received)
+    return [_change(each, given, received, place) for each in found if not each.is_sharing]
+
+
+def _change(difference: Difference, given: Any, received: Any, place: Place) -> Change:
+    path = f"{place.path}.{difference.path}" if difference.path else place.path
+    if difference.classes is not None:
+        old, new = (each.__name__ for each in difference.classes)
+        return Change(path, difference.what, f"annotate it as {old}, or pass {new}")
+    if layout(type(given)).kind is not LEAF:
+        return Change(path, difference.what, _advice(place))
+    if isinstance(given, datetime | time) and given.tzinfo is not None:
+        advice = f"annotate it as {type(given).__name__}, or pass it in UTC"
+        return Change(path, f"{given} would become {received}", advice, _time_change(given, received))
+    # The values themselves may be secrets.
+    return Change(path, "the value would change", _advice(place))
+
+
+def _time_change(given: Any, received: Any) -> TimeChange | None:
+    if given.isoformat() == received.isoformat():
+        return TimeChange.ZONE
+    is_same = isinstance(given, datetime) and received.tzinfo and given.timestamp() == received.timestamp()
+    return TimeChange.OFFSET if is_same else None
+
+
+def _advice(place: Place) -> str:
+    return _CODE_ADVICE if place.under_code else "annotate it with its type, or pass plain data"
+
+
+def _is_convertible(given: Any, received: Any) -> bool:
+    """Whether a scalar may be converted to the class that it has after its trip."""
+    if layout(type(given)).kind is not LEAF and not isinstance(given, memoryview):
+        return False
+    if isinstance(given, enum.Enum) and isinstance(received, enum.Enum):
+        return given.name == received.name
+    if type(given) is int and type(received) is float:
+        return False  # The comparison accepts it, unless the float is another number.
+    return not (type(given) is Decimal and type(received) in (int, float))
+
+
+def _as_annotated(tree: Tree, value: Any) -> Any:
+    try:
+        return Reader().read(tree, encode_value(Tagger(None).visit(tree, value)))
+    except (TypeError, *DECODE_ERRORS):
+        return value
+
+
+def _identity(tree: Tree, item: Any) -> Any:
+    """Return what an item of a set has in common with its decoded copy."""
+    if layout(type(item)).kind is not OBJECT and not isinstance(item, (datetime, *SEQUENCES, dict)):
+        return item if item == item else "NaN"
+    try:
+        return encode_value(Tagger(None).visit(tree, item))
+    except (TypeError, *DECODE_ERRORS):
+        return item
+
+
+def _fields_of(tree: Tree, value: Any) -> dict[Any, Any] | None:
+    """Return what a value that stands for a record says about its fields, or None if it is no record."""
+    if isinstance(value, dict):
+        return dict(value)
+    if isinstance(value, tuple | list) and tree.record.by_position:
+        return dict(zip(tree.fields, value[len(tree.record.own_tag or ()) // 2 :], strict=False))
+    other = tree_of(type(value))
+    return other.record.read(value) if other.kind is Kind.RECORD else None
+
+
+def _has_factory(value: Any) -> bool:
+    return getattr(value, "default_factory", None) is not None
+
+
+def _is_equal(given: Any, received: Any) -> bool:
+    try:
+        return bool(given == received)
+    except (TypeError, ValueError):  # Arrays compare element by element.
+        return False
+
+
+def _encodes_alike(given: Any, received: Any) -> bool:
+    try:
+        return encode_value(given) == encode_value(received)
+    except (TypeError, *DECODE_ERRORS):
+        return False

@@ -1,0 +1,264 @@
+"""`Gate`: lets a value pass only if it survives its encoding exactly, or as a listed conversion.
+
+Arguments, results, the items of batteries and the values of named structures all pass a gate. It encodes the
+value, decodes it again, and compares both (`oarlock.machine.values.graph`). If they differ, and no rule of
+`oarlock.machine.values.conversions` explains that, the value is refused.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.codec import Codec
+from oarlock.machine.values.constraints import constraints_test
+from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
+from oarlock.machine.values.details import Details, details_of, with_details
+from oarlock.machine.values.exactness import exactness_test
+from oarlock.machine.values.graph import OBJECT, Comparison, layout
+from oarlock.machine.values.pydantic_models import encode_value, fields_of
+from oarlock.machine.values.reader import Reader
+from oarlock.machine.values.round_trip import ATOMS, may_lose_zones
+from oarlock.machine.values.schema import Schema
+from oarlock.machine.values.type_tree import Tree
+from oarlock.machine.values.warnings import has_warned, warn_once
+
+ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
+"""All exceptions that msgspec raises for values that MessagePack cannot represent."""
+
+
+class Boundary(enum.Enum):
+    """Where a value crosses. That decides how much its details may restore, and what may stay untyped."""
+
+    ARGUMENT = enum.auto()
+    """From a caller into the cluster. The receiver validates it, so details cannot replace a field."""
+    GENERIC_ARGUMENT = enum.auto()
+    """The same, for a battery or a named structure, in which `object` means as much as `Any`."""
+    ITEM = enum.auto()
+    """From a command into a battery, and from there into snapshots."""
+    RESULT = enum.auto()
+
+
+class Rejected(Exception):
+    """A value cannot be encoded, does not match its annotation, or would change."""
+
+
+class Mismatched(Rejected):
+    """A value does not match its annotation."""
+
+
+class Passed(NamedTuple):
+    """A value that has passed a gate."""
+
+    encoded: bytes
+    received: Any
+    """What the receiver gets. It shares no mutable object with the value."""
+    details: Details | None = None
+    is_tagged: bool = False
+    is_built: bool = False
+    """Whether a record is built from a dictionary or from another object."""
+    is_verbatim: bool = False
+    """Whether a result has to be read with `Codec.rebuild`."""
+
+
+class Gate:
+    """The check of one annotation at one boundary.
+
+    Args:
+        label: Names the value in a warning.
+
+    Attributes:
+        validate: The check of `validated`, or None if the type has no such constraints.
+
+    Raises:
+        TypeError: The values of the type cannot be decoded.
+    """
+
+    def __init__(self, annotation: Any, boundary: Boundary, label: str) -> None:
+        self.codec = Codec(annotation)
+        self._boundary, self._label = boundary, label
+        self._is_trusted = boundary in (Boundary.ITEM, Boundary.RESULT)
+        self._is_exact = exactness_test(self.codec.tree)
+        self._encodes_first = self.codec.tree.has_untyped and not self.codec.is_extended
+        self._schema = Schema(annotation)
+        self._is_untyped_result = boundary is Boundary.RESULT and annotation is Any
+        self.validate = None if boundary is Boundary.RESULT else constraints_test(self.codec.tree)
+        self.is_needed = self._is_exact is not None and not self._is_untyped_result
+        """Whether any value can be refused, or need tags or details."""
+
+    def needs_check(self, value: Any) -> bool:
+        """Whether a value may need more than its plain encoding to arrive exactly."""
+        if self._is_exact is None or (self._is_untyped_result and has_warned(self)):
+            return False
+        return self._schema.has_details or not self._is_exact(value)
+
+    def pass_(self, value: Any) -> Passed:
+        """Encode a value. Raises `Rejected`, or `RecursionError` for a value that is nested too deeply."""
+        # The encoder fails for a value that contains itself, at which the test would never end.
+        encoded = _encode(value) if self._encodes_first else b""
+        if self._is_exact is None or self._is_exact(value):
+            encoded = encoded or _encode(value)
+            received = self._decode(self.codec.decode_untagged, encoded)
+            return self._with_details(value, Passed(encoded, received), self._schema.has_details)
+        passed, conversions, changes = self._checked(value, self._trip(value))
+        if changes and self._boundary is Boundary.RESULT and self.codec.tree.has_code:
+            with suppress(Rejected):  # A command may have changed what `__post_init__` sets.
+                passed, conversions, changes = self._checked(value, self._trip(value, verbatim=True))
+        if changes:
+            raise Rejected(str(changes[0]))
+        if conversions.noted:
+            warn_once(self, f"{self._label}: {conversions.noted[0]}")
+        return self._once(passed._replace(is_built=True)) if conversions.built else passed
+
+    def survives_plainly(self, value: Any) -> bool:
+        """Whether a value needs neither tags nor details. Unlike `pass_`, this works at any depth."""
+        try:
+            found = Comparison().differences(value, self.codec.decode_untagged(encode_value(value)))
+        except (*ENCODE_ERRORS, *DECODE_ERRORS):
+            return False
+        return self._is_untyped_result or all(each.is_sharing for each in found)
+
+    def _trip(self, value: Any, *, verbatim: bool = False) -> Passed:
+        """Encode and decode a value, with its tags and its UTC offsets."""
+        untyped = self._boundary is Boundary.RESULT and not self._is_untyped_result
+        try:
+            form = self.codec.tagged(value, untyped=untyped)
+        except RecursionError:
+            raise
+        except ENCODE_ERRORS as error:
+            raise Rejected(reason(error)) from None
+        decode: Callable[[bytes], Any] = self.codec.decode
+        if verbatim:
+            decode = partial(self.codec.rebuild, untyped=untyped)
+        elif untyped and form is not value:
+            decode = partial(Reader(untyped=True).read, self.codec.tree)
+        encoded = _encode(form)
+        received = self._decode(decode, encoded, untyped=untyped)
+        if may_lose_zones(encoded):
+            with suppress(TypeError, Rejected, *DECODE_ERRORS):  # TypeError: records are keys.
+                text = _with_text_dates(form)
+                local = self._decode(decode, text, untyped=untyped)
+                if _differ(local, received) and self._has_kept_types(value, local, received):
+                    encoded, received = text, local
+        is_tagged = form is not value and (untyped or self.codec.has_tags(encoded))
+        return Passed(encoded, received, is_tagged=is_tagged, is_verbatim=verbatim)
+
+    def _has_kept_types(self, value: Any, local: Any, received: Any) -> bool:
+        """Whether the text of each datetime has been decoded as a datetime again."""
+        if self.codec.encode(local) == self.codec.encode(received):
+            return True
+        strict = Conversions(lambda tree: False, other_models=True)
+        changes = strict.unlisted(self.codec.tree, value, local, Place())
+        return not any(map(_concerns_dates, changes))
+
+    def _decode(self, decode: Callable[[bytes], Any], encoded: bytes, *, untyped: bool = False) -> Any:
+        try:
+            if self._boundary is Boundary.RESULT:
+                return self.codec.load(encoded, decode, untyped)
+            return self.validated(decode(encoded))
+        except (msgspec.DecodeError, ValueError) as error:  # ValueError: invalid UTF-8
+            raise Mismatched(reason(error)) from None
+
+    def validated(self, value: Any) -> Any:
+        """Return a decoded value. Raises `ValueError` if it violates one of Pydantic's constraints."""
+        if self.validate is not None:
+            self.validate(value)
+        return value
+
+    def _with_details(self, value: Any, passed: Passed, wanted: bool) -> Passed:
+        if (
+            not wanted
+            or (details := details_of(value, passed.received, containers=self.codec.is_extended)) is None
+        ):
+            return passed
+        received = with_details(passed.received, details, trusted=self._is_trusted)
+        return passed._replace(received=received, details=details)
+
+    def _checked(self, value: Any, passed: Passed) -> tuple[Passed, Conversions, list[Change]]:
+        """Add the details that a decoded value lacks. Return the first change that remains, if any."""
+        conversions = Conversions(self._is_lossy, other_models=self._boundary is Boundary.RESULT)
+        if not self._is_trusted and may_lose_zones(passed.encoded) and _differ(value, passed.received):
+            # Members ignore the details of a call before feature level 2, so an offset must not rest on them.
+            changes = conversions.unlisted(self.codec.tree, value, passed.received, Place())
+            if lost := [each for each in changes if each.time is TimeChange.OFFSET]:
+                return passed, conversions, lost
+        passed = self._with_details(value, passed, self._schema.has_details)
+        changes_left = self._changes(conversions, value, passed)
+        if not (self._schema.has_details or self._is_untyped_result) and (changes_left or conversions.noted):
+            passed = self._with_details(value, passed, True)
+            changes_left = self._changes(conversions, value, passed)
+        return passed, conversions, changes_left
+
+    def _changes(self, conversions: Conversions, value: Any, passed: Passed) -> list[Change]:
+        conversions.noted.clear()
+        if not _differ(value, passed.received):
+            return []
+        for change in conversions.unlisted(self.codec.tree, value, passed.received, Place()):
+            if not (change.time and self._boundary is Boundary.RESULT):
+                return [change]
+            conversions.noted.append(change)  # The call has run, and the instant is right.
+        return []
+
+    def _is_lossy(self, untyped: Tree) -> bool:
+        if self._boundary is Boundary.ARGUMENT:
+            return untyped.cls is object
+        return self._boundary is Boundary.RESULT
+
+    def _once(self, passed: Passed) -> Passed:
+        """Send the records that were built from dictionaries, if each receiver would build other ones."""
+        if self._boundary is Boundary.RESULT:
+            return passed
+        is_fresh = any(each.fresh for each in self._schema.types)
+        if not is_fresh and not (self.codec.tree.has_code and self._varies(passed)):
+            return passed
+        again, _, changes = self._checked(passed.received, self._trip(passed.received))
+        if changes and self._varies(passed):
+            raise Rejected(str(changes[0]))
+        return passed if changes else again
+
+    def _varies(self, passed: Passed) -> bool:
+        return _differ(self.codec.decode(passed.encoded), self.codec.decode(passed.encoded))
+
+
+def _concerns_dates(change: Change) -> bool:
+    """Whether a change may be due to the text form of a datetime."""
+    if change.time is not None:
+        return change.time is TimeChange.OFFSET
+    return "would become" in change.what
+
+
+def _encode(value: Any) -> bytes:
+    try:
+        return encode_value(value)
+    except RecursionError:
+        raise
+    except ENCODE_ERRORS as error:
+        raise Rejected(reason(error)) from None
+
+
+def _with_text_dates(value: Any) -> bytes:
+    """Encode a value with its datetimes as text, which has their UTC offsets. Every release decodes that."""
+    kept = (bytes, bytearray, memoryview)
+    return encode_value(msgspec.to_builtins(value, builtin_types=kept, enc_hook=fields_of))
+
+
+def _differ(value: Any, received: Any) -> bool:
+    if (cls := type(value)) is type(received):
+        kind, _, read = layout(cls)
+        ours = read(value) if kind is OBJECT and read else None
+        if read and ours is not None and ATOMS.issuperset(map(type, ours.values())):
+            return ours != read(received)  # A flat record is the most common case.
+    return bool(Comparison().differences(value, received))
+
+
+def reason(error: Exception) -> str:
+    """Return a msgspec error message, reworded in terms of Python types."""
+    if isinstance(error, OverflowError):
+        return f"{error}: pass larger numbers as strings"
+    return str(error).replace("`ext`", "`datetime`")  # the only type that is encoded as an extension

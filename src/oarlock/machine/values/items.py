@@ -1,0 +1,105 @@
+"""`Items`: checks and copies what a command stores in a battery.
+
+A refusal is a part of what the command does. So an entry from before feature level 3 is not judged by the
+gate, but by the checks of its own release, whenever it is applied.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any
+
+import msgspec
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import UsageError
+from oarlock.machine.values.calls import MethodSignature
+from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Rejected, reason
+from oarlock.machine.values.pydantic_models import encode_value, from_fields
+from oarlock.machine.values.round_trip import comparison_for, may_lose_zones, with_zones
+from oarlock.machine.values.warnings import has_warned, warn_once
+
+_ITEMS = "_items"
+
+
+class Items:
+    """The arguments of one method of a battery, when the state machine's own code calls it."""
+
+    def __init__(self, spec: MethodSignature) -> None:
+        self._spec = spec
+        self._gates = [Gate(each, Boundary.ITEM, spec.qualname) for each in spec.annotations]
+
+    def copies(self, values: tuple[Any, ...]) -> list[Any]:
+        """Return the values as a snapshot would restore them. Raises `UsageError`."""
+        copies: list[Any] = []
+        try:
+            for gate, value in zip(self._gates, values, strict=False):
+                copies.append(gate.pass_(value).received)
+        except Rejected as error:
+            raise self._refusal(len(copies), str(error), isinstance(error, Mismatched)) from None
+        except RecursionError:  # Where it strikes depends on the stack, so the members might disagree.
+            return self.copies_of_0_3(values)
+        return copies
+
+    def copies_of_0_3(self, values: tuple[Any, ...]) -> list[Any]:
+        """Like `copies`, with the checks of Oarlock 0.3 and earlier."""
+        try:
+            encoded = [encode_value(value) for value in values]
+        except ENCODE_ERRORS as error:
+            raise UsageError(f"{self._spec.qualname}: {reason(error)}") from None
+        copies: list[Any] = []
+        try:
+            for (decode, _), each in zip(self._checks_of_0_3, encoded, strict=False):
+                copies.append(decode(each))
+        except (msgspec.DecodeError, ValueError) as error:
+            raise self._refusal(len(copies), reason(error), True) from None
+        for place, (value, (decode, compare)) in enumerate(zip(values, self._checks_of_0_3, strict=False)):
+            if compare is not None and (lost := compare(value, copies[place])):
+                if may_lose_zones(encoded[place]) and (
+                    exact := with_zones(value, encoded[place], decode, compare)
+                ):
+                    copies[place] = decode(exact)
+                    lost = compare(value, copies[place])
+                if lost:
+                    raise self._refusal(place, lost, False)
+            self._warn_of_tags(place, value)
+        return copies
+
+    @cached_property
+    def _checks_of_0_3(self) -> list[tuple[Any, Any]]:
+        """The decoder and the comparison of each parameter."""
+        checks = []
+        decode: Any
+        for annotation, gate in zip(self._spec.annotations, self._gates, strict=True):
+            try:
+                decode = msgpack_decoder(annotation, from_fields).decode
+            except TypeError:  # No earlier release has run this class.
+                decode = gate.codec.decode_untagged
+            checks.append((decode, comparison_for(annotation, objects=True)))
+        return checks
+
+    def _warn_of_tags(self, place: int, value: Any) -> None:
+        gate = self._gates[place]
+        if has_warned(self) or not gate.needs_check(value):
+            return
+        try:
+            is_lost = gate.codec.has_tags(gate.codec.encode(value))
+        except ENCODE_ERRORS:
+            is_lost = True
+        if is_lost:
+            warn_once(
+                self,
+                f"{self._spec.qualname} may store a {type(value).__name__} without its subclass or some of "
+                "its fields, as Oarlock 0.3 did: call `upgrade()` once all members run this release",
+            )
+
+    def _refusal(self, place: int, why: str, is_mismatch: bool) -> UsageError:
+        verb = " does not match" if is_mismatch else ""
+        return UsageError(f"{self._spec.qualname}: argument {self._spec.names[place]}{verb}: {why}")
+
+
+def items_of(spec: MethodSignature) -> Items:
+    """Return the cached `Items` of a method."""
+    if (items := vars(spec).get(_ITEMS)) is None:
+        items = vars(spec)[_ITEMS] = Items(spec)
+    return items

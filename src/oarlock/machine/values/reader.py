@@ -1,0 +1,359 @@
+"""`Reader`: decodes what msgspec cannot decode by itself, and leaves the parts inside it to msgspec.
+
+These are values with tags, the types that msgspec rejects, and stored values that the application's own
+validators would now reject or change.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from typing import Any
+
+import msgspec
+from msgspec import Raw, ValidationError
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values import pydantic_models
+from oarlock.machine.values.pydantic_models import encode_value, from_fields
+from oarlock.machine.values.records import Style
+from oarlock.machine.values.tags import COLLECTIONS, LITERALS, TAG, VALUE, name_of
+from oarlock.machine.values.type_tree import Kind, Tree, leaves_of, tree_of
+
+ENCODED_TAG = encode_value(TAG)
+_DEPTH_MAX = 200
+"""How deep the reader follows types. A value that one member reads must not overflow another one's stack."""
+_ANY = tree_of(Any)
+_split = msgpack_decoder(list[Raw]).decode
+_decode_plain = msgspec.msgpack.Decoder().decode
+_decode_text = msgpack_decoder(str).decode
+_LITERAL_DECODERS: dict[str, Callable[[Raw], Any]] = {
+    name: msgpack_decoder(cls).decode for name, cls in LITERALS.items()
+}
+
+
+class Reader:
+    """Decodes one value.
+
+    Args:
+        untyped: Whether values under `Any` can have tags.
+        verbatim: Whether fields keep their stored values, whatever the application's code does with them.
+        model: The model whose fields are being read without its validators. Pydantic has encoded them.
+    """
+
+    def __init__(self, *, untyped: bool = False, verbatim: bool = False, model: Any = None) -> None:
+        self._untyped, self._verbatim, self._model = untyped, verbatim, model
+        self._depth = 0
+
+    def read(self, tree: Tree, encoded: bytes | Raw, path: str = "$") -> Any:
+        """Return a value. Raises what msgspec or a validator would."""
+        data = bytes(encoded)
+        has_tags = ENCODED_TAG in data and (bool(tree.records) or (self._untyped and tree.has_untyped))
+        is_simple = not (has_tags or (self._verbatim and tree.has_code))
+        if self._model is not None and (tree.kind is Kind.LEAF or is_simple):
+            try:
+                return pydantic_models.read_field(tree, _decode_plain(data), self._model)
+            except ValueError:
+                if tree.kind is Kind.LEAF:
+                    raise
+        elif tree.native is not None and is_simple:
+            return _at(path, tree.native, data)
+        if self._depth >= _DEPTH_MAX:
+            raise ValidationError("a value with subclasses or unions is nested too deeply")
+        self._depth += 1
+        try:
+            value = _READS[tree.kind](self, tree, data, path)
+        finally:
+            self._depth -= 1
+        _check_length(tree, value, path)
+        return value
+
+    def _leaf(self, tree: Tree, data: bytes, path: str) -> Any:
+        return _at(path, tree.native or _decode_plain, data)
+
+    def _any(self, tree: Tree, data: bytes, path: str) -> Any:
+        if is_array(data):
+            return [self.read(_ANY, each, path) for each in _split(data)]
+        if not is_map(data) or not self._untyped:
+            return _decode_plain(data)
+        fields = dict(_fields_in(data))
+        if TAG not in fields:
+            return {key: self.read(_ANY, each, path) for key, each in fields.items()}
+        name, inner = _decode_text(fields[TAG]), fields.get(VALUE, Raw(b"\xc0"))
+        if name == "datetime":  # msgspec's own parser would round an offset to minutes.
+            return datetime.fromisoformat(_decode_text(inner))
+        if name in LITERALS:
+            return _LITERAL_DECODERS[name](inner)
+        if name not in COLLECTIONS:
+            raise ValidationError(f"no class {name!r:.100} is known - at `{path}`")
+        items = [self.read(_ANY, each, path) for each in _split(inner)]
+        return dict(zip(items[::2], items[1::2], strict=True)) if name == "dict" else COLLECTIONS[name](items)
+
+    def _items(self, tree: Tree, data: bytes, path: str) -> Any:
+        parts = _at(path, _split, data)
+        trees = tree.inner if tree.kind is Kind.PLACES else tree.inner * len(parts)
+        if len(trees) != len(parts):
+            raise ValidationError(f"Expected `array` of length {len(trees)}, got {len(parts)} - at `{path}`")
+        paths = [f"{path}[{place}]" for place in range(len(parts))]
+        return _at(path, tree.cls, list(map(self.read, trees, parts, paths)))
+
+    def _pairs(self, tree: Tree, data: bytes, path: str) -> Any:
+        parts = _at(path, split_map, data)
+        items = list(map(self.read, tree.inner * (len(parts) // 2), parts, [f"{path}[...]"] * len(parts)))
+        plain = _at(path, dict, zip(items[::2], items[1::2], strict=True))
+        return defaultdict(None, plain) if tree.cls is defaultdict else tree.cls(plain)
+
+    def _choice(self, tree: Tree, data: bytes, path: str) -> Any:
+        name = tag_of(data)
+        if name is not None and (own := named(tree, name)) is not None:
+            return self._fields(own, data, path, is_tagged=True)
+        if not (is_map(data) or is_array(data)):
+            return self._scalar(tree, data, path)
+        found = alternatives_for(tree, data)
+        if len(found) == 1:
+            return self.read(found[0], data, path)
+        if name is not None:
+            raise _unknown(name, path)
+        readable = [(each, *value) for each in found if (value := self._attempt(each, data, path))]
+        if len(readable) == 1:
+            return readable[0][1]
+        if not readable:
+            raise ValidationError(f"the value is none of {tree.annotation} - at `{path}`")
+        first, second = (each[0].cls.__name__ for each in readable[:2])
+        raise ValidationError(
+            f"a value without a tag could be {first} or {second}: pass an instance, or, if the value was "
+            f"stored before the union, make the new class a subclass of the stored one - at `{path}`"
+        )
+
+    def _scalar(self, choice: Tree, data: bytes, path: str) -> Any:
+        if data == b"\xc0" and any(each.cls is type(None) for each in choice.inner):
+            return None
+        leaves = [each for each in choice.inner if each.kind is Kind.LEAF and each.cls is not type(None)]
+        if len(leaves) == 1:
+            return self.read(leaves[0], data, path)
+        if "leaves" not in choice.memo:
+            choice.memo["leaves"] = tree_of(leaves_of(choice))
+        if self._model is not None:
+            return pydantic_models.read_field(choice.memo["leaves"], _decode_plain(data), self._model)
+        return self._leaf(choice.memo["leaves"], data, path)
+
+    def _attempt(self, tree: Tree, data: bytes, path: str) -> list[Any]:
+        try:
+            return [self.read(tree, data, path)]
+        except DECODE_ERRORS:
+            return []
+
+    def _record(self, tree: Tree, data: bytes, path: str) -> Any:
+        if (name := tag_of(data)) is None:
+            return self._fields(tree, data, path, is_tagged=False)
+        if (own := named(tree, name)) is None:
+            raise _unknown(name, path)
+        return self._fields(own, data, path, is_tagged=True)
+
+    def _fields(self, tree: Tree, data: bytes, path: str, *, is_tagged: bool) -> Any:
+        if tree.is_model:
+            return self._read_model(tree, data, path, is_tagged)
+        record, given = tree.record, {}
+        for key, part in _at(path, lambda each: list(parts_of(tree, each, is_tagged)), data):
+            if key in tree.fields:
+                name, inner = tree.fields[key]
+                given[name] = self.read(inner, part, f"{path}.{key}")
+            elif is_tagged and record.style is Style.TYPED_DICT:
+                given[key] = self.read(_ANY, part, f"{path}.{key}")
+            elif record.closed or record.style is Style.NAMED_TUPLE:
+                raise ValidationError(f"Object contains unknown field `{key}` - at `{path}`")
+        return _at(path, lambda each: record.build(each, verbatim=self._verbatim), given)
+
+    def _read_model(self, tree: Tree, data: bytes, path: str, is_tagged: bool) -> Any:
+        is_root = tree.cls.__pydantic_root_model__
+        if not is_tagged and (is_root or not is_map(data)):
+            parts: dict[Any, bytes | Raw] = {"root": data} if is_root else {}
+        else:
+            parts = {key: part for key, part in _fields_in(data) if key != TAG}
+        built = {}
+        for key, part in parts.items() if is_tagged else ():
+            inner = tree.fields[key][1] if key in tree.fields else _ANY
+            if next(tags_in(inner, part, untyped=self._untyped), None) is not None:
+                built[key] = self._inside(None).read(inner, part, f"{path}.{key}")
+        plain = {key: _decode_plain(part) for key, part in parts.items() if key not in built}
+        if not parts and not is_tagged:  # The model has a serializer of its own.
+            return from_fields(tree.cls, _decode_plain(data))
+        if not self._verbatim:
+            return pydantic_models.validate(tree.cls, plain, built)
+        inside = self._inside(tree.cls)
+
+        def read(key: str) -> Any:
+            return inside.read(tree.fields[key][1], parts[key], f"{path}.{key}")
+
+        return pydantic_models.rebuild(tree.cls, plain, built, read)
+
+    def _inside(self, model: Any) -> Reader:
+        """Return the reader for a model's fields: those that Pydantic has encoded, or (None) the others."""
+        reader = Reader(untyped=self._untyped, verbatim=self._verbatim, model=model)
+        reader._depth = self._depth + 1
+        return reader
+
+
+_READS: dict[Kind, Callable[[Reader, Tree, bytes, str], Any]] = {
+    Kind.LEAF: Reader._leaf,
+    Kind.UNTYPED: Reader._any,
+    Kind.ITEMS: Reader._items,
+    Kind.PLACES: Reader._items,
+    Kind.PAIRS: Reader._pairs,
+    Kind.CHOICE: Reader._choice,
+    Kind.RECORD: Reader._record,
+}
+
+
+def _at(path: str, function: Callable[[Any], Any], argument: Any) -> Any:
+    """Call a function, and add the place in the whole value to its error, as msgspec does."""
+    try:
+        return function(argument)
+    except (TypeError, ValueError, ValidationError) as error:
+        text, _, inner = str(error).partition(" - at `$")
+        place = f"{path}{inner.removesuffix('`')}"
+        raise ValidationError(text if place == "$" else f"{text} - at `{place}`") from error
+
+
+def _unknown(name: str, path: str) -> ValidationError:
+    return ValidationError(
+        f"the annotation has no class {name!r:.100}, and no such subclass is imported - at `{path}`"
+    )
+
+
+def _check_length(tree: Tree, value: Any, path: str) -> None:
+    for meta in tree.metadata if tree.kind in (Kind.ITEMS, Kind.PAIRS) else ():
+        if isinstance(meta, msgspec.Meta):
+            shortest, longest = meta.min_length or 0, meta.max_length
+            if len(value) < shortest or (longest is not None and len(value) > longest):
+                raise ValidationError(f"the length {len(value)} is out of range - at `{path}`")
+
+
+def named(tree: Tree, name: str) -> Tree | None:
+    """Return the type that a tag names in the place of a record or a union, or None."""
+    if ("named", name) in tree.memo:
+        return tree.memo["named", name]  # type: ignore[no-any-return]
+    records = [
+        each for each in (tree.inner if tree.kind is Kind.CHOICE else [tree]) if each.kind is Kind.RECORD
+    ]
+    found = {each.cls: each for each in records if name_of(each) == name}
+    for each in [] if found else records:
+        if (cls := each.subclasses().get(name)) is not None and (own := each.for_class(cls)) is not None:
+            found.setdefault(cls, own)
+    if len(found) != 1:
+        return None
+    [tree.memo["named", name]] = found.values()
+    return next(iter(found.values()))
+
+
+def tags_in(tree: Tree, encoded: bytes | Raw, *, untyped: bool = False) -> Iterator[tuple[str, Tree | None]]:
+    """Yield the name and the type of each tag. Text that only looks like a tag does not count."""
+    left = [(tree, bytes(encoded))]
+    while left:
+        tree, data = left.pop()
+        if ENCODED_TAG not in data or not (is_map(data) or is_array(data)):
+            continue
+        if tree.kind is Kind.UNTYPED:
+            yield from [("", tree)] * untyped
+            continue
+        own, name = tree, tag_of(data)
+        if name is not None and (
+            tree.kind is Kind.RECORD or (tree.kind is Kind.CHOICE and named(tree, name))
+        ):
+            yield name, (found := named(tree, name))
+            if found is None:
+                continue
+            own = found
+        left += [(each, bytes(part)) for each, part in _inside(own, data, name is not None)]
+
+
+def _inside(tree: Tree, data: bytes, is_tagged: bool) -> list[tuple[Tree, bytes | Raw]]:
+    """Return the encoded values directly inside one, with their types, as far as it fits its type."""
+    if tree.kind is Kind.CHOICE:
+        return [(each, data) for each in alternatives_for(tree, data)[:1]]
+    if tree.kind is Kind.RECORD and (is_map(data) or tree.record.by_position):
+        try:
+            parts = list(parts_of(tree, data, is_tagged))
+        except DECODE_ERRORS:
+            return []
+        return [(tree.fields[key][1], part) for key, part in parts if key in tree.fields]
+    if tree.kind is Kind.PAIRS and is_map(data):
+        return list(zip(tree.inner * len(data), split_map(data), strict=False))
+    if tree.kind in (Kind.ITEMS, Kind.PLACES) and is_array(data):
+        items = _split(data)
+        return list(zip(tree.inner * (1 if tree.kind is Kind.PLACES else len(items)), items, strict=False))
+    return []
+
+
+def alternatives_for(choice: Tree, data: bytes) -> list[Tree]:
+    """Return the alternatives of a union that an encoded array or map without a tag can be."""
+    kinds = (Kind.PAIRS,) if is_map(data) else (Kind.ITEMS, Kind.PLACES)
+    if containers := [each for each in choice.inner if each.kind in (*kinds, Kind.UNTYPED)]:
+        return containers
+    records = [
+        each
+        for each in choice.inner
+        if each.kind is Kind.RECORD and each.record.by_position == is_array(data)
+    ]
+    return [each for each in records if _has_all_fields(each, data)] if len(records) > 1 else records
+
+
+def _has_all_fields(tree: Tree, data: bytes) -> bool:
+    try:
+        return all(key in tree.fields for key, _ in parts_of(tree, data, False))
+    except DECODE_ERRORS:
+        return False
+
+
+def parts_of(tree: Tree, data: bytes, is_tagged: bool) -> Iterator[tuple[Any, Raw]]:
+    """Yield the stored name and the encoding of each field of a record, without its tags."""
+    own_tag = None if is_tagged else tree.record.own_tag
+    parts: Any
+    if tree.record.by_position and not is_tagged:
+        items = _split(data)
+        keys = [*(own_tag or ())[:1], *tree.fields]
+        parts = zip([*keys, *range(len(keys), len(items))], items, strict=False)
+    else:
+        parts = _fields_in(data)
+    for key, part in parts:
+        if own_tag is not None and key == own_tag[0]:
+            if _decode_plain(part) != own_tag[1]:
+                raise ValidationError(f"Invalid value {_decode_plain(part)!r:.100} of `{key}`")
+        elif key != TAG:
+            yield key, part
+
+
+def tag_of(data: bytes) -> str | None:
+    """Return the tag of an encoded record, which is its first field, or None."""
+    start = {0xDE: 3, 0xDF: 5}.get(data[0], 1)
+    if not (is_map(data) and data.startswith(ENCODED_TAG, start)):
+        return None
+    name = _decode_plain(split_map(data)[1])
+    return name if type(name) is str else None
+
+
+def is_map(data: bytes) -> bool:
+    return 0x80 <= data[0] <= 0x8F or data[0] in (0xDE, 0xDF)
+
+
+def is_array(data: bytes) -> bool:
+    return 0x90 <= data[0] <= 0x9F or data[0] in (0xDC, 0xDD)
+
+
+def split_map(data: bytes) -> list[Raw]:
+    """Return the alternating keys and values of an encoded map. Its keys may be records."""
+    if not is_map(data):
+        raise ValidationError("Expected `object`")
+    start = {0xDE: 3, 0xDF: 5}.get(data[0], 1)
+    count = int.from_bytes(data[1:start]) if start > 1 else data[0] & 0x0F
+    return _split(b"\xdd" + (2 * count).to_bytes(4) + data[start:])
+
+
+def _fields_in(data: bytes) -> Iterator[tuple[Any, Raw]]:
+    parts = split_map(data)
+    for key, part in zip(parts[::2], parts[1::2], strict=True):
+        if is_map(bytes(key)) or is_array(bytes(key)):
+            raise ValidationError("Expected `str` as the name of a field")
+        yield _decode_plain(key), part

@@ -1,0 +1,199 @@
+"""`Results`: encodes, decodes and copies the results of one command or query.
+
+The caller gets a copy, so changing a result cannot affect the member's state. For a caller in another
+process, the plain encoding comes first, which every release reads. The details follow, if the call has asked
+for them: see `Call.shape`.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import UsageError
+from oarlock.machine.values.bounded_encoding import encode_within
+from oarlock.machine.values.codec import was_interrupted
+from oarlock.machine.values.details import Details, with_details
+from oarlock.machine.values.flat_results import atoms_in, flat_test_for
+from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Passed, Rejected, reason
+from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.reader import Reader
+from oarlock.machine.values.round_trip import comparison_for, may_lose_zones, with_zones
+from oarlock.machine.values.schema import Schema
+from oarlock.machine.values.type_tree import Kind
+from oarlock.machine.values.unordered_checksum import unordered
+
+_WITH_DETAILS = b"\xc1"
+"""A byte that MessagePack never uses. It precedes a result that has details."""
+_decode_detailed = msgpack_decoder(tuple[msgspec.Raw, Details]).decode
+
+
+class UnreadableResult(UsageError):
+    """A call has run, but its result, `encoded`, does not match the caller's annotation."""
+
+    def __init__(self, message: str, encoded: bytes = b"") -> None:
+        self.encoded = encoded
+        super().__init__(message)
+
+
+class Results:
+    """The results of one method.
+
+    Attributes:
+        immutable: The types whose values need no copy.
+        may_have_details: Whether a call has to ask for the details.
+        has_untyped_items: Whether the result is a collection in which a tuple needs a tag.
+
+    Raises:
+        TypeError: The values of the annotation cannot be decoded.
+    """
+
+    def __init__(self, annotation: Any, qualname: str) -> None:
+        self._qualname = qualname
+        self.gate = Gate(annotation, Boundary.RESULT, f"the result of {qualname}")
+        self._codec = self.gate.codec
+        self.schema = Schema(annotation, subclasses=True)
+        self.may_have_details = self.gate.is_needed
+        self.has_untyped_items = self.gate.is_needed and any(
+            each.kind is Kind.UNTYPED for each in self._codec.tree.inner
+        )
+        self.immutable = atoms_in(annotation)
+        self._is_flat = flat_test_for(annotation)
+        self._compare_zones = comparison_for(annotation)
+
+    def copy(self, result: Any) -> Any:
+        """Copy a result for a caller in this process. Raises `UsageError` if it cannot arrive exactly."""
+        if type(result) in self.immutable:
+            return result
+        if self._is_flat is not None and self._is_flat(result):
+            return result.copy()
+        encoded = self.encode(result)
+        try:
+            passed = self._pass(result)
+        except Rejected as error:
+            raise UnreadableResult(self._text(error), encoded) from None
+        return self.decode(encoded) if passed is None else passed.received
+
+    def encode_for(self, shape: int, result: Any, plain: bytes = b"") -> bytes:
+        """Encode a result for a caller in another process. Raises `UsageError`.
+
+        Args:
+            shape: The `Call.shape`.
+            plain: The result of `encode`, if it is known. It is returned itself, unless it lacks something.
+        """
+        plain = plain or self.encode(result)
+        try:
+            if type(result) in self.immutable or (passed := self._pass(result)) is None:
+                return plain
+        except Rejected as error:
+            encoded, details = self._with_zones(result, plain), Details(refusal=str(error))
+        else:
+            encoded, details = self._parts(result, plain, passed)
+        if shape and details != Details():
+            return _WITH_DETAILS + encode_value((msgspec.Raw(encoded), details))
+        return plain if encoded == plain else encoded
+
+    def _parts(self, result: Any, plain: bytes, passed: Passed) -> tuple[bytes, Details]:
+        """Return the encoding that Oarlock 0.3 reads, and all that it lacks."""
+        details = replace(passed.details or Details(), verbatim=passed.is_verbatim)
+        if passed.is_tagged:
+            return self._with_zones(result, plain), replace(details, tagged=passed.encoded)
+        return passed.encoded, details
+
+    def _pass(self, result: Any) -> Passed | None:
+        """Send a result through the gate, or return None if its plain encoding is all there is to send."""
+        try:
+            return self.gate.pass_(result) if self.gate.needs_check(result) else None
+        except (Rejected, MemoryError) as error:
+            if isinstance(error, Mismatched):
+                return None  # The caller reports it, unless its own annotation accepts the result.
+            raise
+        except RecursionError:
+            if self.gate.survives_plainly(result):
+                return None
+            raise Rejected("it is nested too deeply") from None
+        except Exception:  # A validator has failed, and will do so for the caller.
+            return None
+
+    def _with_zones(self, result: Any, plain: bytes) -> bytes:
+        """Return an encoding without tags in which annotated datetimes keep their offsets."""
+        compare, decode = self._compare_zones, self._codec.decode_untagged
+        if compare is not None and may_lose_zones(plain) and not self._codec.is_extended:
+            with suppress(Exception):  # The caller's own decoding reports it.
+                if compare(result, decode(plain)):
+                    return with_zones(result, plain, decode, compare) or plain
+        return plain
+
+    def comparable(self, result: Any) -> Any:
+        """Normalize a result for checksumming: a restored member may have 0.0 where others have 0."""
+        optional = self.schema.optional
+        try:
+            received = self._codec.decode_untagged(self.encode(result))
+            return unordered(self.encode(received), optional) if optional else received
+        except MemoryError:
+            raise
+        except Exception:  # the caller's own decoding reports it
+            return result
+
+    def encode(self, result: Any) -> bytes:
+        """Return the plain encoding of a result. Raises `UsageError` if the result is not serializable."""
+        try:
+            return encode_value(self._codec.tagged(result) if self._codec.is_extended else result)
+        except MemoryError:
+            raise  # a local failure, not an invalid result
+        except Exception as error:  # model code can raise anything
+            raise UsageError(self._text(error)) from None
+
+    def encode_within(self, result: Any, limit: int) -> bytes | None:
+        """Like `encode`, but stop and return None once the encoding exceeds a limit in bytes."""
+        try:
+            return encode_within(self._codec.tagged(result) if self._codec.is_extended else result, limit)
+        except MemoryError:
+            raise
+        except Exception as error:
+            raise UsageError(self._text(error)) from None
+
+    def decode(self, encoded: bytes) -> Any:
+        """Decode a result. Raises `UsageError` if the result does not match its annotation."""
+        try:
+            return self._decode(encoded)
+        except MemoryError:
+            raise
+        except Exception as error:
+            if was_interrupted(self._decode, encoded):
+                raise
+            with suppress(Exception):
+                encoded = split_result(encoded)[0]
+            raise UnreadableResult(self._text(error), encoded) from None
+
+    def _decode(self, encoded: bytes) -> Any:
+        codec = self._codec
+        if encoded[:1] != _WITH_DETAILS:
+            return codec.load(encoded, codec.decode_untagged)
+        encoded, details = split_result(encoded)
+        if details is not None and details.refusal:
+            raise Rejected(details.refusal)
+        is_tagged = details is not None and bool(details.tagged)
+        if details is not None and details.verbatim:
+            value = codec.rebuild(encoded, untyped=is_tagged)
+        elif is_tagged:
+            value = codec.load(encoded, partial(Reader(untyped=True).read, codec.tree), untyped=True)
+        else:
+            value = codec.load(encoded, codec.decode_untagged)
+        return with_details(value, details)
+
+    def _text(self, error: Exception) -> str:
+        return f"{self._qualname} ran, but its result cannot be returned: {reason(error)}"
+
+
+def split_result(encoded: bytes) -> tuple[bytes, Details | None]:
+    """Return the encoding of a result, with its tags if it has any, and its details."""
+    if encoded[:1] != _WITH_DETAILS:
+        return encoded, None
+    plain, details = _decode_detailed(encoded[1:])
+    return details.tagged or bytes(plain), details

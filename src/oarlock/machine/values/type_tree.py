@@ -1,0 +1,252 @@
+"""`Tree`: an annotation, taken apart for the walks that follow a value along its type.
+
+msgspec encodes and decodes almost all values by itself. The tree is for the rest: tags, conversions, and the
+annotations that msgspec rejects, such as a union of two dataclasses.
+"""
+
+from __future__ import annotations
+
+import collections
+import enum
+import types
+import typing
+from collections import abc
+from collections.abc import Callable, Iterator
+from functools import cached_property
+from typing import Any
+
+import msgspec
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.machine.values.pydantic_models import from_fields
+from oarlock.machine.values.records import Record, Style, style_of
+
+
+class Kind(enum.Enum):
+    LEAF = "a scalar, an enum, a literal, or a class that only Pydantic knows"
+    UNTYPED = "Any, object or a type variable"
+    ITEMS = "a collection whose items have one type"
+    PLACES = "a tuple with one type for each position"
+    PAIRS = "a dictionary"
+    CHOICE = "a union"
+    RECORD = "a class with fields"
+
+
+_UNKNOWN_TO_MSGSPEC = (
+    collections.deque,
+    collections.Counter,
+    collections.OrderedDict,
+    collections.defaultdict,
+)
+_CONTAINERS: dict[Any, type] = {
+    **{each: each for each in (list, tuple, set, frozenset, dict, *_UNKNOWN_TO_MSGSPEC)},
+    **dict.fromkeys((abc.Collection, abc.Sequence, abc.MutableSequence), list),
+    **dict.fromkeys((abc.Set, abc.MutableSet), set),
+    **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
+}
+_QUALIFIERS = (typing.Final, typing.Required, typing.NotRequired)
+
+
+class Tree:
+    """One type, and the types inside it. The trees of a recursive class form a cycle.
+
+    Attributes:
+        cls: The class that a decoded value has, or None.
+        inner: The types of the items, the key and the value, the alternatives, or the fields.
+        metadata: What `Annotated` adds to the type.
+    """
+
+    def __init__(self, annotation: Any, kind: Kind, cls: Any = None, metadata: tuple[Any, ...] = ()) -> None:
+        self.annotation, self.kind, self.cls, self.metadata = annotation, kind, cls, metadata
+        self.inner: list[Tree] = []
+        self.record: Record
+        self.memo: dict[Any, Any] = {}
+        """What the walks have derived from this type, each under a key of its own."""
+
+    def walk(self, *, into_models: bool = True) -> Iterator[Tree]:
+        """Yield this type, and each type inside it once."""
+        left, seen = [self], {self}
+        while left:
+            yield (tree := left.pop())
+            if into_models or not tree.is_model:
+                left += (new := [each for each in dict.fromkeys(tree.inner) if each not in seen])
+                seen.update(new)
+
+    @property
+    def is_model(self) -> bool:
+        return self.kind is Kind.RECORD and self.record.style is Style.MODEL
+
+    @cached_property
+    def records(self) -> list[Tree]:
+        """The classes with fields that the type reaches, without their subclasses."""
+        return [each for each in self.walk() if each.kind is Kind.RECORD]
+
+    @cached_property
+    def has_code(self) -> bool:
+        """Whether decoding can run the application's code."""
+        return any(each.record.has_code for each in self.records)
+
+    @cached_property
+    def has_untyped(self) -> bool:
+        return any(each.kind is Kind.UNTYPED for each in self.walk())
+
+    @cached_property
+    def native(self) -> Callable[[Any], Any] | None:
+        """The decoder of msgspec, if it can read the values of this type that have no tags."""
+        if any(each.cls in _UNKNOWN_TO_MSGSPEC for each in self.walk(into_models=False)):
+            return None
+        try:
+            return msgpack_decoder(self.annotation, from_fields).decode
+        except TypeError:
+            return None
+
+    @cached_property
+    def fields(self) -> dict[str, tuple[str, Tree]]:
+        """The name and the type of each field of a record, by its stored name."""
+        return {
+            each.key: (each.name, tree) for each, tree in zip(self.record.fields, self.inner, strict=True)
+        }
+
+    def for_class(self, cls: type) -> Tree | None:
+        """Return the type of a record's class or of a subclass, or None if its fields cannot be stored."""
+        if cls is self.cls:
+            return self
+        if cls not in self.memo:
+            arguments = typing.get_args(_unwrapped(self.annotation)[0])
+            is_alike = arguments and getattr(cls, "__parameters__", ()) == self.cls.__parameters__
+            try:
+                tree = tree_of(typing.cast(Any, cls)[arguments] if is_alike else cls)
+                check(tree)
+                self.memo[cls] = tree if tree.kind is Kind.RECORD else None
+            except TypeError:
+                self.memo[cls] = None
+        return typing.cast("Tree | None", self.memo[cls])
+
+    def subclasses(self) -> dict[str, type]:
+        """Return the loaded subclasses of a record by name, without those that share a name."""
+        if self.cls is msgspec.Struct or self.cls.__module__.startswith("pydantic."):
+            return {}  # Such a base class would let a client name any model of any library.
+        latest, left = dict[tuple[str, str], type](), type.__subclasses__(self.cls)
+        while left:
+            # `slots=True` and a reload replace a class, but the first one stays in this list for a while.
+            cls = left.pop(0)
+            latest[cls.__module__, cls.__qualname__] = cls
+            left += type.__subclasses__(cls)
+        counts = collections.Counter(each.__name__ for each in (self.cls, *latest.values()))
+        return {each.__name__: each for each in latest.values() if counts[each.__name__] == 1}
+
+
+def tree_of(annotation: Any) -> Tree:
+    """Take an annotation apart. What cannot be taken apart becomes a leaf: see `check`."""
+    try:
+        return _build(annotation, {})
+    except RecursionError:  # A type alias refers to itself.
+        return Tree(annotation, Kind.LEAF)
+
+
+def _build(annotation: Any, records: dict[Any, Tree]) -> Tree:
+    bare, metadata = _unwrapped(annotation)
+    origin, arguments = typing.get_origin(bare) or bare, typing.get_args(bare)
+    if bare is Any or bare is object or isinstance(bare, typing.TypeVar):
+        return Tree(annotation, Kind.UNTYPED, object if bare is object else None, metadata)
+    if style := style_of(origin):
+        return _build_record(bare, style, records)
+    if origin in (typing.Union, types.UnionType):
+        tree = Tree(annotation, Kind.CHOICE, None, metadata)
+        for each in [_build(each, records) for each in arguments]:
+            tree.inner += each.inner if each.kind is Kind.CHOICE else [each]
+        return tree
+    if not isinstance(origin, type) or origin not in _CONTAINERS:
+        return Tree(annotation, Kind.LEAF, origin if isinstance(origin, type) else None, metadata)
+    kind, inner = _contents(bare, _CONTAINERS[origin], arguments)
+    tree = Tree(annotation, kind, _CONTAINERS[origin], metadata)
+    tree.inner = [_build(each, records) for each in inner]
+    return tree
+
+
+def _contents(annotation: Any, cls: type, arguments: tuple[Any, ...]) -> tuple[Kind, tuple[Any, ...]]:
+    if cls is collections.Counter:
+        return Kind.PAIRS, (*(arguments or (Any,))[:1], int | float)
+    if issubclass(cls, dict):
+        return Kind.PAIRS, arguments if len(arguments) == 2 else (Any, Any)
+    if cls is tuple and hasattr(annotation, "__args__") and arguments[1:] != (...,):
+        return Kind.PLACES, arguments
+    return Kind.ITEMS, arguments[:1] or (Any,)
+
+
+def _build_record(annotation: Any, style: Style, records: dict[Any, Tree]) -> Tree:
+    key = typing.get_origin(annotation) or annotation, repr(annotation)  # Type arguments may be unhashable.
+    if key not in records:
+        try:
+            record = Record(annotation, style)
+        except (TypeError, NameError, KeyError):
+            return Tree(annotation, Kind.LEAF)
+        tree = records[key] = Tree(annotation, Kind.RECORD, record.cls)
+        tree.record = record
+        tree.inner = [_build(each.annotation, records) for each in record.fields]
+    return records[key]
+
+
+def _unwrapped(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
+    """Return a type without aliases and qualifiers, and its metadata."""
+    metadata: tuple[Any, ...] = ()
+    while True:
+        origin = typing.get_origin(annotation)
+        if origin is typing.Annotated:
+            annotation, metadata = annotation.__origin__, annotation.__metadata__ + metadata
+        elif origin in _QUALIFIERS or getattr(origin, "_name", "") == "ReadOnly":
+            [annotation] = typing.get_args(annotation)
+        elif isinstance(annotation, typing.NewType):
+            annotation = annotation.__supertype__
+        elif isinstance(annotation, typing.TypeVar) and (annotation.__bound__ or annotation.__constraints__):
+            annotation = annotation.__bound__ or typing.cast(Any, typing.Union)[annotation.__constraints__]
+        elif type(origin or annotation).__name__ == "TypeAliasType":
+            value = (origin or annotation).__value__
+            annotation = value if origin is None else value[typing.get_args(annotation)]
+        else:
+            return type(None) if annotation is None else annotation, metadata
+
+
+def check(tree: Tree) -> None:
+    """Raise `TypeError` if the values of a type cannot be decoded."""
+    for each in tree.walk(into_models=False) if tree.native is None else ():
+        if each.native is not None:
+            continue
+        if each.kind is Kind.LEAF:
+            msgpack_decoder(each.annotation, from_fields)
+        elif each.kind is Kind.CHOICE:
+            msgpack_decoder(_without_records(each), from_fields)
+
+
+def _without_records(choice: Tree) -> Any:
+    """Return a union that msgspec accepts if the alternatives that have no tag can be told apart."""
+    plain = [each for each in choice.inner if each.kind is not Kind.RECORD]
+    arrays = [each.annotation for each in plain if each.kind in (Kind.ITEMS, Kind.PLACES)]
+    maps = [each.annotation for each in plain if each.kind is Kind.PAIRS]
+    for alike in (arrays, maps):
+        if len(alike) > 1:
+            raise TypeError(f"the alternatives {alike[0]} and {alike[1]} of a union are stored alike")
+    return leaves_of(choice)
+
+
+def leaves_of(choice: Tree) -> Any:
+    """Return the union of the alternatives that are neither containers nor records."""
+    leaves = tuple(each.annotation for each in choice.inner if each.kind in (Kind.LEAF, Kind.UNTYPED))
+    return typing.cast(Any, typing.Union)[leaves or (typing.Literal["\0"],)]
+
+
+def with_subclasses(tree: Tree) -> list[Tree]:
+    """Return the classes with fields that a type reaches, also through their loaded subclasses."""
+    found: dict[type, Tree] = {}
+    left = list(tree.records)
+    while left:
+        if (record := left.pop()).cls not in found:
+            found[record.cls] = record
+            left += [inner for each in subclass_trees(record) for inner in each.records]
+    return list(found.values())
+
+
+def subclass_trees(record: Tree) -> list[Tree]:
+    """Return the types of the subclasses that a tag can name, in the order of their names."""
+    trees = (record.for_class(cls) for _, cls in sorted(record.subclasses().items()))
+    return [each for each in trees if each is not None]

@@ -1,0 +1,45 @@
+"""Substitutes the type arguments of a generic class into the annotations of it and of its base classes."""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from typing import Any
+
+
+def class_hints(annotation: Any) -> dict[str, Any]:
+    """Return the annotations of a class's attributes, with the type arguments of a generic class in them."""
+    cls, bindings = typing.get_origin(annotation) or annotation, bindings_of(annotation)
+    hints = typing.get_type_hints(cls, include_extras=True)
+    owners = {name: base for base in reversed(cls.__mro__) for name in inspect.get_annotations(base)}
+    return {name: substituted(hint, bindings.get(owners.get(name, cls), {})) for name, hint in hints.items()}
+
+
+def bindings_of(annotation: Any) -> dict[type, dict[Any, Any]]:
+    """Return the type variable bindings of a class and of each of its base classes."""
+    found: dict[type, dict[Any, Any]] = {}
+
+    def visit(hint: Any, outer: dict[Any, Any]) -> None:
+        kind = typing.get_origin(hint) or hint
+        if not isinstance(kind, type) or kind in found:
+            return
+        given = (substituted(each, outer) for each in typing.get_args(hint))
+        found[kind] = dict(zip(getattr(kind, "__parameters__", ()), given, strict=False))
+        for base in kind.__dict__.get("__orig_bases__", kind.__bases__):
+            visit(base, found[kind])
+
+    visit(annotation, {})
+    return found
+
+
+def substituted(hint: Any, known: dict[Any, Any]) -> Any:
+    """Substitute type variables in an annotation.
+
+    Unbound type variables are left in place, and match any value.
+    """
+    if isinstance(hint, typing.TypeVar):
+        return known.get(hint, hint)
+    variables = getattr(hint, "__parameters__", ())
+    if not variables or typing.get_origin(hint) is None:
+        return hint
+    return hint[tuple(known.get(each, each) for each in variables)]
