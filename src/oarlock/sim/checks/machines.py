@@ -46,6 +46,14 @@ class _FirstResult(NamedTuple):
     value: Any
 
 
+class AdapterWrapper:
+    """The base of a machine that wraps an adapter, and whose state is compared like that of a bare one."""
+
+    adapter: MachineAdapter
+    is_comparable: bool
+    """False while the workload has made this machine differ from the others on purpose."""
+
+
 class MachineChecker:
     """Checks that the simulated members' state machines return equal results and have equal states.
 
@@ -221,13 +229,13 @@ class ObservedMachine:
 
 
 def _adapter_of(machine: Machine) -> MachineAdapter | None:
-    """Return the adapter that a machine is, or that it wraps, as a `LibraryMember` does."""
-    return machine if isinstance(machine, MachineAdapter) else getattr(machine, "adapter", None)
+    if isinstance(machine, AdapterWrapper):
+        return machine.adapter
+    return machine if isinstance(machine, MachineAdapter) else None
 
 
 def _is_comparable(machine: Machine) -> bool:
-    """Return False for a machine that its workload has made different on purpose."""
-    return getattr(machine, "is_comparable", True)
+    return not isinstance(machine, AdapterWrapper) or machine.is_comparable
 
 
 def digest_of(machine: Machine) -> bytes | None:

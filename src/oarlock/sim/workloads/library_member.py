@@ -17,6 +17,7 @@ from oarlock.library.security import ServeSettings
 from oarlock.machine import Capture, Command, MachineAdapter
 from oarlock.node.source import SOURCE, read_source
 from oarlock.runtime import Runtime
+from oarlock.sim.checks.machines import AdapterWrapper
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import SimMember
 
@@ -29,14 +30,13 @@ def running_host() -> str:
     return cast(ProcessLoop, asyncio.get_running_loop()).name
 
 
-class LibraryMember:
+class LibraryMember(AdapterWrapper):
     """The state machine and the components of one process. Implements `oarlock.machine.Machine`.
 
     Args:
         on_install: Called when a snapshot has replaced the state, with whether that is a repair.
 
     Attributes:
-        is_comparable: Whether the checkers may expect the results and the state of the other members.
         runtime: The member's runtime, once its components serve requests.
     """
 
