@@ -28,14 +28,16 @@ LAYERS = {"" if name == "oarlock" else name: set(below.split(", ")) - {"nothing"
 
 PURE = tuple(name for name, _, pure in _ROWS if pure.startswith("yes"))
 IMPURE_FILES = {"rpc/http2/aio.py"} | {
-    # These recognize shared objects by `id()`, `details` loads time zones, and `warnings` logs.
+    # These recognize shared objects by `id()`. `details` loads time zones, `warnings` logs, and `contents`
+    # and `reach` look at the modules that are loaded.
     f"machine/{name}.py"
     for name in (
         "values/details",
         "values/graph",
         "values/loans",
         "values/warnings",
-        "snapshots/verification",
+        "backends/originals",
+        *(f"snapshots/{each}" for each in ("anchors", "contents", "copies", "reach", "settings")),
     )
 }
 PURE_FILES = (

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from oarlock.library.replica import Replica
     from oarlock.library.restore import restore
     from oarlock.library.session import Session
-    from oarlock.machine import StateMachine, command, machine_version, now, query, upgrade
+    from oarlock.machine import StateMachine, after_restore, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
     from oarlock.node.force_new_cluster import RecoveredMember, Survivor, recover
     from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
@@ -118,6 +118,7 @@ __all__ = [
     "Watch",
     "WrongVersion",
     "__version__",
+    "after_restore",
     "command",
     "connect",
     "machine_version",
@@ -154,6 +155,7 @@ _HOMES = {
     "RecoveredMember": "oarlock.node.force_new_cluster",
     "Survivor": "oarlock.node.force_new_cluster",
     "Watch": "oarlock.library.recipes.watch",
+    "after_restore": "oarlock.machine",
     "command": "oarlock.machine",
     "connect": "oarlock.library.remote.client",
     "machine_version": "oarlock.machine",

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -42,9 +42,7 @@ def start_alone(cluster: Deployment, make: Any) -> None:
     cluster.start("a", make)
 
 
-Status, Renumbered = enum.Enum("Status", "PAID CANCELLED"), enum.Enum("Renumbered", "NEW PAID CANCELLED")
-Size = NamedTuple("Size", [("width", int), ("height", int)])  # noqa: UP014
-Turned = NamedTuple("Turned", [("height", int), ("width", int)])  # noqa: UP014
+Status, Renumbered = enum.Enum("Status", "PAID CANCELLED"), enum.Enum("Renumbered", "NEW SETTLED CANCELLED")
 
 
 @dataclass
@@ -358,8 +356,7 @@ def test_a_forgotten_attribute_is_named_by_the_log_the_doctor_and_a_backup(tmp_p
 @pytest.mark.parametrize(
     ("value", "new", "reason"),
     [
-        (Status.PAID, Renumbered, "PAID would be read as NEW"),
-        (Size(1, 2), Turned, "'width' has another position"),
+        (Status.PAID, Renumbered, "PAID, which would be read as NEW"),
         (Account(), WithId, "its own default for the new field WithId.id"),
     ],
 )
@@ -422,6 +419,10 @@ class Doubling(Unstorable):
 class Unannotated(Unstorable):
     def __init__(self) -> None:
         self.more = 0
+
+    @oarlock.command
+    def add_more(self) -> None:
+        self.more += 1
 
 
 def test_a_class_whose_snapshots_fail_can_be_changed_and_a_missing_annotation_is_named(

@@ -20,7 +20,7 @@ from oarlock.machine.built_in.sessions import (
     encode_open,
 )
 from oarlock.machine.clock import at, now
-from oarlock.machine.declare import StateMachine, check_method, command, query, upgrade
+from oarlock.machine.declare import StateMachine, after_restore, check_method, command, query, upgrade
 from oarlock.machine.dispatcher import MachineAdapter
 from oarlock.machine.parts import Parts, name_of_part
 from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
@@ -46,6 +46,7 @@ __all__ = [
     "Refused",
     "StateMachine",
     "TakesLong",
+    "after_restore",
     "at",
     "at_version",
     "check_method",

@@ -37,7 +37,8 @@ class StateMachine:
     The state is kept in memory. A restart replays the log, so `__init__` must always create the same initial
     state.
 
-    Annotate the attributes in the class body, so that members can take snapshots and compact the log::
+    Annotate the attributes that commands change in the class body, so that members can take snapshots and
+    compact the log::
 
         class Inventory(oarlock.StateMachine):
             stock: dict[str, int]
@@ -63,8 +64,8 @@ class StateMachine:
             to the command are rejected, and later code may omit the method.
         skip: Log entries that crash every member, as identified by `oarlock inspect`. Skipped entries fail
             without being executed.
-        caches: The attributes that are not state. They are neither stored nor compared, and a snapshot that
-            replaces the state resets those that hold plain data.
+        caches: The attributes that change, but are not state. They are neither stored nor compared. A
+            snapshot that replaces the state resets those that hold data: see `after_restore`.
     """
 
     def __init_subclass__(
@@ -142,6 +143,18 @@ def query(function: Function) -> Function:
     return _mark(function, "query")
 
 
+def after_restore(function: Function) -> Function:
+    """Mark a method that rebuilds the caches whenever a snapshot has replaced the state.
+
+    The method takes no arguments, and must not change the state. It also runs on the copies with which
+    snapshots are verified, so it must not change anything outside its object either.
+    """
+    _mark(function, "hook")
+    if len(inspect.signature(function).parameters) != 1:
+        raise UsageError(f"{function.__qualname__}: a hook takes no arguments besides self")
+    return function
+
+
 def extension(function: Function) -> Function:
     """Mark a method that a battery has gained since 0.1, so that a subclass may already use its name."""
     setattr(function, _EXTENSION, True)
@@ -167,7 +180,7 @@ def _mark(function: Function, kind: str) -> Function:
 
 
 def kind_of(function: object) -> str | None:
-    """Return "command", "query", "upgrade", or None for anything else."""
+    """Return "command", "query", "upgrade", "hook", or None for anything else."""
     return getattr(function, _KIND, None)
 
 
@@ -220,6 +233,13 @@ def commands_of(machine: type) -> dict[str, Callable[..., Any]]:
 def queries_of(machine: type) -> list[Callable[..., Any]]:
     """Return the queries of a class, including inherited ones, sorted by name."""
     return [method for name in dir(machine) if kind_of(method := getattr(machine, name)) == "query"]
+
+
+def hooks_of(machine: type) -> list[str]:
+    """Return the names of the methods with `after_restore`, first those of base classes."""
+    members = (item for base in reversed(machine.__mro__) for item in vars(base).items())
+    marked = (name for name, each in members if inspect.isfunction(each) and kind_of(each) == "hook")
+    return [*dict.fromkeys(marked)]
 
 
 def upgrades_of(machine: type) -> list[tuple[int, Callable[..., Any]]]:

@@ -21,7 +21,7 @@ from oarlock.machine._compat import state_at
 from oarlock.machine.backends.base import Backend, Returned
 from oarlock.machine.backends.bytes import BytesBackend, is_machine
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE, NotEnabled
+from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE, RELEASES, NotEnabled
 from oarlock.machine.built_in.sessions import (
     CLOSE,
     FAILED,
@@ -252,8 +252,8 @@ class MachineAdapter:
 
     @property
     def snapshots_enabled(self) -> bool:
-        """Whether all members could read a snapshot. Oarlock 0.2 cannot read a derived one."""
-        return self.can_snapshot and (self.extensions.level > 1 or not self.backend.is_derived)
+        """Whether all members could read a snapshot. Earlier releases derive fewer snapshots, or none."""
+        return self.can_snapshot and self.extensions.level >= self.backend.snapshot_level
 
     def state(self) -> Any:
         """Return the result of a `StateMachine`'s `snapshot`."""
@@ -291,10 +291,11 @@ class MachineAdapter:
     def capture(self, *, whole: bool = False) -> Capture:
         """Capture the current state: see `SnapshotMethods.capture`. Raises `CaptureFailed`."""
         if self.can_snapshot and not self.snapshots_enabled:
+            level = self.backend.snapshot_level
             raise CaptureFailed(
-                f"Oarlock 0.2 cannot read a snapshot of {self.commands.label}, which has no `restore`: call "
-                "`upgrade()` once all members run this release"
-            ) from NotEnabled("derived snapshots")
+                f"Oarlock {RELEASES[level - 1]} cannot read a snapshot of {self.commands.label}, which has "
+                "no `restore`: call `upgrade()` once all members run this release"
+            ) from NotEnabled("derived snapshots", level)
         if self._context.has_changed():
             self.backend.surprises["decimal context"] = _CHANGED_CONTEXT
             if self.backend.is_derived:
@@ -350,7 +351,6 @@ class MachineAdapter:
 
         The command that enables feature level 3 is the last, because the next one needs the fixed context.
         """
-        level = self.extensions.level
         shortcuts = self._shortcuts if self.on_change is None else {}
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
         loans = self._loans
@@ -373,8 +373,10 @@ class MachineAdapter:
                 except Exception:
                     pass  # `_apply_one` reports the error
             if arguments is None:
+                level = self.extensions.level
                 results.append(self._apply_one(call, command))
                 if level < 3 <= self.extensions.level:
+                    self.backend.leave_level(level)
                     return
                 continue
             last_run[name] = self.changed_at = index = command.index
@@ -461,8 +463,10 @@ class MachineAdapter:
         return spec, result
 
     def _settle(self, name: str) -> None:
+        originals = [each[2] for each in self._loans.stored]
         if problem := self._loans.settle():
             self.backend.surprises[name] = f"the command {name} {problem}"
+        self.backend.note_stored(name, originals)
 
     def _failure(self, error: Exception | SystemExit, name: str, command: Command) -> CommandFailed:
         """Return the result of a command that raised an exception.

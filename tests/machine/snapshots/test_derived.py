@@ -103,8 +103,16 @@ def test_a_class_whose_annotations_miss_its_state_keeps_its_log() -> None:
         def __init__(self) -> None:
             self.count = 0
 
+        @command
+        def add(self) -> None:
+            self.count += 1
+
     class InTheClass(StateMachine):
         items: list[int] = []  # noqa: RUF012
+
+        @command
+        def add(self) -> None:
+            self.items.append(1)
 
     class Aliasing(StateMachine, caches=["append"]):
         rows: dict[str, list[int]]

@@ -7,21 +7,20 @@ import platform
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from random import Random
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from zlib import crc32
 
 import msgspec
 
+from oarlock.library.consistency.outside_state import OutsideState as OutsideState
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
-from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.values.compatibility import Types, checksum
+from oarlock.machine.snapshots.contents import Program, is_known_library, package_of
+from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 
 _CONSTANT_VALUES_MAX = 10_000
-_FOREIGN = {"oarlock", "msgspec", "pydantic", *sys.stdlib_module_names} - {"__main__"}
 
 
 class Code(msgspec.Struct, frozen=True):
@@ -70,78 +69,19 @@ def identify(adapter: MachineAdapter) -> Code:
     return Code(python, total, named if has_file else total, adapter.code_version, commands, parameters)
 
 
-class OutsideState:
-    """Notices state in the globals and class attributes that commands use, such as a counter of IDs.
-
-    A replay of the whole log rebuilds such state, but a derived snapshot would lose it.
-
-    Attributes:
-        problem: Names such state, once `check` has seen it change.
-    """
-
-    def __init__(self, adapter: MachineAdapter) -> None:
-        self._adapter, self.problem = adapter, ""
-        self._initial: dict[str, set[object]] = {}
-        if isinstance(backend := adapter.backend, ObjectBackend) and backend.is_derived:
-            self._reach = _Reach(adapter)
-            self._initial, backend.veto = self._describe(), self.check
-            backend.methods.constants = {
-                name: value
-                for name, value in self._values()
-                if layout(type(value)).kind is OBJECT and type(value).__eq__ is object.__eq__  # type: ignore[comparison-overlap]
-            }
-
-    def check(self) -> str:
-        """Look for changes, and return `problem`."""
-        now = self._describe()
-        for name in [name for name in self._initial if now.get(name) != self._initial[name]][:1]:
-            self.problem = (
-                f"commands use {name}, which is no attribute of {self._adapter.commands.label}, but changes "
-                "or is too large to check, so no snapshot is written: make it an annotated attribute, "
-                f'or declare caches=["{name}"] if it is not state'
-            )
-        return self.problem
-
-    def _values(self) -> Iterator[tuple[str, Any]]:
-        adapter, reach = self._adapter, self._reach
-        roots = [("", each.method) for each in adapter.commands.by_name.values()]
-        roots += [("", method) for _, method in adapter.commands.upgrades]
-        for name, value in reach.walk([*roots, *reach.factories()], None, set()):
-            is_data = layout(cls := type(value)).kind is not OBJECT or reach.is_own(cls.__module__)
-            if name not in ("DEFAULTS", *adapter.commands.declared.caches) and (is_data or cls is Random):
-                yield name, value
-
-    def _describe(self) -> dict[str, set[object]]:
-        found: dict[str, set[object]] = {}
-        for name, value in self._values():
-            found.setdefault(name, set()).add(_fingerprint(value))
-        return found
-
-
-def _fingerprint(value: Any) -> object:
-    """Return something that is equal for two calls in one process only if the value has not changed."""
-    with suppress(Exception):
-        (walk := Checksums(_CONSTANT_VALUES_MAX)).add([value])
-        return tuple(sorted(walk.by_column().items()))
-    with suppress(Exception):  # encoding sees less, but is fast enough for a large table
-        return checksum(value)
-    return object()
-
-
 class _Reach:
-    """Follows the names in a function to everything of the program's own that they may refer to."""
+    """Follows the names in a function to everything of the program's own that they may refer to.
+
+    Members store and exchange the checksums, so what this class finds must not change. `Reach` finds more.
+    """
 
     def __init__(self, adapter: MachineAdapter) -> None:
         given = [cls for each in adapter.commands.by_name.values() for cls in each.spec.classes]
         machines = [adapter.backend.machine, *adapter.parts]
         classes = [*map(type, machines), *adapter.backend.classes(), *given]
-        self._packages = {_package(each.__module__) for each in classes}
+        self.is_own = Program(classes).has
         self._classes = [each for each in dict.fromkeys(classes) if self.is_own(each.__module__)]
         self._read: dict[CodeType, tuple[str, list[str]]] = {}
-
-    def is_own(self, module: str) -> bool:
-        installed = "site-packages" in (getattr(sys.modules.get(module), "__file__", None) or "")
-        return _package(module) not in _FOREIGN and (not installed or _package(module) in self._packages)
 
     def checksum(self, function: Any, machine: object) -> int:
         texts = set[str]()
@@ -149,14 +89,6 @@ class _Reach:
             with suppress(Exception):
                 texts.add(_constant(name, value))
         return crc32(ascii(sorted(texts - {""})).encode())
-
-    def factories(self) -> Iterator[tuple[str, Any]]:
-        """Yield the default factories of the classes' fields, or the objects that they are bound to."""
-        for cls in self._classes:
-            fields = getattr(cls, "__dataclass_fields__", None) or getattr(cls, "__pydantic_fields__", {})
-            for name, each in fields.items():
-                if callable(factory := each.default_factory):
-                    yield name, getattr(factory, "__self__", None) or factory
 
     def walk(
         self, left: list[tuple[str, Any]], machine: object, texts: set[str]
@@ -184,8 +116,10 @@ class _Reach:
     def _follow(self, value: Any, texts: set[str], names: set[str], scopes: list[Any]) -> Iterator[Any]:
         module = str(value.__name__ if isinstance(value, ModuleType) else value.__module__)
         if not self.is_own(module):
-            if _package(module) not in _FOREIGN:
-                texts.add(str(getattr(sys.modules.get(_package(module)), "__dict__", {}).get("__version__")))
+            if not is_known_library(module):
+                texts.add(
+                    str(getattr(sys.modules.get(package_of(module)), "__dict__", {}).get("__version__"))
+                )
         elif isinstance(value, ModuleType):
             scopes.append(vars(value))
         elif isinstance(value, type):
@@ -218,17 +152,13 @@ class _Reach:
         return self._read[code]
 
 
-def _package(module: str) -> str:
-    return module.partition(".")[0]
-
-
 def _is_leaf(value: Any) -> bool:
     return layout(type(value)).kind is LEAF
 
 
 def _unwrapped(value: Any) -> Any:
     """Return the function behind a method, a property, a command or a cache."""
-    if _package(type(value).__module__) in ("builtins", "functools", "oarlock") and not isinstance(
+    if package_of(type(value).__module__) in ("builtins", "functools", "oarlock") and not isinstance(
         value, FunctionType | type | ModuleType
     ):
         for name in ("__func__", "fget", "func", "__wrapped__"):

@@ -33,6 +33,7 @@ class Backend(ABC):
         stage: If set, it is called with each command of the application before its method runs. It may raise
             `TakesLong`, and the command is then dispatched again.
         is_derived: Whether `snapshot` and `restore` are derived from annotations.
+        snapshot_level: The feature level from which all members can read the snapshots.
         no_snapshots: Why they could not be derived for a class that has neither, or "".
         provisional: The fields, parts and enum members of the state that the majority's code lacks.
         surprises: How the application has behaved unlike plain Python, by command or attribute.
@@ -41,6 +42,7 @@ class Backend(ABC):
     lowest_level = 1
     stage: Callable[[Command, list[Any]], None] | None = None
     is_derived = False
+    snapshot_level = 0
     no_snapshots = ""
 
     def __init__(self, machine: Any, declarations: StateMachine) -> None:
@@ -87,6 +89,12 @@ class Backend(ABC):
 
     def close(self) -> None:  # noqa: B027
         """Release the state. Idempotent."""
+
+    def leave_level(self, level: int) -> None:  # noqa: B027
+        """Note that the cluster goes from this feature level to level 3 or higher."""
+
+    def note_stored(self, command: str, items: list[Any]) -> None:  # noqa: B027
+        """Note the objects that a command has stored in batteries, which now hold copies."""
 
     def without_local(self, sums: StateSums) -> StateSums:
         """Remove the checksums of what may differ between members."""

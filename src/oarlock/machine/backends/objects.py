@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from oarlock.errors import UsageError, invariant
 from oarlock.machine.backends.base import Backend
+from oarlock.machine.backends.originals import Originals
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.declare import StateMachine
@@ -52,6 +53,15 @@ class ObjectBackend(Backend):
                 self._methods, self.is_derived = SnapshotMethods.derive(machine), True
             except UsageError as error:
                 self.no_snapshots = str(error)
+        self._derived = None if self._methods is None else self._methods.derived
+        if self._derived is not None:
+            self.snapshot_level = self._derived.level
+            for name in self._derived.popped_sets:
+                self.surprises[f"{name}.pop"] = (
+                    f"a command calls `pop` of the set {name}, which returns other items once a snapshot has "
+                    "been loaded: if that matters, remove the `min` instead, or use a list"
+                )
+        self._originals = Originals(machine, self.surprises)
         with suppress(Exception):  # see `_live_sums`
             self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
         self._owners = {"": machine} | ({} if self._methods is None else self._methods.whole_parts())
@@ -101,13 +111,17 @@ class ObjectBackend(Backend):
         return kept
 
     def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:
+        self._originals.check()
         if problem := self.veto():
             raise CaptureFailed(problem) from ValueError(problem)
         return self.methods.capture(sessions, version, extensions, whole=whole, provisional=self.provisional)
 
     def capture_state(self, level: int) -> Checkable | None:
+        self._originals.check()
+        if self._methods is None or level < self.snapshot_level == 3:  # compat: 0.3 has no snapshots of it
+            return self._live_sums()
         try:
-            return self._live_sums() if self._methods is None else self._methods.capture_state(level)
+            return self._methods.capture_state(level)
         except CaptureFailed as error:  # without snapshots, a replay needs checksums all the more
             if error.__cause__ is None or (sums := self._live_sums()) is None:
                 raise
@@ -129,7 +143,23 @@ class ObjectBackend(Backend):
                 f"the attribute {name} has a new initial value, but keeps the stored one: if it is a "
                 f'setting, declare caches=["{name}"]'
             )
-        self.methods.restore(prepared, used=used or self._queried)
+        stale = self.methods.restore(prepared, used=used or self._queried)
+        for name in stale if self.is_derived else ():
+            self.surprises[f".{name}"] = (
+                f"a snapshot has replaced the state, but the cache {name} is kept, because it holds a "
+                "connection or a callback: if it depends on the state, rebuild it in a method with "
+                "@oarlock.after_restore"
+            )
+        if self.is_derived and applied_index:
+            self.snapshot_level = 2  # A member that cannot read the next snapshot could not read this one.
+
+    def leave_level(self, level: int) -> None:
+        # Any member may have a snapshot with the settings, so all keep them, whatever they have loaded.
+        if self._derived is not None and level >= self.snapshot_level:
+            self._derived.stored_settings = self._derived.settings
+
+    def note_stored(self, command: str, items: list[Any]) -> None:
+        self._originals.add(command, items)
 
     def reset(self) -> None:
         self.install(self.methods.blank(), 0, used=True)

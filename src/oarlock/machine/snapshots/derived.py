@@ -6,14 +6,23 @@ import inspect
 import types
 import typing
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Iterable
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
+import msgspec
+
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.snapshots.copies import count_arguments
+from oarlock.machine.snapshots.initial import InitialState
+from oarlock.machine.snapshots.settings import COMMANDS, Changes, mutable_ids
+from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.generics import hints_of
-from oarlock.machine.values.graph import attributes, caches_of, holds
+from oarlock.machine.values.graph import Comparison, attributes, caches_of, holds
+from oarlock.machine.values.pydantic_models import fields_of
 from oarlock.machine.values.round_trip import ATOMS
+from oarlock.machine.values.schema import Schema
 
 _CONTAINERS = (defaultdict, OrderedDict, Counter, deque)
 
@@ -21,19 +30,23 @@ _CONTAINERS = (defaultdict, OrderedDict, Counter, deque)
 class DerivedPair:
     """Stores the attributes of an instance by name. An attribute that a snapshot lacks has its initial value.
 
-    Args:
-        initial: Returns a new copy of the state machine in its initial state.
+    An attribute that no command can change is not state. If it has an annotation and could be stored, it is
+    a *setting*: Oarlock 0.3 has stored those, and so do we unless `without_settings` omits them. Any other is
+    a *constant*, which is never stored. The trial restore finds a constant that has changed nevertheless.
 
     Attributes:
         type: The type of the state: a `TypedDict` of the attributes.
+        settings, constants: The names of those attributes.
+        stored_settings: The settings that stay state, because an earlier snapshot has them.
+        popped_sets: The sets from which commands take an item, in an order that no snapshot stores.
+        level: The feature level from which all members can derive these snapshots.
 
     Raises:
         TypeError: The annotations do not cover the state. The message says why.
     """
 
-    def __init__(self, machine: StateMachine, initial: Callable[[], Any]) -> None:
+    def __init__(self, machine: StateMachine) -> None:
         cls, own = type(machine), attributes(machine)
-        self._initial = initial
         hints = {
             name: _storable(hint)
             for name, hint in typing.get_type_hints(cls, include_extras=True).items()
@@ -41,49 +54,136 @@ class DerivedPair:
         }
         if not hints:
             raise TypeError("it annotates no attribute in its body")
-        for name, value in own.items():
-            if _is_part(value):
-                hints[name] = hints_of(value.snapshot, value).get("return", Any)
-            elif name not in hints:
-                raise TypeError(
-                    f"the attribute {name} is neither annotated in its body nor one of its caches"
-                )
-        for name in sorted(caches_of(cls) & vars(machine).keys()):
-            if holds(own, getattr(vars(machine)[name], "__self__", vars(machine)[name])):
-                raise TypeError(f"the cache {name} refers to a part of the state, which a snapshot replaces")
-        for name in dir(cls):
-            shared = (
-                name not in own and name[:2] != "__" and not name.isupper() and name not in caches_of(cls)
-            )
-            if shared and type(inspect.getattr_static(cls, name, None)).__hash__ is None:
-                raise TypeError(f"the value of {name} belongs to the class: assign it in __init__")
-        self._names = list(hints)
+        changes = Changes(machine, COMMANDS, _classes_in(hints.values()))
+        parts = {name: each for name, each in own.items() if _is_part(each)}
+        hints |= {name: hints_of(each.snapshot, each).get("return", Any) for name, each in parts.items()}
+        plain = {name: each for name, each in own.items() if name not in parts}
+        self.constants = _constants_among(plain, hints, changes, mutable_ids(parts.values()))
+        hints = {name: each for name, each in hints.items() if name not in self.constants}
+        self.settings = _settings_among(own, [name for name in plain if name in hints], changes)
+        self.stored_settings: frozenset[str] = frozenset()
+        self.popped_sets = [
+            name for name in own if type(own[name]) is set and changes.uses.calls(name, "pop")
+        ]
+        _check_caches(machine)
+        self.level = 3 if _class_constants(machine, changes) or self.constants else 2
+        self._machine, self._names = machine, list(hints)
+        self.initial = InitialState(machine, self.constants)
         self.type = typing.cast(Any, typing.TypedDict)(cls.__name__, hints, total=False)
 
     def snapshot(self, machine: Any) -> dict[str, Any]:
         own = attributes(machine)
         return {name: _stored(own[name]) for name in self._names if name in own}
 
+    def without_settings(self, state: dict[str, Any], *, for_snapshot: bool) -> dict[str, Any]:
+        """Remove the settings that have their initial value. One that has changed after all is state.
+
+        Checksums never cover such settings, so they do not depend on which snapshot a member has loaded.
+        """
+        names = self.settings - self.stored_settings if for_snapshot else self.settings
+        return {
+            name: each for name, each in state.items() if not (name in names and self._is_initial(name, each))
+        }
+
+    def _is_initial(self, name: str, value: Any) -> bool:
+        return not Comparison().differences(value, _stored(attributes(self.initial.copy)[name]))
+
     def fill(self, twin: Any) -> Any:
-        """Give a copy its class's defaults as attributes, so that checksums cover them."""
-        for name in self._names if twin is not None else ():
+        """Prepare a copy for checksums: they cover its class's defaults, but not its constants."""
+        if twin is None:
+            return None
+        for name in self._names:
             if (
                 name not in attributes(twin)
                 and type(default := inspect.getattr_static(twin, name, self)) in ATOMS
             ):
                 vars(twin)[name] = default
+        for name in self.constants:
+            object.__delattr__(twin, name)
         return twin
 
     def restore(self, machine: Any, state: dict[str, Any]) -> None:
-        initial, own = attributes(self._initial()), dict(attributes(machine))
+        initial, own = self.initial.attributes_for(machine), dict(attributes(machine))
+        if machine is self._machine:
+            self.stored_settings = self.settings.intersection(state)
         for name in self._names:
             blank: Any = initial.get(name)
             if _is_part(blank):  # in place, because handles and commands refer to it
                 own[name].restore(state[name] if name in state else blank.snapshot())
-            elif name in state or name in initial:
-                object.__setattr__(machine, name, _like(blank, state[name]) if name in state else blank)
+            elif name in state:
+                object.__setattr__(machine, name, _like(blank, state[name]))
+            elif name in self.settings and name in own and self._is_initial(name, _stored(own[name])):
+                continue  # the program may hold this very object
+            elif name in initial:
+                object.__setattr__(machine, name, blank)
             elif name in own:
                 object.__delattr__(machine, name)
+
+
+def _classes_in(hints: Iterable[Any]) -> list[type]:
+    """Return the classes that values with these annotations may hold."""
+    found: list[type] = []
+    for hint in hints:
+        with suppress(Exception):  # a constant may have any type
+            found += Schema(hint, subclasses=True).classes
+    return found
+
+
+def _constants_among(
+    own: dict[str, Any], hints: dict[str, Any], changes: Changes, parts: set[int]
+) -> frozenset[str]:
+    """Return the attributes that neither can nor need be stored. Raises `TypeError` for undeclared state."""
+    unstored = [name for name in own if name not in hints or not _can_store(hints[name], _stored(own[name]))]
+    state = parts | mutable_ids(each for name, each in own.items() if name not in unstored)
+    constants = frozenset(name for name in unstored if changes.is_constant(name, own[name], state))
+    for name in unstored:
+        if name not in constants and name not in hints:
+            raise TypeError(
+                f"the attribute {name} is neither annotated in its body nor one of its caches, and commands "
+                "could change it: annotate it if it is state, and list it only if it is not"
+            )
+    return constants
+
+
+def _can_store(hint: Any, value: Any) -> bool:
+    def fields(each: Any) -> Any:
+        return list(each) if type(each) is deque else fields_of(each)
+
+    try:
+        codec = Codec(hint, pinned=True)
+        codec.load(msgspec.msgpack.encode(codec.tagged(value, tags=True), enc_hook=fields))
+    except Exception:
+        return False
+    return True
+
+
+def _settings_among(own: dict[str, Any], names: list[str], changes: Changes) -> frozenset[str]:
+    """Return the attributes that no command can change, under their own name or through another attribute."""
+    settings = [name for name in names if changes.is_setting(name, own[name])]
+    owners = Counter(each for value in own.values() for each in mutable_ids([value])) if settings else {}
+    return frozenset(name for name in settings if all(owners[each] == 1 for each in mutable_ids([own[name]])))
+
+
+def _check_caches(machine: StateMachine) -> None:
+    for name in sorted(caches_of(type(machine)) & vars(machine).keys()):
+        if holds(attributes(machine), getattr(vars(machine)[name], "__self__", vars(machine)[name])):
+            raise TypeError(f"the cache {name} refers to a part of the state, which a snapshot replaces")
+
+
+def _class_constants(machine: StateMachine, changes: Changes) -> list[str]:
+    """Return the mutable values that the class holds for its instances. Raises `TypeError` for state."""
+    cls, own = type(machine), attributes(machine)
+    names = [
+        name
+        for name in dir(cls)
+        if name not in own
+        and not (name[:2] == "__" or name.isupper() or name in caches_of(cls))
+        and type(inspect.getattr_static(cls, name, None)).__hash__ is None
+    ]
+    for name in names:
+        if not changes.is_setting(name, inspect.getattr_static(cls, name)):
+            raise TypeError(f"the value of {name} belongs to the class: assign it in __init__")
+    return names
 
 
 def _is_part(value: Any) -> bool:
@@ -107,11 +207,6 @@ def _stored(value: Any) -> Any:
     if type(value) is count:
         return count_arguments(value)
     return value.snapshot() if _is_part(value) else value
-
-
-def count_arguments(counter: Any) -> tuple[int, ...]:
-    """Return the next value and the step of an `itertools.count`, which only its text reveals."""
-    return tuple(map(int, repr(counter).removeprefix("count(").removesuffix(")").split(",")))
 
 
 def _like(blank: Any, value: Any) -> Any:

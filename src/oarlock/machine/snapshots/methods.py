@@ -12,7 +12,7 @@ import inspect
 import typing
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import cache, partial
 from itertools import islice
 from typing import Any
@@ -28,6 +28,7 @@ from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.parts import Parts, keeping_parts, parts_of
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots import verification
+from oarlock.machine.snapshots.copies import StandIn
 from oarlock.machine.snapshots.derived import DerivedPair, OwnPair
 from oarlock.machine.snapshots.format import (
     ANY_VALUE,
@@ -39,6 +40,7 @@ from oarlock.machine.snapshots.format import (
     check_header,
 )
 from oarlock.machine.snapshots.incremental import FrozenState, freeze, is_incremental, own_attributes
+from oarlock.machine.snapshots.initial import InitialState, machines_in, run_hooks
 from oarlock.machine.snapshots.part_details import details_of_part
 from oarlock.machine.snapshots.state_capture import (
     CapturedPart,
@@ -53,11 +55,8 @@ from oarlock.machine.snapshots.state_capture import (
 from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.compatibility import (
-    SILENT,
     Types,
     checksum,
-    may_be_silent,
-    mismatches,
     names_in,
     rewritten_field,
 )
@@ -70,6 +69,7 @@ from oarlock.machine.values.graph import (
     Difference,
     TooLarge,
     attributes,
+    caches_of,
     layout,
 )
 from oarlock.machine.values.placement import placed
@@ -82,6 +82,7 @@ from oarlock.machine.values.round_trip import (
     with_zones,
 )
 from oarlock.machine.values.schema import Defaults, Schema
+from oarlock.machine.values.translation import Translation
 from oarlock.machine.values.unordered_checksum import in_order, unordered
 from oarlock.machine.values.warnings import warn_once
 from oarlock.machine.versions import VersionDeclaration, at_version, declared_by
@@ -114,7 +115,6 @@ class SnapshotMethods:
 
     Attributes:
         key: Identifies the checksum of this state: see `StateSums`.
-        constants: See `Comparison`.
 
     Raises:
         UsageError: The methods have wrong parameters or annotations, or the initial state cannot be stored.
@@ -130,7 +130,7 @@ class SnapshotMethods:
         self._machine = machine
         self._name = type(machine).__qualname__
         self._declared = declared or declared_by(type(machine))
-        self._path, self.is_derived = path, derived is not None
+        self._path, self.derived, self.is_derived = path, derived, derived is not None
         self._pair: Any = derived or OwnPair
         self.snapshot: Callable[[], Any] = partial(self._pair.snapshot, machine)
         if derived is None:
@@ -155,14 +155,14 @@ class SnapshotMethods:
         }
         self._incremental = is_incremental(machine)
         copied = bool(own_attributes(machine)) if self._incremental else not parts
-        self._initial = verification.clone(machine) if copied else None
+        self._initial = derived.initial if derived else InitialState(machine, copied=copied)
+        nested = [] if parts else machines_in(machine)[:-1]
+        self._nested = [InitialState(each) for each in nested if caches_of(type(each))]
+        """The state machines with caches that this one stores as a part of its own state."""
         self._initial_sums: dict[str, int] = {}
         with suppress(Exception):  # the first checksum reports it
-            self._initial_sums = columns_of(
-                self._pair.fill(verification.clone(self._initial)), {}, _VALUES_MAX
-            )
+            self._initial_sums = columns_of(self._pair.fill(self._initial.twin()), {}, _VALUES_MAX)
         self._needs_details = False
-        self.constants: dict[str, Any] = {}
         try:
             initial = self.snapshot()
             self._blank: bytes = self._blank_state()
@@ -197,13 +197,12 @@ class SnapshotMethods:
     def derive(machine: StateMachine) -> SnapshotMethods:
         """Derive both methods from the annotations in the class body. Raises `UsageError` with the reason."""
         try:
-            pair = DerivedPair(machine, lambda: verification.clone(methods._initial))
-            methods: SnapshotMethods = SnapshotMethods(machine, derived=pair)
+            methods = SnapshotMethods(machine, derived=DerivedPair(machine))
         except NameError as error:
             raise UsageError(f"{error}: import the type outside `if TYPE_CHECKING`") from None
         except Exception as error:  # the class works without snapshots, whatever its annotations are
             raise UsageError(str(error)) from None
-        if methods._initial is None:
+        if methods._initial.copy is None:
             raise UsageError("it holds a resource that is not one of its caches")
         return methods
 
@@ -263,7 +262,7 @@ class SnapshotMethods:
             built_in = [*extensions.capture(), encode_value(self.types())]
         # A derived snapshot never loses anything, because the class would be right without one.
         inspection = Inspection(level > 1, self._dropping(version, {}), whole or self.is_derived)
-        inspection.tags = level > 2
+        inspection.tags = inspection.omits_settings = level > 2
         fields = len(head) + 1 + len(tail) + (2 if built_in else 0) + inspection.detailed
         first = array_header(fields) + b"".join(map(encode_value, head))
         pieces = [first, *self._pieces(inspection), *map(encode_value, tail), *built_in]
@@ -272,7 +271,7 @@ class SnapshotMethods:
     def capture_state(self, level: int) -> StateCapture:
         """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
         inspection = Inspection(level > 1 or self.is_derived)
-        inspection.tags = level > 2
+        inspection.tags = inspection.omits_settings = level > 2
         return StateCapture(self._pieces(inspection), inspection)
 
     def encoded_state(self) -> bytes:
@@ -284,7 +283,7 @@ class SnapshotMethods:
     def _pieces(self, inspection: Inspection) -> list[Piece]:
         self._checked.clear()
         if self._incremental:
-            own, blank = (verification.own_state(each) for each in (self._machine, self._initial))
+            own, blank = (verification.own_state(each) for each in (self._machine, self._initial.copy))
             self._omit(Comparison().differences(own, blank, self._path), inspection)
             return [CapturedPart(self, *freeze(self._machine))]
         if not self._parts:
@@ -300,7 +299,8 @@ class SnapshotMethods:
 
     def _encode_whole(self, inspection: Inspection) -> CapturedPart:
         try:
-            encoded = self._encode_state(state := self.snapshot(), tags=inspection.tags)
+            state, omitted = self._state_for(inspection)
+            encoded = self._encode_state(state, tags=inspection.tags)
         except Exception as error:
             raise self._failed(error) from error
         for_snapshot, twin, found = inspection.drop is not None, None, list[Difference]()
@@ -316,31 +316,40 @@ class SnapshotMethods:
                 raise self._unreadable(f"{type(error).__name__}: {error}") from error
             found = [Difference(self._path, f"the restore would fail with {type(error).__name__}: {error}")]
         inspection.verified &= twin is not None
-        inspection.uncopyable |= self._initial is None
+        inspection.uncopyable |= self._initial.copy is None
         self._omit(found, inspection)
+        for initial in (self._initial, *self._nested):
+            self._omit(initial.detached(), inspection)
         changed = {each.path.removeprefix(self._path).lstrip(".") for each in found}
         local = [
             name
             for name, each in attributes(twin).items()
             if name in changed and layout(type(each)).kind is LEAF
         ]
-        return CapturedPart(self, encoded, [], twin, local)
+        return CapturedPart(self, encoded, [], twin, local, omitted)
+
+    def _state_for(self, inspection: Inspection) -> tuple[Any, list[str]]:
+        """Return the state that a capture has to encode, and the settings that it omits."""
+        state = self.snapshot()
+        if self.derived is None or not inspection.omits_settings:
+            return state, []
+        kept = self.derived.without_settings(state, for_snapshot=inspection.drop is not None)
+        return kept, sorted(state.keys() - kept.keys())
 
     def _read_back(self, state: Any, encoded: bytes, inspection: Inspection) -> tuple[Any, list[Difference]]:
         """Restore a twin, and return it with its differences. Details are added if it needs them."""
         if not inspection.tags and self._codec.tree.has_code:
             self._codec.decode(encoded)  # Oarlock 0.3 could not load a value that a validator rejects.
         decoded = self._decode_state(encoded, inspection.drop or _ignore)
-        if (twin := verification.clone(self._initial)) is None:
-            if inspection.strict:
-                raise TypeError("the state machine cannot be copied for a trial restore")
-            return None, []
         detailed = inspection.detailed and (self._needs_details or inspection.drop is None)
         if detailed and (details := details_of(state, decoded, containers=self._codec.is_extended)):
             inspection.details[self._path] = [msgspec.Raw(encode_value(details))]
             decoded = with_details(decoded, details)
-        self._pair.restore(twin, decoded)
-        comparison = Comparison(self.constants)
+        if (twin := self._restored_twin(decoded)) is None:
+            if inspection.strict:
+                raise TypeError("the state machine cannot be copied for a trial restore")
+            return None, []
+        comparison = Comparison()
         try:
             found = comparison.differences(self._machine, twin, self._path)
         except Exception as error:  # for example, another thread changes an attribute that is not state
@@ -349,6 +358,22 @@ class SnapshotMethods:
             self._needs_details = True  # finding them is slow, and most states have none
             return self._read_back(state, encoded, inspection)
         return twin, found
+
+    def _restored_twin(self, state: Any) -> Any:
+        """Load a state into a fresh instance. Return None if that needs a resource of the state machine."""
+        stand_in = StandIn()
+        if (twin := self._initial.twin(stand_in)) is None:
+            return None
+        try:
+            with self._initial.restoring(twin):
+                self._pair.restore(twin, state)
+            run_hooks(twin)
+        except Exception:
+            if not stand_in.was_used:
+                raise
+            # The failure may be the stand-in's fault. A derived state is complete before the hooks run.
+            return twin if self.is_derived else None
+        return None if stand_in.was_used and stand_in.is_in(twin) else twin
 
     def _omit(self, found: Iterable[Difference], inspection: Inspection) -> None:
         for text in map(str, found):
@@ -407,7 +432,9 @@ class SnapshotMethods:
         try:
             if isinstance(state, bytes):
                 typed = encode_value(self._codec.load(state)) if self._schema.has_decimals else state
-                sums[self.key] = unordered(typed, self._schema.optional)
+                # A version of the class with other settings omits others, and so cannot compare this sum.
+                key = f"{self._path}:{checksum((self.key, part.omitted)):08x}" if part.omitted else self.key
+                sums[key] = unordered(typed, self._schema.optional)
                 yield
                 if part.twin is not None:
                     columns = columns_of(self._pair.fill(part.twin), self._initial_sums, _VALUES_MAX) | {
@@ -526,6 +553,8 @@ class SnapshotMethods:
                 state = self._decode_state(
                     stored.state, self._dropping(stored.version, stored.defaults), stored
                 )
+                if self._would_misread(stored, state):
+                    state = self._from_attributes(data)
         except DECODE_ERRORS as error:
             raise IncompatibleCode(
                 f"the snapshot does not match {self._name}{'' if self.is_derived else '.restore'}: {error}. "
@@ -535,6 +564,33 @@ class SnapshotMethods:
         written = {name for *_, name in names_in(stored.types)} | stored.defaults.keys()
         added = frozenset(name for *_, name in self.names() if stored.types and name not in written)
         return DecodedSnapshot(sessions, state, stored.version, stored.defaults, stored.extensions, added)
+
+    def _would_misread(self, stored: SnapshotContent, state: Any) -> bool:
+        """Whether a new `restore` would take the attributes of a derived snapshot for its own data."""
+        if self.is_derived or not (written := stored.types.get("")) or written == self._schema.types:
+            return False
+        root, classes = written[0], [base.__name__ for base in type(self._machine).__mro__]
+        if root.kind != "record" or root.required or root.label not in classes or type(state) is not dict:
+            return False
+        if not {*self._fields, *self._schema.types[0].names}.isdisjoint(root.names):
+            return False  # its own snapshots are dictionaries of attributes, too
+        try:
+            twin = self._restored_twin(self._codec.load(stored.state))
+            return bool(state) and twin is not None and bool(twin.snapshot() == state)
+        except Exception:  # the real restore reports it
+            return False
+
+    def _from_attributes(self, snapshot: bytearray) -> Any:
+        """Convert a derived snapshot to what the class's own `snapshot` would have returned."""
+        try:
+            derived = SnapshotMethods.derive(twin := self._initial.twin())
+        except UsageError as error:
+            raise IncompatibleCode(
+                f"the snapshot has the attributes of {self._name}, but its `restore` expects something else, "
+                f"and they cannot be set without it: {error}. Let `restore` accept a dictionary of attributes"
+            ) from None
+        derived.restore(derived.decode([bytes(snapshot)]), used=False)
+        return twin.snapshot()
 
     def outdated_settings(self, restored: DecodedSnapshot) -> list[str]:
         """Return the annotated attributes that were stored with an initial value that they no longer have."""
@@ -548,15 +604,15 @@ class SnapshotMethods:
             and state[name] != self._codec.load(self._blank)[name]  # the order of a set varies
         ]
 
-    def restore(self, restored: DecodedSnapshot, *, used: bool = True) -> None:
-        """Set the state. Raises `StorageError` if `restore` fails or drops a field."""
+    def restore(self, restored: DecodedSnapshot, *, used: bool = True) -> list[str]:
+        """Set the state, and return the caches that may be stale: see `InitialState.reset_caches`.
+
+        Raises `StorageError` if `restore` fails or drops a field.
+        """
         state = restored.state
         given = dict(state) if self._fields and not self._parts and isinstance(state, dict) else {}
         try:
-            for each in self._leaves() if used else ():  # an unused machine has no stale caches
-                verification.reset_caches(each._machine, each._initial)
-            with keeping_parts(self._machine):
-                self._pair.restore(self._machine, state)
+            stale = self._load(state, used)
             kept = self.snapshot() if given else None
         except Exception as error:
             raise StorageError(f"{self._name}.restore failed: {type(error).__name__}: {error}") from error
@@ -565,6 +621,24 @@ class SnapshotMethods:
             drop = self._dropping(restored.version, restored.defaults)
             for name in [name for name in given if name not in kept]:
                 drop(str(name), given[name])
+        return stale
+
+    def _load(self, state: Any, used: bool) -> list[str]:
+        """Give the state machine what a fresh instance would have after a restore."""
+        stale, initial_states = [], self._initial_states()
+        for each in initial_states if used else ():  # an unused machine has no stale caches
+            stale += each.reset_caches()
+        with ExitStack() as restoring:
+            for each in initial_states:
+                restoring.enter_context(each.restoring())
+            with keeping_parts(self._machine):
+                self._pair.restore(self._machine, state)
+        run_hooks(self._machine)
+        return stale
+
+    def _initial_states(self) -> list[InitialState]:
+        inner = [each for part in self._parts.values() for each in part._initial_states()]
+        return [self._initial, *self._nested, *inner]
 
     def _dropping(self, version: int, defaults: Defaults) -> Drop:
         """Return a function that raises `IncompatibleCode` if dropping an unknown field would lose data."""
@@ -599,8 +673,9 @@ class SnapshotMethods:
         self, encoded: bytes | msgspec.Raw, drop: Drop, content: SnapshotContent | None
     ) -> Any:
         """Decode the state of a state machine that has no parts."""
+        details = None
         if content is not None:
-            self._check_meaning(encoded, content.types.get(self._path))
+            encoded, details = self._translated(encoded, content)
         state, schema = self._codec.load(encoded), self._schema
         may_differ = (schema.has_fields or schema.validates) and drop is not _ignore
         differs = may_differ and not self._is_complete(state, encoded)
@@ -608,9 +683,9 @@ class SnapshotMethods:
             self._drop_unknown_fields(encoded, drop)
         if content is None:
             return state
-        state = self._with_stored_details(state, encoded, content)
+        state = with_details(state, placed(details, state, encoded))
         if differs and schema.validates and content.format >= LEVEL_FORMATS[2]:
-            return self._as_stored(state, encoded, content)
+            return self._as_stored(state, encoded, details)
         return state
 
     def _drop_unknown_fields(self, encoded: bytes | msgspec.Raw, drop: Drop) -> None:
@@ -622,27 +697,23 @@ class SnapshotMethods:
                 if (name, unordered(encode_value(value))) not in derived():
                     raise
 
-    def _with_stored_details(self, state: Any, encoded: bytes | msgspec.Raw, content: SnapshotContent) -> Any:
-        """Return a decoded state with its details. Raises `ValueError` for an unknown time zone."""
-        details, written = details_of_part(content, self._path), content.types.get(self._path, [])
-        if written != self._schema.types:
-            details = placed(details, state, encoded, written)
-        return with_details(state, details)
+    def _translated(
+        self, encoded: bytes | msgspec.Raw, content: SnapshotContent
+    ) -> tuple[bytes | msgspec.Raw, Details | None]:
+        """Return a stored state and its details as this code would have stored them. Raises `ValueError`."""
+        declared, written = self._declared, content.types.get(self._path, [])
+        retired = [name for name in declared.retired if declared.is_retired(name, content.version)]
+        translation = Translation(self._schema.types, written, replicated=True)
+        return translation.rewrite(encoded, details_of_part(content, self._path), retired)
 
-    def _check_meaning(self, encoded: bytes | msgspec.Raw, written: Types | None) -> None:
-        """Raise `IncompatibleCode` if this code would decode a state, but not as it was meant."""
-        if written is not None and may_be_silent(self._schema.types, written):
-            for each in mismatches(encoded, self._schema.types, written):
-                if each.problem in SILENT:
-                    raise IncompatibleCode(f"this code cannot read the snapshot: {each.text}")
-
-    def _as_stored(self, state: Any, encoded: bytes | msgspec.Raw, content: SnapshotContent) -> Any:
+    def _as_stored(self, state: Any, encoded: bytes | msgspec.Raw, details: Details | None) -> Any:
         """Undo what validators have changed in a decoded state. Raises `IncompatibleCode`."""
         if not (field := rewritten_field(encoded, self._encode_state(state))):
             return state
         where = f"{self._path}.{field}".strip(".")[:100]
         with suppress(*DECODE_ERRORS):
-            state = self._with_stored_details(self._codec.rebuild(encoded), encoded, content)
+            state = self._codec.rebuild(encoded)
+            state = with_details(state, placed(details, state, encoded))
             if not rewritten_field(encoded, self._encode_state(state)):
                 warn_once(self, f"{where} keeps its stored value, although its class would now change it")
                 return state
@@ -654,11 +725,9 @@ class SnapshotMethods:
 
     def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
         """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
-        twin: Any = None if self._initial is None else verification.clone(self._initial)
-        if twin is None:
-            return set()
         try:
-            self._pair.restore(twin, self._codec.load(encoded))
+            if (twin := self._restored_twin(self._codec.load(encoded))) is None:
+                return set()
             again = encode_value(self._pair.snapshot(twin))
         except Exception:  # the caller reports the field
             return set()

@@ -38,11 +38,12 @@ class Inspection:
         drop: Raises if a restore would refuse to drop a field. None if the capture is only for checksums.
         strict: Whether an omission fails the capture.
         tags: Whether the snapshot may have tags, and values that their validators reject.
+        omits_settings: Whether a derived snapshot leaves out what no command changes.
     """
 
     def __init__(self, detailed: bool, drop: Drop | None = None, strict: bool = False) -> None:
         self.detailed, self.drop, self.strict = detailed, drop, strict
-        self.tags = False
+        self.tags = self.omits_settings = False
         self.items = Comparison()
         self.details: dict[str, list[msgspec.Raw]] = {}
         self.omissions: list[str] = []
@@ -58,6 +59,8 @@ class CapturedPart(typing.NamedTuple):
     twin: Any = None
     local: Sequence[str] = ()
     """The attributes that `restore` sets to something of its own, such as the time."""
+    omitted: Sequence[str] = ()
+    """The settings that the state leaves out."""
 
 
 Piece = bytes | Iterator[bytes] | CapturedPart

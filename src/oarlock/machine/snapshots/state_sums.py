@@ -92,10 +92,6 @@ class KnownSums(NamedTuple):
         self.release()
 
 
-def part_of(key: str) -> str:
-    return re.split(r"[|:]", key, maxsplit=1)[0]
-
-
 def attribute_of(column: str) -> str:
     return re.split(r"[.#]", column, maxsplit=1)[0]
 

@@ -9,48 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from copy import deepcopy
-from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
-from oarlock.machine.snapshots.derived import count_arguments
 from oarlock.machine.snapshots.incremental import own_attributes
-from oarlock.machine.values.graph import OBJECT, Comparison, Difference, caches_of, layout
+from oarlock.machine.values.graph import Comparison, Difference, caches_of
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.unordered_checksum import unordered
-
-
-def clone(machine: Any) -> Any:
-    """Return an independent copy of a state machine, or None if it holds a resource, such as a file."""
-    caches, copies = caches_of(type(machine)), dict[int, Any]()
-    try:
-        for name, each in getattr(machine, "__dict__", {}).items():
-            # Locks cannot be copied, but sharing them is safe: `restore` cannot corrupt them.
-            if type(each).__module__ == "_thread" or (name in caches and not _is_data(each)):
-                copies[id(each)] = each
-            elif type(each) is count:
-                copies[id(each)] = count(*count_arguments(each))
-            elif hasattr(each, "__del__"):
-                return None
-        return None if hasattr(machine, "__del__") else deepcopy(machine, copies)
-    except Exception:
-        return None
-
-
-def _is_data(value: Any) -> bool:
-    return type(value) in ATOMS or layout(type(value)).kind not in (OBJECT, "leaf")
-
-
-def reset_caches(machine: Any, initial: Any) -> None:
-    """Give the caches their initial values, because they describe a state that is being replaced."""
-    own, blank = getattr(machine, "__dict__", {}), getattr(initial, "__dict__", None)
-    for name in sorted(caches_of(type(machine))) if blank is not None else ():
-        if name not in vars(initial):
-            own.pop(name, None)
-        elif _is_data(vars(initial)[name]):
-            own[name] = deepcopy(vars(initial)[name])
 
 
 def distortion(stored: Any, restored: Any, found: Iterable[Difference]) -> str:

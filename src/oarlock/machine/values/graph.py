@@ -86,6 +86,11 @@ def _layout(cls: Any) -> Layout:
 layout: Callable[[Any], Layout] = _layout
 
 
+def is_resource(cls: type) -> bool:
+    """Whether instances belong to one process, like files and locks. A walk cannot look into them."""
+    return any(base.__module__.partition(".")[0] in _RESOURCE_MODULES for base in cls.__mro__)
+
+
 def _factory(value: Any) -> dict[str, Any]:
     return {"default_factory": value.default_factory is not None}
 
@@ -172,7 +177,7 @@ def token(leaf: Any) -> Any:
         return f"{leaf.isoformat()} {getattr(getattr(leaf, 'tzinfo', None), 'key', '')}".rstrip()
     if isinstance(leaf, _CODE):
         return f"<{leaf.__name__}>"
-    if cls is object or any(base.__module__.partition(".")[0] in _RESOURCE_MODULES for base in cls.__mro__):
+    if cls is object or is_resource(cls):
         return f"<{cls.__name__}>"
     return str(leaf)
 

@@ -1,0 +1,191 @@
+"""`OutsideState`: finds what commands depend on, although a derived snapshot would not hold it."""
+
+from __future__ import annotations
+
+import enum
+import gc
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
+from itertools import count, islice
+from types import FunctionType, ModuleType
+from typing import Any
+
+from oarlock.machine import MachineAdapter
+from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.snapshots.contents import (
+    Program,
+    all_attributes,
+    is_collection,
+    is_immutable,
+    is_machine,
+    is_self_contained,
+    items_of,
+    outside_machines,
+    owner_of,
+    walk,
+)
+from oarlock.machine.snapshots.derived import DerivedPair
+from oarlock.machine.snapshots.reach import Reach
+from oarlock.machine.snapshots.uses import Uses
+from oarlock.machine.values.compatibility import checksum
+from oarlock.machine.values.graph import OBJECT, Checksums, caches_of, layout
+
+_VALUES_MAX = 10_000
+"""Up to this size, the objects of a global are walked. A larger one is only encoded."""
+_CACHED_FUNCTION: Any = type(cache(len))
+_STREAMS = ("_io", "_queue", "queue", "sqlite3")
+"""The modules whose objects give a command back what earlier ones have put in, and cannot be compared."""
+
+
+class OutsideState:
+    """Notices state in the globals and class attributes that commands use, such as a counter of IDs.
+
+    A replay of the whole log rebuilds such state, but a derived snapshot would lose it. The same goes for
+    the identity of a *sentinel*: an object outside the state, to which the state refers, and which commands
+    could tell from its copy.
+
+    Attributes:
+        problem: Why `check` has last objected to a snapshot, or "".
+    """
+
+    def __init__(self, adapter: MachineAdapter) -> None:
+        self._adapter, self.problem = adapter, ""
+        self._changed = ""
+        backend = adapter.backend
+        if not (isinstance(backend, ObjectBackend) and backend.is_derived and backend.methods.derived):
+            return
+        self._pair: DerivedPair = backend.methods.derived
+        commands = adapter.commands.by_name.values()
+        classes = [type(each) for each in (backend.machine, *adapter.parts)]
+        classes += [*backend.classes(), *(cls for each in commands for cls in each.spec.classes)]
+        self._program, self._caches = Program(classes), caches_of(type(backend.machine))
+        helpers = [  # The subscribers of a cache are no part of a command.
+            each
+            for name, each in all_attributes(backend.machine).items()
+            if name not in self._caches or is_self_contained(each, self._program)
+        ]
+        methods = [*(each.method for each in commands), *(each for _, each in adapter.commands.upgrades)]
+        self._roots = [*methods, *classes, *helpers]
+        self._initial = self._describe(Reach(self._program, self._roots))
+        backend.veto = self.check
+
+    def check(self) -> str:
+        """Look for changes and for sentinels, and return `problem`."""
+        reach = Reach(self._program, self._roots)
+        now = self._describe(reach)
+        for name in [name for name in self._initial if now.get(name) != self._initial[name]][:1]:
+            self._changed = (
+                f"commands use {name}, which is no attribute of {self._adapter.commands.label}, but changes "
+                "or cannot be checked, so no snapshot is written: make it an annotated attribute, "
+                f'or declare caches=["{name}"] if it is not state'
+            )
+        self.problem = self._changed or self._sentinel_problem(reach)
+        return self.problem
+
+    def _describe(self, reach: Reach) -> dict[str, set[object]]:
+        uses, found = reach.uses(), dict[str, set[object]]()
+        for name, value in reach.data:
+            if name not in self._caches:
+                found.setdefault(name, set()).add(self._fingerprint(name, value, uses))
+        return found
+
+    def _fingerprint(self, name: str, value: Any, uses: Uses) -> object:
+        """Return something that is equal for two calls in one process only if the value has not changed."""
+        if type(value) is _CACHED_FUNCTION:
+            results = _cached_results(value)
+            is_plain = all(map(is_immutable, results)) or uses.only_reads_results(name, results)
+            return None if is_plain else object()
+        if (owner := owner_of(value)) is not None:
+            value = owner
+        if is_machine(value):
+            return None
+        if any(_is_stream(each) for each in islice(walk([value], self._inside), _VALUES_MAX)) and (
+            uses.consults(name) or _is_iterator(value)
+        ):
+            return object()
+        if layout(type(value)).kind is OBJECT and not self._program.has(type(value).__module__):
+            is_random = "random" in type(value).__module__.split(".")
+            if not (is_random or (is_collection(value) and uses.consults(name))):
+                return None  # a client or a metric of some library
+        return _checksum(value)
+
+    def _inside(self, value: Any) -> list[Any]:
+        """Return what a value holds, unless it is a state machine or a library's object."""
+        is_foreign = layout(type(value)).kind is OBJECT and not self._program.has(type(value).__module__)
+        return [] if is_foreign else outside_machines(value)
+
+    def _sentinel_problem(self, reach: Reach) -> str:
+        machine, pair = self._adapter.backend.machine, self._pair
+        own = [
+            (name, each)
+            for name, each in all_attributes(machine).items()
+            if name in pair.settings | pair.constants
+        ]
+        state = {name: each for name, each in pair.snapshot(machine).items() if name not in pair.settings}
+        sentinels = dict(self._sentinels([*reach.data, *own], reach.uses()))
+        for attribute, value in state.items() if sentinels else ():
+            for holder in walk([[value]]):
+                for name in filter(None, map(sentinels.get, map(id, items_of(holder)))):
+                    return (
+                        f"in the attribute {attribute}, {name} would become a copy, which commands could "
+                        "tell from the original, so no snapshot is written: use an enum member or None, or "
+                        "compare values with =="
+                    )
+        return ""
+
+    def _sentinels(self, data: list[tuple[str, Any]], uses: Uses) -> Iterator[tuple[int, str]]:
+        """Yield the ID and the name of each object whose identity may matter."""
+        anchors = set(map(id, self._pair.initial.anchors))
+
+        def outside(value: Any) -> list[Any]:
+            return [each for each in self._inside(value) if id(each) not in anchors]
+
+        for name, value in data:
+            if id(value) in anchors:
+                continue
+            if name in uses.identical and not _is_unique(value):
+                yield id(value), name
+            for each in walk([value], outside):
+                cls = type(each)
+                if layout(cls).kind is OBJECT and not is_machine(each):
+                    is_identified = not any("__eq__" in vars(base) for base in cls.__mro__[:-1])
+                    if is_identified or (uses.compares_identity and is_immutable(each)):
+                        yield id(each), name
+
+
+def _is_unique(value: Any) -> bool:
+    """Whether decoding gives back the very object."""
+    if type(value) in (str, bytes, tuple):
+        return not value
+    is_small = type(value) is int and -5 <= value <= 256
+    return is_small or value is None or issubclass(type(value), bool | enum.Enum)
+
+
+def _is_iterator(value: Any) -> bool:
+    cls = type(value)
+    return hasattr(cls, "__next__") and cls.__module__ in ("builtins", "itertools") and cls is not count
+
+
+def _is_stream(value: Any) -> bool:
+    """Whether an object has a position or contents that nothing reveals, like a generator."""
+    return _is_iterator(value) or type(value).__module__ in _STREAMS
+
+
+def _cached_results(function: Any) -> list[Any]:
+    """Return what a function of `functools.cache` remembers, which only the garbage collector can see."""
+    held = [each for each in gc.get_referents(function) if each is not vars(function)]
+    if function.cache_info().maxsize is None:
+        return [result for each in held if type(each) is dict for result in each.values()]
+    # A bounded cache reveals its keys and results directly. Its table and its marker for keywords follow.
+    table = max((place for place, each in enumerate(held) if type(each) is dict), default=0)
+    return [each for each in held[:table] if not issubclass(type(each), type | FunctionType | ModuleType)]
+
+
+def _checksum(value: Any) -> object:
+    with suppress(Exception):
+        (sums := Checksums(_VALUES_MAX)).add([value])
+        return tuple(sorted(sums.by_column().items()))
+    with suppress(Exception):  # encoding sees less, but is fast enough for a large table
+        return checksum(value)
+    return object()

@@ -1,0 +1,217 @@
+"""`InitialState`: provides the fresh instance into which a snapshot is loaded.
+
+`__init__` may take arguments, so a fresh instance is a copy of the state machine as it was handed over. A
+trial restore uses such a copy, the *twin*. The program keeps references to the state machine itself and to
+its parts, so a real restore gives that object the attributes of a fresh instance instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from oarlock.machine.declare import hooks_of
+from oarlock.machine.snapshots.anchors import Anchors, set_attributes
+from oarlock.machine.snapshots.contents import (
+    Program,
+    all_attributes,
+    is_immutable,
+    is_machine,
+    is_self_contained,
+    items_of,
+    walk,
+)
+from oarlock.machine.snapshots.copies import StandIn, copy_of
+from oarlock.machine.snapshots.settings import COMMANDS, Changes, mutable_ids
+from oarlock.machine.values.graph import LEAF, OBJECT, Comparison, Difference, attributes, caches_of, layout
+
+
+class InitialState:
+    """The state that a state machine has before its first command.
+
+    Args:
+        constants: The attributes that are neither stored nor caches.
+        copied: Whether a copy is needed. A plain battery has nothing to verify or to reset.
+
+    Attributes:
+        copy: A copy of the state machine, which nothing may change. None if it holds a resource that is not
+            one of its caches.
+    """
+
+    def __init__(self, machine: Any, constants: Collection[str] = (), *, copied: bool = True) -> None:
+        self._machine, self._constants = machine, constants
+        self._caches = caches_of(type(machine))
+        self._program = Program([type(machine)])
+        own = all_attributes(machine)
+        caches = {name: each for name, each in own.items() if name in self._caches}
+        self._connections = [each for cache in caches.values() for each in self._connections_in(cache)]
+        """The objects in caches that belong to this process, and are never copied."""
+        self._initial_names = {*own}
+        self.copy = self._copy_machine() if copied else None
+        self._anchors = Anchors(machine, {*self._caches, *constants})
+        self._live_anchors = self._anchors.of(machine)
+        objects = {name: each for name, each in caches.items() if layout(type(each)).kind is OBJECT}
+        self._memos = _memos_among(objects, machine) if objects else set()
+
+    @property
+    def anchors(self) -> list[Any]:
+        """The objects of the state to which caches and constants refer."""
+        return [*self._live_anchors.values()]
+
+    def _connections_in(self, cache: Any) -> Iterator[Any]:
+        def is_container(value: Any) -> bool:
+            return layout(type(value)).kind not in (OBJECT, LEAF)
+
+        for each in walk([cache], lambda value: items_of(value) if is_container(value) else ()):
+            if not (is_container(each) or self._is_copied(each)):
+                yield each
+
+    def _is_copied(self, value: Any) -> bool:
+        if not is_self_contained(value, self._program):
+            return False
+        try:
+            copy = copy_of(value, [(each, each) for each in machines_in(self._machine)])
+        except Exception:
+            return False
+        return copy is not value or is_machine(value) or is_immutable(value)
+
+    def _copy_machine(self) -> Any:
+        machine = self._machine
+        if any(hasattr(type(each), "__del__") for each in (machine, *attributes(machine).values())):
+            return None
+        try:
+            return copy_of(machine, [(each, each) for each in self._connections])
+        except Exception:
+            return None
+
+    # ---- Trial restores
+
+    def twin(self, stand_in: StandIn | None = None) -> Any:
+        """Return a fresh instance that shares nothing with the state machine, or None without a `copy`."""
+        stand_in = stand_in or StandIn()
+        try:
+            return (
+                None
+                if self.copy is None
+                else copy_of(self.copy, [(each, stand_in) for each in self._connections])
+            )
+        except Exception:
+            return None
+
+    def detached(self) -> Iterator[Difference]:
+        """Yield the caches that a restore would connect to the state, although they no longer are."""
+        for name, path in self._anchors.detached(self._machine, self._live_anchors):
+            place = ".".join(map(str, path))
+            yield Difference(name, f"a reference to the initial {place}, which was replaced, would be lost")
+
+    # ---- Restores
+
+    def attributes_for(self, machine: Any) -> dict[str, Any]:
+        """Return new initial values for the state of the state machine or of a twin."""
+        kept = [(self.copy, machine), *((each, each) for each in self._connections)]
+        state = {name: each for name, each in attributes(self.copy).items() if name not in self._constants}
+        return dict(copy_of(state, kept))
+
+    @contextmanager
+    def restoring(self, twin: Any = None) -> Iterator[None]:
+        """Let the caches of the state machine or of a twin refer to the state that is restored meanwhile."""
+        anchors = self._live_anchors if twin is None else self._anchors.of(twin)
+        yield
+        self._anchors.attach(self._machine if twin is None else twin, anchors)
+
+    def reset_caches(self) -> list[str]:
+        """Reset all that is not state, because it describes a state that is being replaced.
+
+        Returns:
+            The caches that may be stale, but are kept because they hold connections or callbacks. A class
+            with a hook takes care of those itself.
+        """
+        machine, own = self._machine, all_attributes(self._machine)
+        for name in (self._caches & own.keys()) - self._initial_names:
+            object.__delattr__(machine, name)
+        if self.copy is None:
+            return []
+        blank = all_attributes(self.copy)
+        blank = {name: blank[name] for name in blank if name in self._caches or name in self._constants}
+        stale = [name for name in blank if name not in own or self._is_stale(name, own[name], blank[name])]
+        kept = [name for name in stale if self._is_connected(own.get(name), blank[name])]
+        self._reset({name: blank[name] for name in stale if name not in kept})
+        for name in kept[:]:
+            if hasattr(type(own.get(name)), "cache_clear"):  # a function of `functools.cache`
+                own[name].cache_clear()
+                kept.remove(name)
+        objects = [name for name in kept if layout(type(own.get(name))).kind is OBJECT]
+        return [] if hooks_of(type(machine)) else objects
+
+    def _is_stale(self, name: str, value: Any, initial: Any) -> bool:
+        if name in self._constants:
+            return bool(Comparison().differences(value, self._fresh(initial)))
+        if layout(type(initial)).kind is not OBJECT or hasattr(type(value), "cache_clear"):
+            return True
+        return name in self._memos or self._anchors.holds_other_state(self._machine, value)
+
+    def _is_connected(self, cache: Any, initial: Any) -> bool:
+        if any(initial is each for each in self._connections):
+            return True
+        return layout(type(initial)).kind is OBJECT and not is_self_contained(cache, self._program)
+
+    def _reset(self, initial: dict[str, Any]) -> None:
+        """Give attributes their initial values. The program's objects stay, because others may hold it."""
+        own, blank = all_attributes(self._machine), all_attributes(self.copy)
+        refilled = [name for name in initial if self._can_refill(own.get(name), initial[name])]
+        others = [name for name in (*self._caches, *self._constants) if name not in initial]
+        staying = [
+            (blank[name], own[name])
+            for name in (*refilled, *others)
+            if name in own and not is_immutable(blank.get(name))
+        ]
+        wanted = {name: all_attributes(each) if name in refilled else each for name, each in initial.items()}
+        for name, each in self._fresh(wanted, staying).items():  # all at once, because they may share objects
+            if name in refilled:
+                set_attributes(own[name], each)
+            else:
+                object.__setattr__(self._machine, name, each)
+
+    def _can_refill(self, value: Any, initial: Any) -> bool:
+        cls = type(value)
+        return (
+            cls is type(initial) and layout(cls)[:2] == (OBJECT, True) and self._program.has(cls.__module__)
+        )
+
+    def _fresh(self, initial: Any, staying: Iterable[tuple[Any, Any]] = ()) -> Any:
+        """Copy an initial value, so that it refers to the state machine itself and to its anchors."""
+        anchors = [(each, self._live_anchors[path]) for path, each in self._anchors.of(self.copy).items()]
+        kept = [(each, each) for each in self._connections]
+        return copy_of(initial, [(self.copy, self._machine), *anchors, *kept, *staying])
+
+
+def _memos_among(caches: dict[str, Any], machine: Any) -> set[str]:
+    """Return those caches that commands or queries could both change and consult."""
+    changes = Changes(machine, (*COMMANDS, "query"))
+    state = mutable_ids(attributes(machine).values())
+    return {
+        name
+        for name, each in caches.items()
+        if name in changes.uses.assigned
+        or (changes.uses.consults(name) and changes.could_change(name, each, state))
+    }
+
+
+def machines_in(machine: Any) -> list[Any]:
+    """Return a state machine and those that are nested in it, each before its owner."""
+
+    def nested(owner: Any) -> list[Any]:
+        caches = caches_of(type(owner))
+        return [
+            each for name, each in all_attributes(owner).items() if is_machine(each) and name not in caches
+        ]
+
+    return [*walk([machine], nested)][::-1]
+
+
+def run_hooks(machine: Any) -> None:
+    """Call the methods with `after_restore`, first those of nested state machines."""
+    for each in machines_in(machine):
+        for name in hooks_of(type(each)):
+            getattr(each, name)()

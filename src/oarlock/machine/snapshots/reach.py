@@ -1,0 +1,158 @@
+"""`Reach`: finds the application's functions that some methods may call, and the data that those name."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from types import FunctionType, ModuleType
+from typing import Any
+
+from oarlock.machine.declare import StateMachine, kind_of
+from oarlock.machine.direct_calls import original_function
+from oarlock.machine.snapshots.contents import Program, is_machine, items_of, package_of
+from oarlock.machine.snapshots.uses import CONSTRUCTORS, Uses, codes_in
+from oarlock.machine.values.graph import OBJECT, layout
+from oarlock.machine.values.pydantic_models import is_model
+from oarlock.machine.values.round_trip import ATOMS
+
+_NO_COMMANDS = frozenset({"__init_subclass__", "__class_getitem__", "snapshot", "restore", *CONSTRUCTORS})
+"""The methods of a state machine that only run in a command if it calls them by name."""
+
+
+class Reach:
+    """Follows names to all that they may refer to. In doubt, a function counts as reachable.
+
+    Args:
+        roots: Functions, classes, and objects whose methods may be called.
+
+    Attributes:
+        data: The globals, class attributes and variables of closures that the functions name.
+    """
+
+    def __init__(self, program: Program, roots: Iterable[Any]) -> None:
+        self._program = program
+        self._functions: list[FunctionType] = []
+        self._names: set[str] = set()
+        self._scopes: list[type | ModuleType] = []
+        self._seen: dict[int, Any] = {}
+        self._looked_up: set[tuple[int, str]] = set()
+        self.data: list[tuple[str, Any]] = []
+        self._left = [*roots]
+        while self._left:
+            while self._left:
+                self._visit(self._left.pop())
+            for scope in self._scopes:
+                self._look_up(scope)
+
+    def uses(self) -> Uses:
+        machines = [each for each in self._scopes if _is_machine_class(each)]
+        return Uses(self._functions, [vars(each).get(name) for each in machines for name in CONSTRUCTORS])
+
+    def _inside(self, value: Any) -> list[Any]:
+        cls = type(value)
+        if is_machine(value):
+            return []
+        if cls is partial:
+            return [value.func, value.args, value.keywords]
+        if layout(cls).kind is OBJECT and not self._program.has(cls.__module__):
+            return _wrapped_by(value)
+        return [*items_of(value), *_wrapped_by(value), *_factories_of(value)]
+
+    def _visit(self, value: Any) -> None:
+        if type(value) in ATOMS or id(value) in self._seen:
+            return
+        cls = type(value)  # `isinstance` would wake a proxy
+        self._seen[id(value)] = value
+        self._left += self._inside(value)
+        if cls is FunctionType:
+            self._visit_function(value)
+        elif issubclass(cls, ModuleType):
+            if self._program.has(value.__name__):
+                self._scopes.append(value)
+        elif not issubclass(cls, type):
+            self._left.append(cls)
+        elif self._program.has(value.__module__):
+            self._scopes.append(value)
+            self._left += value.__mro__
+            for name, factory in () if _is_machine_class(value) else _default_factories(value):
+                self._add(name, factory)
+
+    def _visit_function(self, function: FunctionType) -> None:
+        # The methods that `dataclass` and attrs write have no file, and belong to no class statement.
+        is_generated = function.__code__.co_filename[:1] == "<" and function.__code__.co_qualname[:2] == "__"
+        if is_generated or not self._program.has(function.__globals__.get("__name__", function.__module__)):
+            return
+        self._functions.append(function)
+        names = {name for code in codes_in(function.__code__) for name in code.co_names}
+        self._names |= names - {function.__name__} if function.__name__ in CONSTRUCTORS else names
+        for name in sorted(names):
+            if name in function.__globals__:
+                self._add(name, function.__globals__[name])
+            elif name in sys.modules:  # the function may import it
+                self._left.append(sys.modules[name])
+        for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+            with suppress(ValueError):  # it is not assigned yet
+                self._add(name, cell.cell_contents)
+        own = {name: each for name, each in vars(function).items() if name[:2] != "__"}
+        if kind_of(function) is None:  # a command gets copies of its defaults
+            own["defaults"] = (function.__defaults__, function.__kwdefaults__)
+        self._add(function.__name__, own)
+
+    def _look_up(self, scope: type | ModuleType) -> None:
+        for name, value in [*vars(scope).items()]:
+            if (id(scope), name) not in self._looked_up and self._may_use(scope, name, value):
+                self._looked_up.add((id(scope), name))
+                self._add(name, value)
+
+    def _may_use(self, scope: type | ModuleType, name: str, value: Any) -> bool:
+        is_dunder = name[:2] == "__" == name[-2:]
+        if not (type(original_function(value)) is FunctionType or _wrapped_by(value)):
+            return name in self._names and not is_dunder
+        if name in self._names or isinstance(scope, ModuleType):
+            return name in self._names
+        if _is_machine_class(scope) and (name in _NO_COMMANDS or kind_of(value) == "query"):
+            return False
+        # Operators, validators and `getattr` call a method without naming it.
+        return is_dunder or name in CONSTRUCTORS or is_model(scope) or "getattr" in self._names
+
+    def _add(self, name: str, value: Any) -> None:
+        self._left.append(value)
+        if not issubclass(type(value), FunctionType | type | ModuleType):
+            self.data.append((name, value))
+
+
+def _is_machine_class(scope: Any) -> bool:
+    """Whether a class is a state machine, or a mixin of one."""
+    return isinstance(scope, type) and (
+        issubclass(scope, StateMachine)
+        or any(issubclass(each, StateMachine) for each in type.__subclasses__(scope))
+    )
+
+
+def _wrapped_by(value: Any) -> list[Any]:
+    """Return the functions behind a method, a property, a command or a decorator."""
+    cls = type(value)
+    if package_of(cls.__module__) not in ("builtins", "functools", "oarlock") or issubclass(
+        cls, type | ModuleType
+    ):
+        return []
+    inner = (getattr(value, name, None) for name in ("__func__", "fget", "fset", "func", "__wrapped__"))
+    return [each for each in inner if each is not None]
+
+
+def _factories_of(value: Any) -> Iterator[Any]:
+    if issubclass(type(value), dict) and (factory := getattr(value, "default_factory", None)):
+        yield factory
+
+
+def _default_factories(cls: type) -> Iterator[tuple[str, Any]]:
+    """Yield the default factory of each field of a dataclass, model, struct or attrs class."""
+    fields = getattr(cls, "__dataclass_fields__", None) or getattr(cls, "__pydantic_fields__", {})
+    found = [(name, each.default_factory) for name, each in fields.items()]
+    defaults = [(each.name, each.default) for each in getattr(cls, "__attrs_attrs__", ())]
+    names, values = getattr(cls, "__struct_fields__", ()), getattr(cls, "__struct_defaults__", ())
+    defaults += zip(reversed(names), reversed(values), strict=False)
+    found += [(name, getattr(each, "factory", None)) for name, each in defaults]
+    return ((name, factory) for name, factory in found if callable(factory))

@@ -1,0 +1,104 @@
+"""`Changes`: decides which attributes of a state machine its commands could change. In doubt, they could."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from itertools import islice
+from types import FunctionType
+from typing import Any
+
+from oarlock.machine.declare import kind_of
+from oarlock.machine.snapshots.contents import (
+    Program,
+    all_attributes,
+    is_fixed,
+    is_immutable,
+    is_machine,
+    is_mutable,
+    is_self_contained,
+    outside_machines,
+    walk,
+)
+from oarlock.machine.snapshots.reach import Reach
+from oarlock.machine.values.graph import OBJECT, layout
+
+COMMANDS = ("command", "upgrade")
+_VALUES_MAX = 100_000
+"""Each snapshot copies a setting, and compares it with its initial value. A larger one counts as state."""
+_REFLECTION = ("__delattr__", "__dict__", "__setattr__", "delattr", "eval", "exec", "setattr", "vars")
+_INDIRECTION = ("attrgetter", "getattr", "methodcaller")
+
+
+def methods_of(machine: Any, kinds: Collection[str]) -> list[Any]:
+    """Return a state machine's class, with those of its methods that are commands or queries, for example."""
+    members = [each for base in type(machine).__mro__ for each in vars(base).values()]
+    return [type(machine), *(each for each in members if callable(each) and kind_of(each) in kinds)]
+
+
+class Changes:
+    """What the methods of some kinds could do to the attributes of a state machine in its initial state.
+
+    Args:
+        classes: The classes that the state may come to hold.
+    """
+
+    def __init__(self, machine: Any, kinds: Collection[str], classes: Iterable[type] = ()) -> None:
+        self.program = Program([type(machine)])
+        own = [*all_attributes(machine).values()]
+        machines = [machine, *filter(is_machine, own)]
+        methods = [method for each in machines for method in methods_of(each, kinds)]
+        self.uses = Reach(self.program, [*methods, *classes, *own]).uses()
+
+    def could_change(self, name: str, value: Any, state: Collection[int] = ()) -> bool:
+        """Whether the code plainly assigns an attribute, or may change what it holds.
+
+        Args:
+            state: The IDs of objects whose changes do not count, because they are stored anyway.
+        """
+        left, seen = [(name, value)], set[tuple[str, int]]()
+        while left:
+            name, value = left.pop()
+            if name in self.uses.assigned:
+                return True
+            if (name, id(value)) in seen or id(value) in state or is_fixed(value):
+                continue
+            seen.add((name, id(value)))
+            if self.uses.only_reads(name, value):
+                continue
+            if not self._is_written_in_python(type(value)):
+                return True
+            left += all_attributes(value).items()  # Its methods have been read too.
+        return False
+
+    def _is_written_in_python(self, cls: type) -> bool:
+        has_attributes = cls.__dictoffset__ or hasattr(cls, "__slots__")
+        return bool(has_attributes and layout(cls).kind is OBJECT and self.program.has(cls.__module__))
+
+    def is_setting(self, name: str, value: Any) -> bool:
+        """Whether no command can change an attribute that would otherwise be stored."""
+        if name in self.uses.assigned or self.uses.mentions(_REFLECTION) or _is_large(value):
+            return False
+        return is_immutable(value) or (
+            not self.uses.mentions(_INDIRECTION) and self.uses.only_reads(name, value)
+        )
+
+    def is_constant(self, name: str, value: Any, state: Collection[int]) -> bool:
+        """Whether an attribute need not be stored, as long as a snapshot finds it unchanged."""
+        is_function = type(value) is FunctionType and not value.__closure__
+        if is_machine(value):  # its commands can be submitted, and it has no snapshots
+            return False
+        return (
+            (is_function or is_self_contained(value, self.program))
+            and not _is_large(value)
+            and not self.could_change(name, value, state)
+        )
+
+
+def _is_large(value: Any) -> bool:
+    sizes = (1 + len(outside_machines(each)) for each in walk([value], outside_machines))
+    return sum(islice(sizes, _VALUES_MAX + 1)) > _VALUES_MAX
+
+
+def mutable_ids(values: Iterable[Any]) -> set[int]:
+    """Return the IDs of the mutable objects in some values."""
+    return {id(each) for each in walk(values, outside_machines) if is_mutable(each)}

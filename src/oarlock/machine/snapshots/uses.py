@@ -1,0 +1,233 @@
+"""`Uses`: reads from the bytecode of functions what they do with each attribute and global.
+
+Attributes go by name, whatever object they belong to. Only a few patterns count as harmless, so an
+instruction that a later Python adds makes an answer more cautious.
+"""
+
+from __future__ import annotations
+
+import dis
+from collections import Counter, OrderedDict, deque
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from types import CodeType, FunctionType
+from typing import Any, NamedTuple
+
+from oarlock.machine.snapshots.contents import is_fixed, items_of
+from oarlock.machine.values.graph import OBJECT, attributes, layout
+
+_ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD")
+_LOADS = (*_ATTRIBUTE_LOADS, "LOAD_GLOBAL", "LOAD_DEREF")
+_ASSIGNMENTS = ("STORE_ATTR", "DELETE_ATTR")
+_FILLERS = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "KW_NAMES", "TO_BOOL")
+_CALLS = ("PRECALL", "CALL")
+_TESTS = ("CONTAINS_OP", "COMPARE_OP", "IS_OP", "UNARY_NOT", "FORMAT_VALUE", "FORMAT_SIMPLE")
+_CONTAINERS = (dict, list, tuple, set, frozenset, deque, Counter, OrderedDict)
+"""The containers that a read never changes, unlike a `defaultdict`."""
+_READING_METHODS = frozenset(["copy", "count", "get", "index", "items", "keys", "values"])
+_READING_FUNCTIONS = frozenset(
+    [
+        "all",
+        "any",
+        "dict",
+        "enumerate",
+        "frozenset",
+        "len",
+        "list",
+        "max",
+        "min",
+        "set",
+        "sorted",
+        "sum",
+        "tuple",
+    ]
+)
+CONSTRUCTORS = frozenset(["__init__", "__new__", "__post_init__", "__attrs_post_init__", "model_post_init"])
+
+
+class _Place(NamedTuple):
+    """One instruction of a function."""
+
+    steps: Sequence[dis.Instruction]
+    number: int
+
+    @property
+    def step(self) -> dis.Instruction:
+        return self.steps[self.number]
+
+    def moved(self, by: int) -> _Place:
+        return _Place(self.steps, max(self.number + by, 0))
+
+
+@lru_cache(maxsize=4096)
+def _steps_of(code: CodeType) -> list[dis.Instruction]:
+    return [each for each in dis.get_instructions(code) if each.opname not in _FILLERS]
+
+
+def codes_in(code: CodeType) -> Iterator[CodeType]:
+    """Yield the code of a function, and of the functions and comprehensions inside it."""
+    yield code
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from codes_in(each)
+
+
+class Uses:
+    """What some functions do, by name.
+
+    Args:
+        own_constructors: Those constructors that set up the state machine itself, and not a new object.
+
+    Attributes:
+        assigned: The attributes that are assigned or deleted.
+        identical: The names whose values may be compared with `is`.
+        compares_identity: Whether `is` also compares values that have no such name.
+    """
+
+    def __init__(self, functions: Iterable[FunctionType], own_constructors: Sequence[Any] = ()) -> None:
+        self.assigned: set[str] = set()
+        self.identical: set[str] = set()
+        self.compares_identity = False
+        self._loads: dict[str, list[_Place]] = {}
+        for function in functions:
+            builds = function.__name__ in CONSTRUCTORS and function not in own_constructors
+            for code in codes_in(function.__code__):
+                self._read(_steps_of(code), builds)
+
+    def _read(self, steps: Sequence[dis.Instruction], builds: bool) -> None:
+        for number, step in enumerate(steps):
+            if step.opname in _LOADS:
+                self._loads.setdefault(step.argval, []).append(_Place(steps, number))
+            elif step.opname in _ASSIGNMENTS and not builds:
+                self.assigned.add(step.argval)
+            elif step.opname == "IS_OP" and steps[number - 1].opname != "LOAD_CONST":
+                operands = steps[max(number - 4, 0) : number]
+                self.identical.update(each.argval for each in operands if each.opname in _LOADS)
+                self.compares_identity |= operands[-1].opname not in _LOADS
+
+    def mentions(self, names: Iterable[str]) -> bool:
+        return not self._loads.keys().isdisjoint(names)
+
+    def only_reads(self, name: str, value: Any) -> bool:
+        """Whether no use of a name can change the value that it has now, or pass it on."""
+        return all(_is_read(place, [value]) for place in self._loads.get(name, ()))
+
+    def only_reads_results(self, name: str, results: list[Any]) -> bool:
+        """Like `only_reads`, for what the function of this name returns."""
+        calls = [_end_of_call(place) for place in self._loads.get(name, ())]
+        return bool(calls) and all(call is not None and _is_read(call, results) for call in calls)
+
+    def calls(self, name: str, method: str) -> bool:
+        """Whether a method of a value is plainly used, as in `self.free.pop()`."""
+        steps = (place.moved(1).step for place in self._loads.get(name, ()))
+        return any(step.opname in _ATTRIBUTE_LOADS and step.argval == method for step in steps)
+
+    def consults(self, name: str) -> bool:
+        """Whether the functions may depend on what a value holds, unlike in `self.bus.publish(event)`."""
+        return not all(map(_is_discarded, self._loads.get(name, ())))
+
+
+def _effect(step: dis.Instruction) -> int:
+    return dis.stack_effect(step.opcode, step.arg, jump=False)
+
+
+def _pushed(load: dis.Instruction) -> int:
+    """Return how many slots of the stack a load fills: a function that is about to be called may take two."""
+    return _effect(load) + (load.opname in _ATTRIBUTE_LOADS)
+
+
+def _is_branch(step: dis.Instruction) -> bool:
+    return "JUMP" in step.opname or step.opname in ("FOR_ITER", "COPY", "SWAP")
+
+
+def _is_condition(step: dis.Instruction) -> bool:
+    """Whether an instruction tests a value, and then discards it."""
+    return step.opname.startswith("POP_JUMP")
+
+
+def _consumer(place: _Place) -> tuple[_Place, int]:
+    """Return the instruction that takes the result of another, and how many operands lie above that result.
+
+    The search also ends at an instruction that it cannot follow.
+    """
+    above = 0
+    while True:
+        place = place.moved(1)
+        step = place.step
+        pushes = step.opname.startswith(("LOAD_", "PUSH_NULL")) and step.opname not in _ATTRIBUTE_LOADS
+        if not pushes and (not above or above + _effect(step) <= 0 or _is_branch(step)):
+            return place, above
+        above += _effect(step)
+
+
+def _end_of_call(load: _Place) -> _Place | None:
+    """Return the instruction that calls a loaded function, if there plainly is one."""
+    depth, place = _pushed(load.step), load
+    while place.number + 1 < len(place.steps) and not _is_branch(place.step):
+        place = place.moved(1)
+        depth += _effect(place.step)
+        if depth <= 1 and place.step.opname == "CALL":
+            return place if depth == 1 else None
+    return None
+
+
+def _is_read(source: _Place, values: list[Any]) -> bool:
+    """Whether the result of an instruction, which is one of these values, is only read."""
+    if not (values := [each for each in values if not is_fixed(each)]):
+        return True
+    place, above = _consumer(source)
+    step = place.step
+    if step.opname in _TESTS or (not above and _is_condition(step)):
+        return True
+    if all(type(each) in _CONTAINERS for each in values):
+        items = [item for each in values for item in items_of(each)]
+        if above == 1 and _is_subscript(place):
+            return _is_read(place, items)
+        return _copies_items(source, place, above) and all(map(is_fixed, items))
+    return step.opname == "LOAD_ATTR" and _is_field_read(place, values)
+
+
+def _is_field_read(load: _Place, owners: list[Any]) -> bool:
+    """Whether an instruction loads a field, as opposed to a method, whose value is then only read."""
+    name = load.step.argval
+    if not all(layout(type(each)).kind is OBJECT and name in attributes(each) for each in owners):
+        return False
+    return _is_read(load, [attributes(each)[name] for each in owners])
+
+
+def _is_subscript(place: _Place) -> bool:
+    step, before = place.step, place.moved(-1).step
+    is_slice = before.opname == "BUILD_SLICE" or isinstance(before.argval, slice)
+    return (step.opname == "BINARY_SUBSCR" or step.argrepr == "[]") and not is_slice
+
+
+def _copies_items(source: _Place, place: _Place, above: int) -> bool:
+    """Whether an instruction leaves a container as it is, and passes on only its items."""
+    step = place.step
+    if step.opname in _ATTRIBUTE_LOADS:
+        return step.argval in _READING_METHODS
+    if step.opname in _CALLS and step.arg == 1 and not above:  # as in `len(self.prices)`
+        function, owner = source.moved(-2).step, source.moved(-1).step
+        is_plain = source.step.opname == "LOAD_ATTR" and owner.opname.startswith(("LOAD_FAST", "LOAD_DEREF"))
+        return is_plain and function.opname == "LOAD_GLOBAL" and function.argval in _READING_FUNCTIONS
+    return step.opname in ("GET_ITER", "BINARY_SUBSCR", "BINARY_SLICE")
+
+
+def _is_discarded(load: _Place) -> bool:
+    """Whether a value is only tested for its presence, or begins a statement that keeps no result."""
+    if _is_condition(load.moved(1).step):
+        return True
+    depth, resume = _pushed(load.step), 0
+    for number in range(load.number + 1, len(load.steps)):
+        step = load.steps[number]
+        if step.offset < resume:
+            continue
+        if step.opname == "JUMP_FORWARD":  # over the other half of a conditional expression
+            resume = step.argval
+        elif step.opname == "GET_ITER" and depth == 1:
+            return False
+        if (depth := depth + _effect(step)) <= 0:
+            if step.opname in ("STORE_ATTR", "STORE_SUBSCR"):  # it is the target, and not the value
+                return depth == -1 or (depth == 0 and load.steps[number - 1].opname == "SWAP")
+            return step.opname == "POP_TOP"
+    return False

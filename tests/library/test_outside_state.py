@@ -1,0 +1,126 @@
+"""State outside the object, and sentinels, keep a class from getting derived snapshots."""
+
+from __future__ import annotations
+
+import sys
+import textwrap
+from types import ModuleType
+from typing import Any
+
+import pytest
+from tests.machine.snapshots.test_caches import call, member
+
+from oarlock.library.consistency.outside_state import OutsideState
+from oarlock.machine import CaptureFailed
+
+PROGRAM = """
+import collections, enum, functools, io, itertools, logging, queue, random, types, typing
+from dataclasses import dataclass, field
+from decimal import Decimal
+import msgspec, oarlock
+
+class Seat(typing.NamedTuple):
+    guest: str
+
+{definitions}
+
+class Hall(oarlock.StateMachine{options}):
+    seats: list[{item}]
+
+    def __init__(self):
+        self.seats = []
+
+    @oarlock.command
+    def run(self) -> None:
+{body}
+"""
+
+
+def run(patch: pytest.MonkeyPatch, definitions: str, body: str, item: str = "Seat", options: str = "") -> Any:
+    """Run a command twice in a new program, and return its member."""
+    patch.setitem(sys.modules, "hall", module := ModuleType("hall"))
+    body = textwrap.indent(body, " " * 8)
+    source = PROGRAM.format(definitions=definitions, body=body, item=item, options=options)
+    exec(compile(source, "hall.py", "exec", dont_inherit=True), vars(module))
+    OutsideState(adapter := member(module.Hall()))
+    assert [call(adapter, "run"), call(adapter, "run")] == [None, None]
+    return adapter
+
+
+COUNTING = "LOG = []\ndef count(): LOG.append(1); return len(LOG)\n"
+
+
+@pytest.mark.parametrize(
+    ("name", "definitions", "body"),
+    [
+        ("ids", "ids = (n for n in range(9))", "next(ids)"),
+        ("ids", "ids = itertools.cycle('ab')", "next(ids)"),
+        ("ids", "ids = {'a': iter([1, 2])}", "print(next(ids['a']) + 1 and '', end='')"),
+        ("take", "take = itertools.count().__next__", "take()"),
+        ("take", "take = random.Random(1).random", "take()"),
+        ("take", "def take(last=[0]): last[0] += 1", "take()"),
+        ("take", "def take(): take.last += 1\ntake.last = 0", "take()"),
+        ("known", "@functools.cache\ndef known(): return set()", "known().add(1)"),
+        ("known", "@functools.lru_cache\ndef known(key): return []", "known(1).append(1)"),
+        ("box", "box = types.SimpleNamespace(n=0)", "box.n += 1; n = box.n"),
+        ("box", "box = collections.UserList()", "box.append(1); n = len(box)"),
+        ("box", "box = queue.Queue()", "box.put(1); n = box.qsize()"),
+        ("box", "box = io.StringIO()", "n = box.write('a') + box.tell()"),
+        ("LOG", COUNTING + "TABLE = {'a': count}", "TABLE['a']()"),
+        ("LOG", COUNTING + "bound = functools.partial(count)", "bound()"),
+        ("LOG", COUNTING + "class N:\n def __add__(self, n): return count()", "N() + 1"),
+        ("LOG", COUNTING + "class N:\n def on_a(self): return count()", "getattr(N(), 'on_' + 'a')()"),
+        ("LOG", COUNTING + "class N(msgspec.Struct):\n n: int = msgspec.field(default_factory=count)", "N()"),
+        (
+            "LOG",
+            COUNTING + "import contextlib\n@contextlib.contextmanager\ndef c(): yield count()",
+            "with c(): pass",
+        ),
+    ],
+)
+def test_state_outside_the_object_keeps_the_log_unless_it_is_a_cache(
+    monkeypatch: pytest.MonkeyPatch, name: str, definitions: str, body: str
+) -> None:
+    with pytest.raises(CaptureFailed, match=f"commands use {name},"):
+        run(monkeypatch, definitions, body).capture()
+    run(monkeypatch, definitions, body, options=f", caches=['{name}']").capture().close()
+
+
+@pytest.mark.parametrize(
+    ("definitions", "body", "item"),
+    [
+        ("FREE = Seat('')", "self.seats.append(FREE); self.seats[0] is FREE", "Seat"),
+        ("FREE = Seat('')", "self.seats.append(FREE); [FREE is not each for each in self.seats]", "Seat"),
+        ("FREE = {1: Seat('')}", "self.seats.append(FREE[1]); self.seats[0] is FREE[1]", "Seat"),
+        ("FREE = Decimal(0)", "self.seats.append(FREE); self.seats[0] is FREE", "Decimal"),
+        ("FREE = 'no guest'", "self.seats.append(FREE); self.seats[0] is FREE", "str"),
+        ("@dataclass(eq=False)\nclass T: n: int\nFREE = [T(1)]", "self.seats.append(FREE[0])", "T"),
+    ],
+)
+def test_a_sentinel_in_the_state_keeps_the_log_while_it_is_there(
+    monkeypatch: pytest.MonkeyPatch, definitions: str, body: str, item: str
+) -> None:
+    adapter = run(monkeypatch, definitions, body, item)
+    with pytest.raises(CaptureFailed, match="in the attribute seats, FREE would become a copy"):
+        adapter.capture()
+    adapter.machine.seats.clear()
+    adapter.capture().close()
+
+
+@pytest.mark.parametrize(
+    ("definitions", "body"),
+    [
+        ("FREE = Seat('')", "self.seats.append(FREE); self.seats[0] == FREE; self.seats[0] is None"),
+        ("FREE = Seat('')\nE = enum.Enum('E', 'A')", "self.seats.append(FREE); e = E.A; e is E.A"),
+        ("MISSING = object()", "{}.get(1, MISSING) is MISSING"),
+        ("@functools.lru_cache\ndef fee(n, *, k): return n", "fee(len(self.seats), k=1)"),
+        ("@functools.cache\ndef table(): return {1: 2}", "n = table()[1]"),
+        ("log = logging.getLogger('hall')", "log.debug('%s', len(self.seats))"),
+        ("events = queue.Queue()", "events.put(1)"),
+        ("from sys import stderr", "print(end='', file=stderr)"),
+        ("decoder = msgspec.json.Decoder(int)", "n = decoder.decode('1')"),
+        ("class Full(Exception):\n def __init__(self): super().__init__('full')", "Full()"),
+    ],
+)
+def test_constants_and_outlets_do_not(monkeypatch: pytest.MonkeyPatch, definitions: str, body: str) -> None:
+    run(monkeypatch, definitions, body).capture().close()
