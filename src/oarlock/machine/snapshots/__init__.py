@@ -3,4 +3,8 @@
 `methods` encodes and restores the state, with the class's own methods or with `derived` ones, in the `format`
 that is stored. `verification` makes the trial restore. `incremental` and `state_capture` freeze large
 batteries for a worker thread, and `state_sums` names the checksums that members compare.
+
+`initial` provides the fresh instance into which a snapshot is loaded. It makes `copies`, resets the caches,
+and keeps their `anchors` in the state. `settings` decides what commands could change: `reach` finds their
+code, `uses` reads it, and `contents` looks into the values.
 """
