@@ -32,6 +32,7 @@ IMPURE_FILES = {"rpc/http2/aio.py"} | {
     # and `reach` look at the modules that are loaded.
     f"machine/{name}.py"
     for name in (
+        "values/copying",
         "values/details",
         "values/graph",
         "values/loans",

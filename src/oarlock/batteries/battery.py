@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
-from copy import deepcopy
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -13,6 +12,7 @@ from oarlock.errors import OarlockError
 from oarlock.machine import StateMachine, command, query
 from oarlock.machine.clock import running_extensions
 from oarlock.machine.values.calls import spec_of
+from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.generics import GenericMachine
 from oarlock.machine.values.items import items_of
 from oarlock.machine.values.loans import Holder, current_loans
@@ -115,7 +115,7 @@ def unshared(item: T) -> T:
         twin = object.__new__(kind)
         vars(twin).update(vars(item))
         return twin
-    return deepcopy(item)
+    return deep_copy(item)
 
 
 def note_read(battery: Holder, place: Any, item: object) -> None:

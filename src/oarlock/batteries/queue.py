@@ -5,7 +5,6 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Iterable, Iterator
-from copy import deepcopy
 from itertools import islice
 from operator import attrgetter
 from typing import Any, Generic, TypeVar
@@ -23,6 +22,7 @@ from oarlock.machine.clock import deadline, has_passed, query_clock, running_epo
 from oarlock.machine.declare import extension
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, Rereadable
 from oarlock.machine.topics import claims, supplies
+from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.loans import current_loans
 
 T = TypeVar("T")
@@ -287,7 +287,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         """Return an entry, or a copy of it if a snapshot shares it."""
         if not self._is_shared(entry) or entry.id in self._copied:
             return entry
-        return deepcopy(entry) if self._is_shared(entry.item) else msgspec.structs.replace(entry)
+        return deep_copy(entry) if self._is_shared(entry.item) else msgspec.structs.replace(entry)
 
     def __oarlock_release__(self) -> None:
         for token in list(self._tasks):

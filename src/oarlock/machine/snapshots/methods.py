@@ -431,7 +431,7 @@ class SnapshotMethods:
         state, columns = part.state, dict[str, int]()
         try:
             if isinstance(state, bytes):
-                typed = encode_value(self._codec.load(state)) if self._schema.has_decimals else state
+                typed = self._codec.encode(self._codec.load(state)) if self._schema.has_decimals else state
                 # A version of the class with other settings omits others, and so cannot compare this sum.
                 key = f"{self._path}:{checksum((self.key, part.omitted)):08x}" if part.omitted else self.key
                 sums[key] = unordered(typed, self._schema.optional)
@@ -738,6 +738,8 @@ class SnapshotMethods:
 
         This check is faster than searching for unknown fields.
         """
+        if self._codec.is_extended:
+            return False
         if not self._incremental:
             return memoryview(encoded) == encode_value(state)
         *head, items = msgspec.structs.astuple(state)

@@ -13,6 +13,8 @@ from copy import deepcopy
 from functools import wraps
 from typing import Any, Protocol, TypeVar
 
+from oarlock.machine.clock import running_extensions
+from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.details import completed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.round_trip import ATOMS
@@ -92,8 +94,9 @@ def _copy(item: Any, decoded: Any, encoded: bytes | None) -> Any:
             return decoded  # the most common case
     if encoded is not None and encoded == _encoded(item) and not hasattr(item, "__post_init__"):
         return completed(decoded, item)
+    extensions = running_extensions()
     try:
-        return deepcopy(item)
+        return deep_copy(item) if extensions is None or extensions.level > 2 else deepcopy(item)
     except (TypeError, ValueError):  # the next snapshot reports it
         return item
 
