@@ -445,3 +445,12 @@ def test_a_battery_copies_a_struct_without_its_code(a_year_passes):
     a_year_passes()
     with closing(adapter.capture()):  # While a snapshot reads an item, a command gets a copy of it.
         assert submit(adapter, "day") == LATER
+
+
+def test_an_object_that_occurs_twice_in_the_arguments_becomes_two_with_one_warning(caplog):
+    adapter = keeper(list[list[int]])
+    for _ in range(2):
+        submit(adapter, "keep", [[0]] * 2)
+    first, second = adapter.machine.kept[0]
+    assert first is not second
+    assert caplog.text.count("occurs twice in the arguments") == 1

@@ -25,16 +25,20 @@ from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.flat_results import atoms_in
 from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Passed, Rejected, reason
 from oarlock.machine.values.generics import GenericMachine, hints_of
+from oarlock.machine.values.graph import Comparison
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import tags_in
 from oarlock.machine.values.results import Results
 from oarlock.machine.values.schema import Defaults, Schema
 from oarlock.machine.values.type_tree import with_subclasses
+from oarlock.machine.values.warnings import warn_once
 
 DEPTH_MAX = 200
 """Maximum nesting depth of an argument, so that copying or comparing it cannot overflow the stack."""
 _NO_CONTAINERS = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
 """All byte values that cannot be the first byte of a MessagePack array or map."""
+_WATCHED_CALLS = 16
+"""How many calls of a method are searched for shared objects. Plain data is otherwise not compared."""
 _SPECS = "__oarlock_specs__"
 _EXACT = frozenset({type(None), bool, int, float, str, bytes})
 """Types that need no round-trip check: MessagePack either rejects a value or preserves it exactly."""
@@ -114,6 +118,7 @@ class MethodSignature:
         self.usual_call = self.shape, None, False
         """The `shape`, `details` and `tagged` of a call whose arguments need only `decoders`."""
         self._is_nameless = not any(each.names for each in given.types[1:])
+        self._watched_calls = 0 if self.is_built_in else _WATCHED_CALLS
         self._has_fresh = any(each.fresh for each in given.types)
         self._plain_tail = (0, 0, 0, None, self.shape) if self.results.may_have_details else ()
         """The rest of a `Call` with plain arguments. Its shape asks for the details of the result."""
@@ -159,6 +164,8 @@ class MethodSignature:
         raw, details = [msgspec.Raw(each.encoded) for each in passed], [each.details for each in passed]
         if any(map(is_too_deep, raw)) or (any(details) and are_too_deep(details)):
             raise self._too_deep()
+        if self._watched_calls:
+            self._warn_of_sharing(args, passed)
         tagged = any(each.is_tagged for each in passed)
         if not (tagged or any(details)) and (self._is_nameless or self._has_extra_keys(passed, raw)):
             return encode_value((name, raw, *self._plain_tail))
@@ -166,6 +173,12 @@ class MethodSignature:
         return encode_decoded(
             Call(name, raw, defaults=self.defaults, shape=self.shape, details=details_or_none, tagged=tagged)
         )
+
+    def _warn_of_sharing(self, args: tuple[Any, ...], passed: list[Passed]) -> None:
+        self._watched_calls = max(self._watched_calls - 1, 0)
+        found = Comparison().differences(list(args), [each.received for each in passed])
+        if any(each.is_sharing for each in found):
+            warn_once(self, f"{self.qualname}: an object that occurs twice in the arguments becomes two")
 
     def _has_extra_keys(self, passed: list[Passed], raw: list[msgspec.Raw]) -> bool:
         """Whether a dictionary in the place of an object has keys that every member is to ignore."""

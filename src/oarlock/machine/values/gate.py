@@ -21,10 +21,10 @@ from oarlock.machine.values.constraints import constraints_test
 from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.exactness import exactness_test
-from oarlock.machine.values.graph import OBJECT, Comparison, layout
+from oarlock.machine.values.graph import Comparison, is_plainly_equal
 from oarlock.machine.values.pydantic_models import encode_value, fields_of
 from oarlock.machine.values.reader import Reader
-from oarlock.machine.values.round_trip import ATOMS, may_lose_zones
+from oarlock.machine.values.round_trip import may_lose_zones
 from oarlock.machine.values.schema import Schema
 from oarlock.machine.values.type_tree import Tree
 from oarlock.machine.values.warnings import has_warned, warn_once
@@ -115,6 +115,12 @@ class Gate:
         if conversions.noted:
             warn_once(self, f"{self._label}: {conversions.noted[0]}")
         return self._once(passed._replace(is_built=True)) if conversions.built else passed
+
+    def copy(self, value: Any) -> Any:
+        """Return what the receiver of a value would get. Raises like `pass_`."""
+        if self._is_exact is None:
+            return self._decode(self.codec.decode_untagged, _encode(value))
+        return self.pass_(value).received
 
     def survives_plainly(self, value: Any) -> bool:
         """Whether a value needs neither tags nor details. Unlike `pass_`, this works at any depth."""
@@ -249,12 +255,7 @@ def _with_text_dates(value: Any) -> bytes:
 
 
 def _differ(value: Any, received: Any) -> bool:
-    if (cls := type(value)) is type(received):
-        kind, _, read = layout(cls)
-        ours = read(value) if kind is OBJECT and read else None
-        if read and ours is not None and ATOMS.issuperset(map(type, ours.values())):
-            return ours != read(received)  # A flat record is the most common case.
-    return bool(Comparison().differences(value, received))
+    return not is_plainly_equal(value, received) and bool(Comparison().differences(value, received))
 
 
 def reason(error: Exception) -> str:

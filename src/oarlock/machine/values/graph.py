@@ -350,6 +350,29 @@ class Comparison:
                     self._found[Difference(below, "the value would be lost")] = None
 
 
+def is_plainly_equal(original: Any, copy: Any, depth: int = 16) -> bool:
+    """Whether a `Comparison` would find no difference, apart from shared objects. False means "unknown".
+
+    A `Comparison` takes some ten microseconds for each column, which is most of the time of a small value.
+    """
+    if (cls := type(original)) is not type(copy) or not depth:
+        return False
+    kind, _, read = layout(cls)
+    if kind is LEAF:
+        return bool(original == copy if cls in ATOMS else token(original) == token(copy))
+    if kind is OBJECT and read is not None:
+        original, copy, cls = read(original), read(copy), dict
+    if cls not in (list, tuple, dict) or len(original) != len(copy):
+        return False
+    if cls is dict:
+        original, copy = [*original, *original.values()], [*copy, *copy.values()]
+    for one, other in zip(original, copy, strict=True):
+        is_atom = type(one) in ATOMS and type(one) is type(other)
+        if not (one == other if is_atom else is_plainly_equal(one, other, depth - 1)):
+            return False
+    return True
+
+
 def _read_all(cls: Any, read: Callable[[Any], Any], values: list[Any]) -> list[Any]:
     """Return the attributes of many objects. For most dataclasses, `vars` does that much faster."""
     fields = getattr(cls, "__dataclass_fields__", None)

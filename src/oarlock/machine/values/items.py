@@ -34,7 +34,7 @@ class Items:
         copies: list[Any] = []
         try:
             for gate, value in zip(self._gates, values, strict=False):
-                copies.append(gate.pass_(value).received)
+                copies.append(gate.copy(value))
         except Rejected as error:
             raise self._refusal(len(copies), str(error), isinstance(error, Mismatched)) from None
         except RecursionError:  # Where it strikes depends on the stack, so the members might disagree.
