@@ -1,9 +1,14 @@
 """Values: the arguments and results of calls, and the items of batteries.
 
-`calls` encodes a call, and `round_trip` checks that a value survives its encoding. `details` carries what the
-encoding lacks, and `placement` finds the place of a stored detail after a change of the class. `graph`
-compares and checksums objects. `schema` describes a type by name, and `compatibility` decides whether one
-version of a type reads what another has written. `translation` rewrites a value for another version, and
-`other_versions` finds the log entries that one would misread. `loans` lets a command go on changing what it
-has stored in a battery.
+`calls` and `results` encode the two directions of a call, and `items` checks what a command stores in a
+battery. All three use a `gate`, which refuses a value unless it survives, or undergoes one of the listed
+`conversions`. `exactness` recognizes the values that need no check, and `graph` compares the others.
+
+A `codec` encodes the values of one annotation. It leaves almost all to msgspec, and follows the `type_tree`
+for the rest: `tags` writes subclasses and unions, and `reader` reads them. `details` carries what an encoding
+lacks.
+
+`schema` describes a type by name. With two such descriptions, `compatibility` decides whether one version of
+a type reads what another has written, and `translation` and `placement` adapt a value and its details. `loans`
+lets a command go on changing what it has stored in a battery.
 """

@@ -13,6 +13,8 @@ from typing import Any
 import msgspec.inspect as types
 
 from oarlock.errors import UsageError
+from oarlock.machine.values.type_info import info_of
+from oarlock.machine.values.type_tree import tree_of
 
 _WORDS = ("a", "b", "c", "ann", "bob", "oar")
 _ODD_WORDS = ("", "é", "a b", "x" * 40)
@@ -26,7 +28,7 @@ def draw_value(annotation: Any, rng: random.Random) -> Any:
         UsageError: the type is not specific enough.
     """
     try:
-        info = types.type_info(annotation)
+        info = info_of(tree_of(annotation))
     except TypeError as error:
         raise UsageError(f"no random values for {annotation!r}: {error}") from None
     return _draw(info, rng, 0)
