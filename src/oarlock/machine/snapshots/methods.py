@@ -344,7 +344,7 @@ class SnapshotMethods:
         detailed = inspection.detailed and (self._needs_details or inspection.drop is None)
         if detailed and (details := details_of(state, decoded, containers=self._codec.is_extended)):
             inspection.details[self._path] = [msgspec.Raw(encode_value(details))]
-            decoded = with_details(decoded, details)
+            decoded = with_details(decoded, details, as_0_3=not inspection.tags)
         if (twin := self._restored_twin(decoded)) is None:
             if inspection.strict:
                 raise TypeError("the state machine cannot be copied for a trial restore")
@@ -421,7 +421,8 @@ class SnapshotMethods:
         inner: dict[str | int, Details] = {}
         for place, item in enumerate(items):  # one by one, because items must not share objects
             if details := details_of(item, decoded[place], containers=self._codec.is_extended):
-                inner[first + place], decoded[place] = details, with_details(decoded[place], details)
+                inner[first + place] = details
+                decoded[place] = with_details(decoded[place], details, as_0_3=not inspection.tags)
         if inner and inspection.drop is not None:
             inspection.details.setdefault(self._path, []).append(msgspec.Raw(encode_value(Details(inner))))
         return comparison.differences(items, decoded, self._path)

@@ -9,6 +9,6 @@ for the rest: `tags` writes subclasses and unions, and `reader` reads them. `det
 lacks.
 
 `schema` describes a type by name. With two such descriptions, `compatibility` decides whether one version of
-a type reads what another has written, and `translation` and `placement` adapt a value and its details. `loans`
-lets a command go on changing what it has stored in a battery.
+a type reads what another has written, and `translation` and `placement` adapt a value and its details.
+`loans` lets a command go on changing what it has stored in a battery.
 """

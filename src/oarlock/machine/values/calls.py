@@ -223,7 +223,9 @@ class MethodSignature:
     def logged_arguments(self, call: Call, level: int) -> list[Any]:
         """Decode the arguments of a log entry, as the releases of a feature level do. Raises `UsageError`."""
         arguments = self._decoded(call, _loaded if call.tagged and level > 2 else _loaded_untagged)
-        return arguments if call.details is None or level < 2 else self._with_details(arguments, call.details)
+        if call.details is None or level < 2:
+            return arguments
+        return self._with_details(arguments, call.details, as_0_3=level < 3)
 
     def _decoded(self, call: Call, decode: Callable[[Gate, msgspec.Raw], Any]) -> list[Any]:
         if len(raw := call.arguments) not in self._counts:
@@ -239,10 +241,12 @@ class MethodSignature:
             raise UsageError(f"{self.qualname}: argument {name} does not match: {reason(error)}") from None
         return arguments
 
-    def _with_details(self, arguments: list[Any], details: list[Details | None]) -> list[Any]:
+    def _with_details(
+        self, arguments: list[Any], details: list[Details | None], *, as_0_3: bool = False
+    ) -> list[Any]:
         try:
             for place, each in zip(range(len(arguments)), details, strict=False):
-                arguments[place] = with_details(arguments[place], each, trusted=False)
+                arguments[place] = with_details(arguments[place], each, trusted=False, as_0_3=as_0_3)
             return arguments
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise UsageError(f"{self.qualname}: {error}") from None

@@ -114,6 +114,7 @@ class Conversions:
         elif len(given) != len(received):
             yield from _compared(list(given), list(received), place)
         else:
+            yield from _own_attributes(given, received, place)
             trees = tree.inner if tree.kind is Kind.PLACES else tree.inner * len(given)
             for number, triple in enumerate(zip(trees, given, received, strict=False)):
                 yield from self.unlisted(*triple, place.below(f"[{number}]"))
@@ -141,6 +142,7 @@ class Conversions:
             return
         if tree.cls is defaultdict and _has_factory(given) and not _has_factory(received):
             yield Change(place.path, "a defaultdict would lose its factory", "annotate it as dict")
+        yield from _own_attributes(given, received, place)
         if given.keys() == received.keys():  # As a plain dictionary, an `OrderedDict` may have another order.
             keys = {key: key for key in received}
             received = {keys[key]: received[key] for key in given}
@@ -229,6 +231,12 @@ _RULES: dict[Kind, Callable[[Conversions, Tree, Any, Any, Place], Iterator[Chang
     Kind.CHOICE: Conversions._choice,
     Kind.RECORD: Conversions._record,
 }
+
+
+def _own_attributes(given: Any, received: Any, place: Place) -> list[Change]:
+    """Compare what a container has beside its items, such as `maxlen`, if it has kept its class."""
+    is_kept = type(given) is type(received) and type(given) not in (list, tuple, dict)
+    return _compared(attributes(given), attributes(received), place) if is_kept else []
 
 
 def _like(untyped: Tree, container: Any) -> Tree:

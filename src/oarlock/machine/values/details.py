@@ -12,7 +12,8 @@ from copy import deepcopy
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from itertools import filterfalse
-from typing import Any
+from types import MemberDescriptorType
+from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -182,20 +183,29 @@ def _items(container: Any) -> list[Any]:
     )
 
 
-def with_details(decoded: Any, details: Details | None, *, trusted: bool = True) -> Any:
+def with_details(decoded: Any, details: Details | None, *, trusted: bool = True, as_0_3: bool = False) -> Any:
     """Return a decoded value with its details. Details that do not fit the value's class are ignored.
 
     Args:
         trusted: If False, the details can neither replace a field nor share an object, which would bypass
             validation.
+        as_0_3: Whether to ignore the details of an inherited slot, as members do before feature level 3.
 
     Raises:
         ValueError: This host does not know a time zone.
     """
-    return decoded if details is None else _apply(decoded, details, {}, trusted)
+    return decoded if details is None else _apply(decoded, details, _Pass({}, trusted, as_0_3))
 
 
-def _apply(value: Any, details: Details, shared: dict[int, Any], trusted: bool) -> Any:
+class _Pass(NamedTuple):
+    """One call of `with_details`."""
+
+    shared: dict[int, Any]
+    trusted: bool
+    as_0_3: bool
+
+
+def _apply(value: Any, details: Details, how: _Pass) -> Any:
     if details.unset and (given := getattr(value, "__pydantic_fields_set__", None)):
         given.difference_update(details.unset)
         if not (details.inner or details.extra or details.shared):
@@ -204,12 +214,12 @@ def _apply(value: Any, details: Details, shared: dict[int, Any], trusted: bool) 
     if details.zone and cls is datetime and value.tzinfo:
         return _in_zone(value, *details.zone)
     if layout(cls).kind is OBJECT:
-        value = _apply_to_object(value, details, shared, trusted)
+        value = _apply_to_object(value, details, how)
     elif cls in (list, tuple, dict):
-        value = _apply_to_container(value, details, shared, trusted)
+        value = _apply_to_container(value, details, how)
     elif cls in (deque, defaultdict, *_MAPS.values()) and details.container is not None:
-        value = _apply_to_container((list if cls is deque else dict)(value), details, shared, trusted)
-    first = shared.setdefault(details.shared, value) if details.shared and trusted else value
+        value = _apply_to_container((list if cls is deque else dict)(value), details, how)
+    first = how.shared.setdefault(details.shared, value) if details.shared and how.trusted else value
     return first if type(first) is type(value) else value
 
 
@@ -221,19 +231,22 @@ def _in_zone(value: datetime, name: str, offset: float, fold: int) -> datetime:
         raise ValueError(f"this host does not know the time zone {name!r:.60}: install tzdata") from None
 
 
-def _apply_to_object(value: Any, details: Details, shared: dict[int, Any], trusted: bool) -> Any:
+def _apply_to_object(value: Any, details: Details, how: _Pass) -> Any:
     cls, inner = type(value), details.inner or {}
     known = attributes(value) if inner else {}
-    new = {name: _apply(known[name], inner[name], shared, trusted) for name in known if name in inner}
+    new = {name: _apply(known[name], inner[name], how) for name in known if name in inner}
     new |= {
-        name: each for name, each in (details.extra or {}).items() if trusted or _is_undeclared(cls, name)
+        name: each for name, each in (details.extra or {}).items() if how.trusted or _is_undeclared(cls, name)
     }
     for name, each in new.items():
-        value = _with_attribute(value, name, each)
+        if not how.as_0_3 and _is_slot(cls, name):
+            object.__setattr__(value, name, each)
+        else:
+            value = _with_attribute(value, name, each)
     return value
 
 
-def _apply_to_container(value: Any, details: Details, shared: dict[int, Any], trusted: bool) -> Any:
+def _apply_to_container(value: Any, details: Details, how: _Pass) -> Any:
     cls = type(value)
     if details.order and cls is dict and sorted(details.order) == [*range(len(value))]:
         value = dict(map([*value.items()].__getitem__, details.order))
@@ -241,7 +254,7 @@ def _apply_to_container(value: Any, details: Details, shared: dict[int, Any], tr
         items = _items(value)
         for step, each in details.inner.items():
             if type(step) is int and 0 <= step < len(items):
-                items[step] = _apply(items[step], each, shared, trusted)
+                items[step] = _apply(items[step], each, how)
         value = dict(zip(items[::2], items[1::2], strict=True)) if cls is dict else cls(items)
     if cls is list and type(size := details.container) is int:
         return deque(value, None if size < 0 else size)
@@ -254,6 +267,11 @@ def _is_undeclared(cls: Any, name: str) -> bool:
     """Whether an attribute of a dataclass is neither a parameter of its constructor nor a method."""
     fields = getattr(cls, "__dataclass_fields__", None)
     return fields is not None and (not fields[name].init if name in fields else not hasattr(cls, name))
+
+
+def _is_slot(cls: type, name: str) -> bool:
+    is_ours = name[:2] != "__" and not issubclass(cls, msgspec.Struct)
+    return is_ours and type(getattr(cls, name, None)) is MemberDescriptorType
 
 
 def _with_attribute(value: Any, name: str, new: Any) -> Any:
@@ -273,6 +291,6 @@ def _with_attribute(value: Any, name: str, new: Any) -> Any:
     return value
 
 
-def completed(decoded: Any, value: Any) -> Any:
+def completed(decoded: Any, value: Any, *, as_0_3: bool) -> Any:
     """Return a decoded copy of a value, with the value's details."""
-    return with_details(decoded, details_of(value, decoded))
+    return with_details(decoded, details_of(value, decoded), as_0_3=as_0_3)

@@ -92,11 +92,11 @@ def _copy(item: Any, decoded: Any, encoded: bytes | None) -> Any:
         theirs = vars(decoded)
         if own == theirs and classes == [*map(type, map(theirs.get, own))]:
             return decoded  # the most common case
+    as_0_3 = (extensions := running_extensions()) is not None and extensions.level < 3
     if encoded is not None and encoded == _encoded(item) and not hasattr(item, "__post_init__"):
-        return completed(decoded, item)
-    extensions = running_extensions()
+        return completed(decoded, item, as_0_3=as_0_3)
     try:
-        return deep_copy(item) if extensions is None or extensions.level > 2 else deepcopy(item)
+        return deepcopy(item) if as_0_3 else deep_copy(item)
     except (TypeError, ValueError):  # the next snapshot reports it
         return item
 
