@@ -141,6 +141,8 @@ class CommandTable:
         arguments = spec.arguments_of(call)
         if call.tagged:
             self._check_tags(call, spec)
+        if call.details:
+            self._check_details(call, spec)
         if self.extensions.level < 2 and name.count(".") > 1:
             raise NotEnabled(f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply")
         if not (self.extensions.level or self.lowest_level) and name.startswith(BUILT_IN):
@@ -158,6 +160,14 @@ class CommandTable:
         if adopted.tagged:
             self._check_tags(adopted, spec)
         return encode_decoded(msgspec.structs.replace(adopted, original=call.original or checksum_of(call)))
+
+    def _check_details(self, call: Call, spec: MethodSignature) -> None:
+        if self.extensions.level == 2 and call.shape != spec.shape and spec.misplaces_details(call):
+            raise NotEnabled(
+                f"an argument of {call.name} has other fields than in the caller's class, so Oarlock 0.3 "
+                "would misplace its time zones",
+                3,
+            )
 
     def _check_tags(self, call: Call, spec: MethodSignature) -> None:
         spec.check_tags(call)

@@ -1,5 +1,6 @@
 """Time zones, shared objects and containers stay with their values when a class changes."""
 
+import typing
 from collections import OrderedDict, deque
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime
@@ -16,8 +17,11 @@ from typing_extensions import TypedDict
 from oarlock import StateMachine, command
 from oarlock.batteries import Dict, List, Parts
 from oarlock.batteries.battery import Stored
+from oarlock.errors import IncompatibleCode
 from oarlock.library.named.values import Values
 from oarlock.machine import encode_call
+from oarlock.machine.values.details import Details
+from oarlock.machine.values.placement import placed
 from tests.machine.snapshots.test_derived import Diary, Event, enabled
 from tests.machine.snapshots.test_snapshot import apply, copied
 
@@ -362,3 +366,72 @@ def test_the_items_of_a_battery_can_lose_a_field() -> None:
 def test_a_named_value_can_lose_a_field() -> None:
     stored = Values(typed_dict(TIMES)).encode(TIMES, "spans")
     assert repr(Values(typed_dict(["end"])).decode(stored, "spans", ["start"])) == repr({"end": LIMA})
+
+
+def reread_alone(old: Any, value: Any, new: Any, *retired: str) -> Any:
+    """Like `reread`, into a class that is otherwise the same, so that the stored types may be equal."""
+    target = machine_with({"value": new}, retired=dict.fromkeys(retired, 1))
+    copied(machine_with({"value": old}, {"value": value}), target)
+    return target.machine.value
+
+
+@pytest.mark.parametrize(("old", "new"), [*permutations(RECORDS, 2)])
+def test_only_the_kind_of_a_record_can_change(old: Any, new: Any) -> None:
+    names = sorted(TIMES)  # as in the stored types of a TypedDict
+    found = reread_alone(before := old(names), before(end=LIMA, start=OSLO), new(names))
+    assert zones(found, "start", "end") == ["Europe/Oslo", "America/Lima"]
+
+
+@pytest.mark.parametrize("stored", [["start", "end"], ["s", "e"]])
+def test_attributes_can_be_renamed_and_swapped_if_their_stored_names_stay(stored: list[str]) -> None:
+    old = struct(TIMES, rename=dict(zip(TIMES, stored, strict=True)))
+    for names in ["since", "until"], ["end", "finish"]:
+        new = struct(names, rename=dict(zip(names, stored, strict=True)))
+        assert repr(reread_alone(old, old(OSLO, LIMA), new)) == repr(new(OSLO, LIMA))
+
+
+def test_a_renamed_attribute_is_not_guessed_in_the_details_of_0_3() -> None:
+    new = struct(["since"], rename={"since": "s"})
+    details = Details({"start": Details(zone=("Europe/Oslo", 3600, 0))})
+    with pytest.raises(ValueError, match="attribute 'start', which Span does not have"):
+        placed(details, new(OSLO), msgspec.msgpack.encode(new(OSLO)))
+
+
+def holder(hint: Any) -> Any:
+    return pydantic.create_model("Holder", root=(hint, ...))
+
+
+@pytest.mark.parametrize("wrap", [holder, lambda hint: pydantic.RootModel[hint]])
+def test_a_typed_dict_inside_a_model_can_lose_and_reorder_keys(wrap: Any) -> None:
+    old, new = wrap(list[typed_dict(["note", "start", "end"])]), wrap(list[typed_dict(["end", "start"])])
+    found = reread_alone(old, old(root=[{"note": LIMA, "start": LIMA, "end": OSLO}]), new, "note")
+    assert zones(found.root[0], "start", "end") == ["America/Lima", "Europe/Oslo"]
+
+
+def test_keys_that_have_moved_behind_a_serializer_are_refused() -> None:
+    serializer = pydantic.WrapSerializer(lambda value, dump: dump(value))
+    old, new = (
+        holder(typing.Annotated[typed_dict(names), serializer]) for names in (TIMES, ["end", "start"])
+    )
+    assert repr(reread_alone(old, old(root=TIMES), old).root) == repr(TIMES)
+    with pytest.raises(IncompatibleCode, match="keep the keys and their order"):
+        reread_alone(old, old(root=TIMES), new)
+
+
+def test_keys_that_merge_are_refused_if_their_values_have_details() -> None:
+    old = make_dataclass("Key", [("name", str), ("shard", int)], frozen=True)
+    new = make_dataclass("Key", [("name", str)], frozen=True)
+    value = {old("a", 1): OSLO, old("a", 2): LIMA, old("b", 1): OSLO}
+    with pytest.raises(IncompatibleCode, match="reads 2 items where 3 are stored"):
+        reread(dict[old, datetime], value, dict[new, datetime], "shard")
+
+
+@pytest.mark.parametrize("change", [lambda times: times[1:], lambda times: [PLAIN, *times], sorted])
+def test_details_follow_the_items_that_new_code_moves(change: Any) -> None:
+    old = make_dataclass("Plan", [("times", list[datetime])])
+
+    def convert(self: Any) -> None:
+        self.times = self.times and (self.times if PLAIN in self.times else change(self.times))
+
+    new = make_dataclass("Plan", [("times", list[datetime])], namespace={"__post_init__": convert})
+    assert repr(reread_alone(old, old([LIMA, OSLO]), new).times) == repr(change([LIMA, OSLO]))

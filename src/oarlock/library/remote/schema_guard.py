@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 import msgspec
 from msgspec.structs import replace
 
@@ -25,7 +27,10 @@ from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.results import UnreadableResult, split_result
 from oarlock.machine.values.translation import Translation
 
+_log = logging.getLogger("oarlock.library")
+
 _DIGESTS_MAX = 1024
+_REPORTS_MAX = 100
 
 
 class _Member:
@@ -51,6 +56,7 @@ class SchemaGuard:
         self.checksum = checksum(own)
         self._dropped: dict[str, str] = {}
         """For each of the client's classes, a field whose value it has had to drop from a result."""
+        self._reported: set[tuple[str, str]] = set()
         self._latest = _Member(own)
 
     def _member(self, schema: ClassSchema) -> _Member:
@@ -106,10 +112,11 @@ class SchemaGuard:
             text = f"{name} ran, but this client would misread its result: {error}"
             raise UnreadableResult(text, plain) from None
         for each in translation.dropped(translated):
-            self._dropped[each.label] = each.field
+            self._note_dropped(name, each.label, each.field)
         if not translation.is_needed:
             return result
         if details is not None:
+            details = replace(details, tagged=bytes(translated) if details.tagged else b"")
             translated = result[:1] + encode_value((msgspec.Raw(translated), details))
         digests = self._member(member).digests
         if len(digests) >= _DIGESTS_MAX:
@@ -123,6 +130,16 @@ class SchemaGuard:
         if not known or translation is None or not translation.is_needed:
             return known
         return self._member(member).digests.get((digest(data), known), bytes(len(known)))
+
+    def _note_dropped(self, name: str, label: str, field: str) -> None:
+        self._dropped[label] = field
+        if (label, field) not in self._reported and len(self._reported) < _REPORTS_MAX:
+            self._reported.add((label, field))
+            _log.warning(
+                "a result of %s has the field %.100r, which this client's class %s lacks and ignores: update "
+                "the client",
+                *(name, field, label),
+            )
 
     def _for_results(self, name: str, member: ClassSchema) -> Translation | None:
         if name not in self._own.results or name not in member.results:

@@ -47,6 +47,7 @@ LEVEL = 3
   loans (`oarlock.machine.values.loans`).
 - 3: values with tags, and the gate for what commands store in batteries.
   Commands run in a fixed context, and derived snapshots omit what no command changes.
+  The details of logged arguments go by name.
 """
 RELEASES = {1: "0.2", 2: "0.3", 3: "0.4"}
 """The release that has introduced each feature level."""

@@ -10,5 +10,6 @@ lacks.
 
 `schema` describes a type by name. With two such descriptions, `compatibility` decides whether one version of
 a type reads what another has written, and `translation` and `placement` adapt a value and its details.
-`loans` lets a command go on changing what it has stored in a battery.
+`other_versions` finds the log entries that a version would misread. `loans` lets a command go on changing
+what it has stored in a battery.
 """

@@ -26,6 +26,7 @@ from oarlock.machine.values.flat_results import atoms_in
 from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Passed, Rejected, reason
 from oarlock.machine.values.generics import GenericMachine, hints_of
 from oarlock.machine.values.graph import Comparison
+from oarlock.machine.values.placement import have_moved, placed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import tags_in
 from oarlock.machine.values.results import Results
@@ -218,14 +219,19 @@ class MethodSignature:
     def arguments_of(self, call: Call) -> list[Any]:
         """Decode and validate the arguments of a call from outside. Raises `UsageError`."""
         arguments = self._decoded(call, _validated if call.tagged else _validated_untagged)
-        return arguments if call.details is None else self._with_details(arguments, call.details)
+        return arguments if call.details is None else self._with_details(arguments, call)
 
     def logged_arguments(self, call: Call, level: int) -> list[Any]:
         """Decode the arguments of a log entry, as the releases of a feature level do. Raises `UsageError`."""
         arguments = self._decoded(call, _loaded if call.tagged and level > 2 else _loaded_untagged)
         if call.details is None or level < 2:
             return arguments
-        return self._with_details(arguments, call.details, as_0_3=level < 3)
+        return self._with_details(arguments, call, as_0_3=level < 3)
+
+    def misplaces_details(self, call: Call) -> bool:
+        """Whether feature level 2 would give a detail of a call to the wrong value, or lose it."""
+        given = zip(call.details or (), self._decoded(call, _loaded_untagged), call.arguments, strict=False)
+        return any(have_moved(details, placed(details, value, raw)) for details, value, raw in given)
 
     def _decoded(self, call: Call, decode: Callable[[Gate, msgspec.Raw], Any]) -> list[Any]:
         if len(raw := call.arguments) not in self._counts:
@@ -241,12 +247,11 @@ class MethodSignature:
             raise UsageError(f"{self.qualname}: argument {name} does not match: {reason(error)}") from None
         return arguments
 
-    def _with_details(
-        self, arguments: list[Any], details: list[Details | None], *, as_0_3: bool = False
-    ) -> list[Any]:
+    def _with_details(self, arguments: list[Any], call: Call, *, as_0_3: bool = False) -> list[Any]:
         try:
-            for place, each in zip(range(len(arguments)), details, strict=False):
-                arguments[place] = with_details(arguments[place], each, trusted=False, as_0_3=as_0_3)
+            for place, each in zip(range(len(arguments)), call.details or (), strict=False):
+                details = each if as_0_3 else placed(each, arguments[place], call.arguments[place])
+                arguments[place] = with_details(arguments[place], details, trusted=False, as_0_3=as_0_3)
             return arguments
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise UsageError(f"{self.qualname}: {error}") from None

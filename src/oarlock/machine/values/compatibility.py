@@ -46,6 +46,9 @@ class Node(msgspec.Struct, omit_defaults=True):
     subclasses: list[int] = []
     """The subclasses of a record that a tag can name, as positions in the list."""
 
+    hidden: list[Node] = []
+    """The enums somewhere inside a type whose structure only Pydantic knows."""
+
 
 Types = list[Node]
 """A type, followed by the types inside it."""
@@ -137,8 +140,10 @@ def _check_value(
     value: Any, ours: Node, theirs: Node, reader: Types, writer: Types, left: list[tuple[Any, Node, Node]]
 ) -> Iterator[Mismatch]:
     """Check one value, and add the values inside it to `left`."""
-    meant = alternative(value, theirs, writer) or ANY
-    if (node := alternative(value, ours, reader)) is None:
+    meant, node = alternative(value, theirs, writer) or ANY, alternative(value, ours, reader)
+    if problem := hidden_renumbering(value, meant, node or ANY, writer, reader):
+        yield Mismatch(Problem.MISREAD, problem)
+    if node is None:
         if meant is not ANY:  # otherwise, a model has its own way to encode this type
             yield Mismatch(Problem.REJECTED, f"{value!r:.40} is not of the type {ours.label or ours.kind}")
     elif node.kind in ("record", "array"):
@@ -293,8 +298,8 @@ def _moved(node: Node, name: str, other: str = "another member") -> Mismatch:
 
 def moved_names(reader: Types, writer: Types) -> Iterator[Mismatch]:
     """Yield what classes of the same name could read differently, whatever the value is."""
-    before = {(each.label, each.kind): each for each in writer if each.names}
-    for node in reader:
+    before = {(each.label, each.kind): each for each in _with_hidden(writer) if each.names}
+    for node in _with_hidden(reader):
         if (meant := before.get((node.label, node.kind))) is None:
             continue
         if node.kind in ("enum", "flag"):
@@ -309,7 +314,8 @@ def moved_names(reader: Types, writer: Types) -> Iterator[Mismatch]:
 def may_be_silent(reader: Types, writer: Types) -> bool:
     """Whether any value could have a `SILENT` problem. This is much faster than to look at a large one."""
     return reader != writer and any(
-        node.fresh or node.kind in ("array", "enum", "flag") or any(node.values) for node in reader
+        node.fresh or node.hidden or node.kind in ("array", "enum", "flag") or any(node.values)
+        for node in reader
     )
 
 
@@ -387,6 +393,47 @@ def _flags(value: int, meant: Node, node: Node) -> int:
     return found | unnamed
 
 
+def hidden_enums(meant: Node, node: Node, writer: Types, reader: Types) -> list[tuple[Node, Node]]:
+    """Return the writer's and the reader's version of each enum that a type hides, and that has changed."""
+    if not (labels := [each.label for each in meant.hidden + node.hidden]):
+        return []
+    theirs, ours = (
+        {each.label: each for each in _with_hidden(types) if each.kind in ("enum", "flag")}
+        for types in (writer, reader)
+    )
+    pairs = [(theirs[label], ours[label]) for label in labels if label in theirs and label in ours]
+    return [pair for pair in pairs if not keeps_members(*pair)]
+
+
+def hidden_renumbering(value: Any, meant: Node, node: Node, writer: Types, reader: Types) -> str:
+    """Describe a hidden enum member that a plain value may contain, and that the reader would misread."""
+    for before, after in hidden_enums(meant, node, writer, reader):
+        for each in _scalars(value):
+            try:
+                if member_value(each, before, after) == each:
+                    continue
+            except Untranslatable as error:
+                return str(error)
+            return (
+                f"{after.label} has other values than before, and it is not known where a model with "
+                "constraints, serializers, extra fields or a root has stored it: keep the values"
+            )
+    return ""
+
+
+def _with_hidden(types: Types) -> Types:
+    return [each for node in types for each in (node, *node.hidden)]
+
+
+def _scalars(value: Any) -> Iterator[int | str]:
+    left = [value]
+    while left:
+        if type(each := left.pop()) in (int, str):
+            yield each
+        elif type(each) in (list, tuple, dict):
+            left += [*each, *each.values()] if type(each) is dict else each
+
+
 def _members(node: Node) -> dict[str, Any]:
     return dict(zip(node.names, node.values, strict=False))
 
@@ -461,19 +508,39 @@ def _is_same_default(name: str, own: str, meant: Node, node: Node, writer: Types
 
 
 def known_default(name: str, node: Node, types: Types) -> bytes | None:
-    """Return the encoded default of a field, if it is an enum member or so common that its checksum tells."""
-    values = [encode_value(value) for each in _enums_in(name, node, types) for value in each.values]
-    members = {crc32(each): each for each in values}
-    return next(
-        (members.get(each) or _COMMON_DEFAULTS.get(each) for each in _members(node).get(name, ())), None
+    """Return the encoded default of a field, if it is so common that its checksum tells.
+
+    Those are a few plain values, enum members, and a record in which each field has such a default.
+    """
+    records = [each for each in _types_of(name, node, types) if each.kind in ("record", "array")]
+    return _plain_default(name, node, types) or next(
+        (each for record in records if crc32(each := _blank(record, types)) in _members(node).get(name, ())),
+        None,
     )
 
 
-def _enums_in(name: str, node: Node, types: Types) -> list[Node]:
-    """Return the enums that a field is annotated with, alone or in a union."""
+def _plain_default(name: str, node: Node, types: Types) -> bytes | None:
+    values = [encode_value(value) for each in _enums_in(name, node, types) for value in each.values]
+    members = {crc32(each): each for each in values}
+    sums = _members(node).get(name, ())
+    return next((members.get(each) or _COMMON_DEFAULTS.get(each) for each in sums), None)
+
+
+def _blank(record: Node, types: Types) -> bytes:
+    """Encode a record with those of its defaults that are known."""
+    defaults = {name: _plain_default(name, record, types) for name in record.names}
+    fields = {name: msgspec.Raw(each) for name, each in defaults.items() if each is not None}
+    return encode_value(fields if record.kind == "record" else [*fields.values()])
+
+
+def _types_of(name: str, node: Node, types: Types) -> list[Node]:
+    """Return the type of a field, or the alternatives if it is a union."""
     field = types[node.inner[node.names.index(name)]]
-    found = [types[each] for each in field.inner] if field.kind == "union" else [field]
-    return [each for each in found if each.kind in ("enum", "flag")]
+    return [types[each] for each in field.inner] if field.kind == "union" else [field]
+
+
+def _enums_in(name: str, node: Node, types: Types) -> list[Node]:
+    return [each for each in _types_of(name, node, types) if each.kind in ("enum", "flag")]
 
 
 # ---- States

@@ -5,13 +5,17 @@ from __future__ import annotations
 from msgspec import Raw
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.tags import TAG
 
 Step = str | int
 """A key of `Details.inner`."""
 
-_MAPS = frozenset([*range(0x80, 0x90), 0xDE, 0xDF])
+_MAPS = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
+"""The first bytes of maps, each with the size of its header."""
 _ARRAYS = frozenset([*range(0x90, 0xA0), 0xDC, 0xDD])
 _TEXTS = frozenset([*range(0xA0, 0xC0), 0xD9, 0xDA, 0xDB])
+_TAG_KEY = encode_value(TAG)
 _decode_array = msgpack_decoder(list[Raw]).decode
 _decode_text = msgpack_decoder(str).decode
 
@@ -19,21 +23,24 @@ _decode_text = msgpack_decoder(str).decode
 class Encoded:
     """One level of an encoded map or array.
 
+    Args:
+        tagged: Whether the first pair of a map is a tag, which is left out.
+
     Attributes:
         items: The encoded items. In a map, keys and values alternate, as in `Details.inner`.
         names: The position in `items` of each value whose key is a text.
     """
 
-    def __init__(self, raw: bytes | Raw) -> None:
+    def __init__(self, raw: bytes | Raw, *, tagged: bool = False) -> None:
         data = memoryview(raw)
         first = data[0] if data else 0
         self.is_map, self.is_array = first in _MAPS, first in _ARRAYS
         self.items: list[Raw] = _decode_array(data) if self.is_array else []
         self.names: dict[str, int] = {}
         if self.is_map:  # it is read as an array, because an object that is a key needs its type
-            start = {0xDE: 3, 0xDF: 5}.get(first, 1)
+            start = _MAPS[first]
             size = int.from_bytes(data[1:start]) if start > 1 else first & 0xF
-            self.items = _decode_array(b"\xdd" + (2 * size).to_bytes(4) + data[start:])
+            self.items = _decode_array(b"\xdd" + (2 * size).to_bytes(4) + data[start:])[2 * tagged :]
             self.names = {
                 _decode_text(key): 2 * number + 1
                 for number, key in enumerate(self.items[::2])
@@ -50,6 +57,16 @@ class Encoded:
         if isinstance(step, int):
             return step if 0 <= step < len(self.items) else None
         return self.names.get(step)
+
+
+def tag_of(raw: bytes | Raw) -> str:
+    """Return the tag with which an encoded map begins, or ""."""
+    data = memoryview(raw)
+    start = _MAPS.get(data[0]) if data else None
+    if start is None or data[start : start + len(_TAG_KEY)] != _TAG_KEY:
+        return ""
+    tag = Encoded(raw).items[1]
+    return _decode_text(tag) if memoryview(tag)[0] in _TEXTS else ""
 
 
 def header(items: int, *, is_map: bool) -> bytes:

@@ -19,6 +19,17 @@ def is_model(kind: Any) -> bool:
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
 
 
+def is_serialized(model: Any, name: str) -> bool:
+    """Whether the application's code encodes a field of a model, or the whole model if the name is ""."""
+    decorators = model.__pydantic_decorators__
+    if not name:
+        return bool(decorators.model_serializers)
+    if any({name, "*"} & {*each.info.fields} for each in decorators.field_serializers.values()):
+        return True
+    metadata = model.model_fields[name].metadata if name in model.model_fields else ()
+    return any(type(each).__name__.endswith("Serializer") for each in metadata)
+
+
 def fields_of(value: Any) -> Any:
     """Return the fields of a model as plain data. Raises `TypeError` for any other object."""
     if not is_model(type(value)):

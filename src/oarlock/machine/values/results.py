@@ -21,6 +21,7 @@ from oarlock.machine.values.codec import was_interrupted
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.flat_results import atoms_in, flat_test_for
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Passed, Rejected, reason
+from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.round_trip import comparison_for, may_lose_zones, with_zones
@@ -185,7 +186,7 @@ class Results:
             value = codec.load(encoded, partial(Reader(untyped=True).read, codec.tree), untyped=True)
         else:
             value = codec.load(encoded, codec.decode_untagged)
-        return with_details(value, details)
+        return with_details(value, placed(details, value, encoded))
 
     def _text(self, error: Exception) -> str:
         return f"{self._qualname} ran, but its result cannot be returned: {reason(error)}"

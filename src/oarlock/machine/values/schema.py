@@ -7,17 +7,17 @@ from collections.abc import Iterable, Iterator
 from copy import deepcopy
 from decimal import Decimal
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any, get_origin
+from typing import Any, get_args, get_origin
 from zlib import crc32
 
 import msgspec
 from msgspec import inspect as types
 
 from oarlock.machine.values.compatibility import Node, Problem, Types, checksum, mismatches
-from oarlock.machine.values.pydantic_models import is_model
+from oarlock.machine.values.pydantic_models import is_model, is_serialized
 from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.type_info import info_of
-from oarlock.machine.values.type_tree import Tree, subclass_trees, tree_of, with_subclasses
+from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
 
 Defaults = dict[str, list[int]]
 """Maps the name of each field or nested state machine to the checksums of its default values."""
@@ -133,7 +133,13 @@ class Schema:
             return self._visit_record(info, node, info.fields)
         if isinstance(info, types.CustomType) and is_model(cls) and _has_plain_fields(cls):
             node.closed = cls.model_config.get("extra") == "forbid"
-            return self._visit_record(info, node, _model_fields(cls))
+            shape = self._visit_record(info, node, _model_fields(cls))
+            for name, place in zip(node.names, node.inner, strict=True):
+                if self.types[place].kind in ("any", "literal"):
+                    self.types[place].hidden = _hidden_enums(cls, [name])
+            return shape
+        if is_model(cls):
+            node.hidden = _hidden_enums(cls, cls.model_fields)
         inner = [getattr(info, name, None) for name in ("key_type", "value_type", "item_type")]
         inner += [*getattr(info, "item_types", ()), *getattr(info, "types", ())]
         shapes = [self._visit(each, node) for each in inner if each is not None]
@@ -182,6 +188,20 @@ def _node(info: Any) -> Node:
         "list" if isinstance(info, types.CollectionType) else type(info).__name__.removesuffix("Type").lower()
     )
     return Node("map" if kind == "dict" else kind, label=label)
+
+
+def _hidden_enums(model: Any, names: Iterable[str]) -> list[Node]:
+    """Return the enums in some fields of a model, except in those that the application encodes itself."""
+    found: dict[type, Node] = {}
+    for name in names:
+        if is_serialized(model, "") or is_serialized(model, name):
+            continue
+        tree = tree_of(model.model_fields[name].annotation)
+        leaves = [each for each in tree.walk() if each.kind is Kind.LEAF]
+        for cls in [cls for each in leaves for cls in (each.cls, *map(type, get_args(each.annotation)))]:
+            if isinstance(cls, type) and issubclass(cls, enum.Enum):
+                found[cls] = _node(types.EnumType(cls))
+    return [each for each in found.values() if each.names]
 
 
 def _is_open(cls: Any) -> bool:

@@ -25,6 +25,8 @@ from oarlock.machine.values.compatibility import (
     changed_default,
     checksum,
     field_names,
+    hidden_enums,
+    hidden_renumbering,
     invented_default,
     keeps_members,
     known_default,
@@ -32,8 +34,9 @@ from oarlock.machine.values.compatibility import (
     mismatches,
 )
 from oarlock.machine.values.details import Details
-from oarlock.machine.values.encoded import Encoded, Step, header
+from oarlock.machine.values.encoded import Encoded, Step, header, tag_of
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.tags import OPEN, TAG
 
 _RECORDS, _ENUMS = ("record", "array"), ("enum", "flag")
 _MAPS, _ARRAYS = ("record", "map"), ("array", "list", "tuple")
@@ -126,6 +129,8 @@ class Translation:
         return found
 
     def _differs(self, meant: Node, node: Node) -> bool:
+        if hidden_enums(meant, node, self._writer, self._reader):
+            return True
         if meant.kind in _ENUMS and node.kind in _ENUMS:
             return not keeps_members(meant, node)
         if meant.kind not in _RECORDS or node.kind not in _RECORDS:
@@ -138,7 +143,13 @@ class Translation:
             return True
         return any(changed_default(name, meant, node, self._writer, self._reader) for name in meant.names)
 
+    def _tagged_pairs(self, meant: Node, node: Node) -> dict[str, tuple[Node, Node]]:
+        """Return the writer's and the reader's type of each class that a tag can name in both."""
+        theirs, ours = _classes(meant, self._writer), _classes(node, self._reader)
+        return {name: (each, ours[name]) for name, each in theirs.items() if name in ours}
+
     def _inner_pairs(self, meant: Node, node: Node) -> Iterator[tuple[Node, Node]]:
+        yield from self._tagged_pairs(meant, node).values()
         if "union" in (meant.kind, node.kind):
             yield from ((each, self._counterpart(each, node)) for each in _alternatives(meant, self._writer))
         elif meant.kind in _RECORDS and node.kind in _RECORDS:
@@ -170,7 +181,8 @@ class Translation:
             if each.kind in form or (each.kind in _RECORDS and meant.kind in _RECORDS)
             if None in (each.tag, meant.tag) or each.tag == meant.tag
         ]
-        return max(found, key=likeness, default=_ANY)
+        hiding = (each for each in _alternatives(node, self._reader) if each.hidden)
+        return max(found, key=likeness, default=next(hiding, _ANY))
 
     # ---- Values
 
@@ -179,18 +191,29 @@ class Translation:
         raw, meant, node, details = value
         if (meant, node) not in self._affected:
             return [raw]
+        if (tag := tag_of(raw)) and (pair := self._tagged_pairs(meant, node).get(tag.removesuffix(OPEN))):
+            return self._record(_Value(raw, *pair, details), Encoded(raw, tagged=True), retired, tag)
         if "union" in (meant.kind, node.kind):
             if meant.kind == "union":
                 meant = alternative(_outline(raw), meant, self._writer) or _ANY
             return [_Value(raw, meant, self._counterpart(meant, node), details)]
+        if meant.hidden or node.hidden:
+            plain = msgspec.msgpack.decode(raw)
+            if problem := hidden_renumbering(plain, meant, node, self._writer, self._reader):
+                raise Untranslatable(problem)
+            return [raw]
         if meant.kind in _ENUMS:
             return [encode_value(member_value(_scalar(raw), meant, node))]
         stored = Encoded(raw)
         if not (stored.is_map if meant.kind in _MAPS else stored.is_array):
             return [raw]  # a model has its own way to encode this type
-        below = _details_by_position(details, stored, meant)
         if meant.kind in _RECORDS and node.kind in _RECORDS:
-            return self._record(value, stored, below, retired)
+            return [raw] if tag else self._record(value, stored, retired)
+        return self._container(value, stored)
+
+    def _container(self, value: _Value, stored: Encoded) -> list[_Value | bytes | Raw]:
+        _, meant, node, details = value
+        below = _details_by_position(details, stored, meant)
         if details is not None and meant.kind == "array":
             details.inner = {position: each for position, (_, each) in below.items()}
         pieces: list[_Value | bytes | Raw] = [header(len(stored.items), is_map=stored.is_map)]
@@ -206,39 +229,45 @@ class Translation:
         return pieces
 
     def _record(
-        self, value: _Value, stored: Encoded, below: dict[int, tuple[Step, Details]], retired: Collection[str]
+        self, value: _Value, stored: Encoded, retired: Collection[str], tag: str = ""
     ) -> list[_Value | bytes | Raw]:
         _, meant, node, details = value
         positions = (
             stored.names if stored.is_map else dict(zip(meant.names, range(len(stored.items)), strict=False))
         )
-        names = field_names(meant, node)
+        names, below = field_names(meant, node), _details_by_position(details, stored, meant)
+        by_position = node.kind == "array" and not tag  # with a tag, every record is a map
         fields: dict[str, _Value] = {}
         unknown: dict[str, _Value] = {}
         for name, position in positions.items():
             inner = below[position][1] if position in below else None
             own = names.get(name, name)
             types = _field(meant, name, self._writer), _field(node, own, self._reader)
-            is_known = own in node.names or node.kind == "record"
+            is_known = own in node.names or not by_position
             (fields if is_known else unknown)[own] = _Value(stored.items[position], *types, inner)
-        for name, own in names.items():
-            if name not in positions and name not in retired:
-                fields |= self._omitted(name, own, meant, node)
-        for name in node.fresh if self._replicated else ():
-            if name not in fields and name not in names.values():
-                raise Untranslatable(invented_default(node, name))
+        self._complete(fields, meant, node, retired)
         if details is not None and "array" in (meant.kind, node.kind):
             _name_steps(
                 details, below, {position: names.get(name) for name, position in positions.items()}, meant
             )
-        if node.kind == "array":
+        if by_position:
             items = self._by_position(fields, node)
             items += _unknown_tail(unknown, meant, node, retired)
             return [header(len(items), is_map=False), *items]
-        pairs: list[_Value | bytes | Raw] = [
-            each for name, field in fields.items() for each in (encode_value(name), field)
-        ]
+        pairs: list[_Value | bytes | Raw] = [encode_value(TAG), encode_value(tag)] if tag else []
+        for name, field in fields.items():
+            pairs += [encode_value(name), field]
         return [header(len(pairs), is_map=True), *pairs]
+
+    def _complete(self, fields: dict[str, _Value], meant: Node, node: Node, retired: Collection[str]) -> None:
+        """Add the fields that a record lacks, and for which the reader's default would be wrong."""
+        names = field_names(meant, node)
+        for name, own in names.items():
+            if own not in fields and name not in retired:
+                fields |= self._omitted(name, own, meant, node)
+        for name in node.fresh if self._replicated else ():
+            if name not in fields and name not in names.values():
+                raise Untranslatable(invented_default(node, name))
 
     def _omitted(self, name: str, own: str, meant: Node, node: Node) -> dict[str, _Value]:
         """Return a field that the writer has omitted as its default, unless that is the reader's, too."""
@@ -273,6 +302,13 @@ def _alternatives(node: Node, types: Types) -> list[Node]:
     if node.kind != "union":
         return [node]
     return [each for place in node.inner for each in _alternatives(types[place], types)]
+
+
+def _classes(node: Node, types: Types) -> dict[str, Node]:
+    """Return the records that a tag can name in the place of a type."""
+    declared = [each for each in _alternatives(node, types) if each.kind in _RECORDS]
+    subclasses = [types[place] for each in declared for place in each.subclasses]
+    return {each.label: each for each in (*subclasses, *declared) if each.kind in _RECORDS}
 
 
 def _field(node: Node, name: str, types: Types) -> Node:

@@ -1,0 +1,98 @@
+"""A renumbered enum on real processes: in a rolling deployment, in the log, and for a client."""
+
+import enum
+from contextlib import closing
+from datetime import datetime
+from pathlib import Path
+from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+import pytest
+
+import oarlock
+from oarlock.batteries import Dict
+from oarlock.server.processes import HOST, PortReservation
+from oarlock.sync import connect
+from tests.deployments.processes import Deployment
+from tests.deployments.test_changes import refuses, rejects
+from tests.deployments.test_plain_object import start_alone
+from tests.polling import PATIENCE
+
+pytestmark = pytest.mark.processes
+
+OSLO = datetime(2030, 3, 1, tzinfo=ZoneInfo("Europe/Oslo"))
+LIMA = datetime(2030, 3, 2, tzinfo=ZoneInfo("America/Lima"))
+
+
+class Old:
+    State = enum.Enum("State", "NEW DONE", qualname="Old.State")
+
+
+class New:
+    State = enum.Enum("State", "NEW CANCELLED DONE", qualname="New.State")
+
+
+class Renamed:
+    State = enum.Enum("State", "NEW CANCELLED FINISHED", qualname="Renamed.State")
+
+
+def test_members_that_number_an_enum_differently_agree(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        cluster.start("abc", Dict[int, Old.State])
+        cluster.submit("a", Dict.set, 1, Old.State.DONE)
+        cluster.stop("c")
+        cluster.submit("a", Dict.set, 2, Old.State.DONE)  # c finds this one in the log
+        cluster.start("c", Dict[int, New.State])
+        assert cluster.call("c", "query", Dict.copy) == {1: New.State.DONE, 2: New.State.DONE}
+        rejects(cluster, "a", "c .*DONE would be read as CANCELLED", Dict.set, 3, Old.State.DONE)
+        assert cluster.submit("c", Dict.pop, 2) is New.State.DONE
+        cluster.deploy("ab", Dict[int, New.State])
+        assert cluster.ask_all(Dict.get, 1) == [New.State.DONE] * 3
+        assert not any("replicas of Dict differ" in cluster.log(name) for name in "abc")
+
+
+def test_a_member_without_a_record_of_the_previous_code_does_not_misread_the_log(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=True) as cluster:
+        cluster.start("abc", Dict[int, Old.State])
+        cluster.submit("a", Dict.set, 1, Old.State.NEW)
+        cluster.stop("c")
+        for file in (tmp_path / "c" / "checksums").iterdir():
+            file.unlink()
+        cluster.submit("a", Dict.set, 1, Old.State.DONE)
+        cluster.start("c", Dict[int, New.State])
+        cluster.until("c", lambda _: "fetching the state of" in cluster.log("c"))
+        assert cluster.call("c", "query", Dict.get, 1) is New.State.DONE
+        assert "misread" in cluster.log("c")
+
+
+@pytest.mark.parametrize("kill", [False, True])
+def test_a_rename_beside_an_insertion_does_not_start(tmp_path: Path, kill: bool) -> None:
+    with Deployment(tmp_path, kill=kill) as cluster:
+        start_alone(cluster, Dict[int, Old.State])
+        cluster.submit("a", Dict.set, 1, Old.State.DONE)
+        refuses(cluster, "a", Dict[int, Renamed.State], "no member DONE, which would be read as CANCELLED")
+
+
+class Task(NamedTuple):
+    state: Old.State
+    start: datetime
+    end: datetime
+
+
+class Turned(NamedTuple):
+    end: datetime
+    start: datetime
+    state: New.State
+
+
+def test_a_client_with_another_class_calls_and_reads_by_name(tmp_path: Path) -> None:
+    with Deployment(tmp_path, kill=True) as cluster, closing(PortReservation()) as ports:
+        cluster.options["serve"] = url = f"http://{HOST}:{ports.take()}"
+        start_alone(cluster, Dict[int, Turned])
+        with connect(Dict[int, Task], url, request_timeout=PATIENCE) as client:
+            client.submit(Dict.set, 1, task := Task(Old.State.DONE, OSLO, LIMA))
+            assert repr(cluster.call("a", "query", Dict.get, 1)) == repr(Turned(LIMA, OSLO, New.State.DONE))
+            assert repr(client.query(Dict.get, 1)) == repr(task)
+            cluster.submit("a", Dict.set, 2, Turned(LIMA, OSLO, New.State.CANCELLED))
+            with pytest.raises(oarlock.UsageError, match="no member CANCELLED, which would be read as DONE"):
+                client.query(Dict.get, 2)

@@ -1,0 +1,101 @@
+"""The arguments and results of a caller whose class differs from the member's."""
+
+from typing import Any
+
+import pytest
+
+from oarlock import StateMachine, command, query
+from oarlock.errors import IncompatibleCode
+from oarlock.library.long_polls import digest
+from oarlock.library.remote.schema_guard import SchemaGuard
+from oarlock.machine import MachineAdapter, encode_call, encode_query
+from oarlock.machine.built_in.extensions import NotEnabled
+from oarlock.machine.built_in.sessions import checksum_of
+from oarlock.machine.values.calls import decode_call, spec_of
+from tests.machine.snapshots.test_derived import enabled
+from tests.machine.snapshots.test_snapshot import apply
+from tests.machine.values.test_placement import LIMA, OSLO, PLAIN, typed_dict, zones
+from tests.machine.values.test_translation import state
+
+
+def register(hint: Any) -> Any:
+    class Register(StateMachine, retired={"note": 1}):
+        value: hint | None = None
+
+        @command
+        def put(self, value: hint) -> None:
+            self.value = value
+
+        @query
+        def get(self) -> hint:
+            return self.value
+
+    return Register
+
+
+OLD, NEW = register(typed_dict(["note", "start", "end"])), register(typed_dict(["start", "end"]))
+SPAN = {"note": LIMA, "start": OSLO, "end": PLAIN}
+
+
+@pytest.mark.parametrize("span", [SPAN, {"undeclared": 1} | SPAN])
+def test_the_details_of_a_logged_argument_go_by_name(span: dict[str, Any]) -> None:
+    adapter = enabled(NEW())
+    adapter.extensions.enable(3)
+    apply(adapter, encode_call(OLD.put, (span,), {}))
+    assert zones(adapter.machine.value, "start", "end") == ["Europe/Oslo", "UTC"]
+
+
+def test_level_2_applies_such_an_entry_as_before_but_does_not_log_one() -> None:
+    adapter, call = enabled(NEW()), encode_call(OLD.put, (SPAN,), {})
+    apply(adapter, call)
+    assert zones(adapter.machine.value, "start", "end") == ["America/Lima", "Europe/Oslo"]
+    with pytest.raises(NotEnabled, match="would misplace its time zones"):
+        adapter.commands.admit(call, 1)
+    harmless = encode_call(OLD.put, ({"start": OSLO, "end": LIMA, "note": PLAIN},), {})
+    assert adapter.commands.admit(harmless, 1)
+
+
+def test_the_details_of_a_result_go_by_name() -> None:
+    encoded = spec_of(OLD.get).results.encode_for(1, SPAN)
+    assert zones(spec_of(NEW.get).results.decode(encoded), "start", "end") == ["Europe/Oslo", "UTC"]
+
+
+FIRST, SECOND = state("NEW DONE"), state("DONE NEW")
+CLIENT, MEMBER = register(FIRST), register(SECOND)
+
+
+def test_a_translated_call_is_still_known_as_a_retry() -> None:
+    guard, member = SchemaGuard(MachineAdapter(CLIENT()).schema), enabled(MEMBER())
+    call = encode_call(CLIENT.put, (FIRST.DONE,), {})
+    entry = member.commands.admit(guard.translate_call(call, member.schema, writes=True), 1)
+    apply(member, entry)
+    assert member.machine.value is SECOND.DONE
+    assert decode_call(entry).original == checksum_of(decode_call(call))
+
+
+def test_a_client_waits_for_a_change_of_the_result_that_the_member_has_sent() -> None:
+    guard, member = SchemaGuard(MachineAdapter(CLIENT()).schema), MachineAdapter(MEMBER()).schema
+    call, sent = encode_query(CLIENT(), CLIENT.get, (), {}), spec_of(MEMBER.get).results.encode(SECOND.DONE)
+    own = spec_of(CLIENT.get).results.encode(FIRST.DONE)
+    assert guard.translate_digest(call, digest(own), member) not in (digest(own), digest(sent))
+    assert guard.translate_result(call, sent, member) == own
+    assert guard.translate_digest(call, digest(own), member) == digest(sent)
+
+
+def test_a_member_notices_a_misread_entry_before_or_after_it_learns_the_writer_s_types() -> None:
+    call, theirs = encode_call(CLIENT.put, (FIRST.DONE,), {}), MachineAdapter(CLIENT()).schema.parameters
+    apply(member := enabled(MEMBER()), call)
+    problem = member.commands.other_versions.learn(member.schema.parameters, theirs)
+    assert "DONE would be read as NEW" in problem
+    with pytest.raises(IncompatibleCode, match="DONE would be read as NEW"):
+        apply(member, call)
+
+
+def test_a_client_warns_once_of_a_field_that_it_drops(caplog: pytest.LogCaptureFixture) -> None:
+    guard, member = SchemaGuard(MachineAdapter(NEW()).schema), MachineAdapter(OLD()).schema
+    for _ in range(2):
+        guard.translate_result(
+            encode_query(NEW(), NEW.get, (), {}), spec_of(OLD.get).results.encode(SPAN), member
+        )
+    [warning] = caplog.messages
+    assert "'note', which this client's class Span lacks" in warning
