@@ -482,15 +482,13 @@ def not_rejected(cluster: Deployment, name: str, *call: Any) -> bool:
     return False
 
 
-def test_a_validator_that_would_change_a_stored_value_does_not_start(tmp_path: Path) -> None:
+def test_a_new_validator_does_not_change_a_stored_value(tmp_path: Path) -> None:
     with Deployment(tmp_path, kill=False) as cluster:
         start_alone(cluster, Dict[int, Book])
         cluster.submit("a", Dict.set, 1, Book(title="Emma"))
-        refuses(cluster, "a", Dict[int, Lowercase], "change the stored value of title")
-        cluster.deploy("a", Dict[int, Book])
-        assert cluster.call("a", "query", Dict.get, 1).title == "Emma"
-        cluster.submit("a", Dict.set, 1, Book(title="emma"))
         cluster.deploy("a", Dict[int, Lowercase])
+        assert cluster.call("a", "query", Dict.get, 1).title == "Emma"
+        assert "title keeps its stored value" in cluster.log("a")
 
 
 class Fractions(Visits):

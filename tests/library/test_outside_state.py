@@ -60,6 +60,8 @@ COUNTING = "LOG = []\ndef count(): LOG.append(1); return len(LOG)\n"
         ("take", "take = random.Random(1).random", "take()"),
         ("take", "def take(last=[0]): last[0] += 1", "take()"),
         ("take", "def take(): take.last += 1\ntake.last = 0", "take()"),
+        ("last", "def take():\n global last\n last = globals().get('last', 0) + 1", "take()"),
+        ("LOG", COUNTING + "class N:\n def on(self): return count()", "n = N(); getattr(n, 'on', None)()"),
         ("known", "@functools.cache\ndef known(): return set()", "known().add(1)"),
         ("known", "@functools.lru_cache\ndef known(key): return []", "known(1).append(1)"),
         ("box", "box = types.SimpleNamespace(n=0)", "box.n += 1; n = box.n"),
@@ -112,6 +114,7 @@ def test_a_sentinel_in_the_state_keeps_the_log_while_it_is_there(
     [
         ("FREE = Seat('')", "self.seats.append(FREE); self.seats[0] == FREE; self.seats[0] is None"),
         ("FREE = Seat('')\nE = enum.Enum('E', 'A')", "self.seats.append(FREE); e = E.A; e is E.A"),
+        ("class N:\n @functools.lru_cache\n def fee(self, n): return n", "N().fee(1)"),
         ("MISSING = object()", "{}.get(1, MISSING) is MISSING"),
         ("@functools.lru_cache\ndef fee(n, *, k): return n", "fee(len(self.seats), k=1)"),
         ("@functools.cache\ndef table(): return {1: 2}", "n = table()[1]"),
@@ -124,3 +127,9 @@ def test_a_sentinel_in_the_state_keeps_the_log_while_it_is_there(
 )
 def test_constants_and_outlets_do_not(monkeypatch: pytest.MonkeyPatch, definitions: str, body: str) -> None:
     run(monkeypatch, definitions, body).capture().close()
+
+
+def test_what_only_other_methods_change_is_no_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    adapter = run(monkeypatch, COUNTING + "class N:\n def note(self): count()", "getattr(self, 'kind', N)")
+    sys.modules["hall"].N().note()
+    adapter.capture().close()

@@ -19,7 +19,8 @@ from oarlock.library.consistency.checksum_files import (
     read_checksums,
     remove_checksums,
 )
-from oarlock.library.consistency.code_identity import OutsideState, identify
+from oarlock.library.consistency.code_identity import identify
+from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.library.consistency.replay_check import ReplayCheck
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource

@@ -13,7 +13,6 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.library.consistency.outside_state import OutsideState as OutsideState
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.machine.snapshots.contents import Program, is_known_library, package_of
@@ -35,6 +34,8 @@ class Code(msgspec.Struct, frozen=True):
     commands: dict[str, int]
     """For each command, a checksum of its bytecode and of the functions and constants that it names."""
     parameters: dict[str, Types]
+    keeps_anchors: bool = False
+    """False for Oarlock 0.3, in which a cache lost its reference to the state when a snapshot was loaded."""
 
     def changed(self, earlier: Code, names: Iterable[str]) -> list[str]:
         """Return those commands that are known to have changed without a declared version."""
@@ -66,7 +67,8 @@ def identify(adapter: MachineAdapter) -> Code:
     total = crc32(msgspec.msgpack.encode(whole))
     has_file = hasattr(sys.modules.get(type(served).__module__), "__file__")
     named = crc32(f"{sources} {type(served).__qualname__} {adapter.schema_checksum}".encode())
-    return Code(python, total, named if has_file else total, adapter.code_version, commands, parameters)
+    identity = named if has_file else total
+    return Code(python, total, identity, adapter.code_version, commands, parameters, keeps_anchors=True)
 
 
 class _Reach:

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
 from itertools import count, islice
-from types import FunctionType, ModuleType
 from typing import Any
 
 from oarlock.machine import MachineAdapter
@@ -74,7 +73,8 @@ class OutsideState:
         """Look for changes and for sentinels, and return `problem`."""
         reach = Reach(self._program, self._roots)
         now = self._describe(reach)
-        for name in [name for name in self._initial if now.get(name) != self._initial[name]][:1]:
+        changed = [name for name in self._initial if now.get(name) != self._initial[name]]
+        for name in [*changed, *self._new_state(reach, now)][:1]:
             self._changed = (
                 f"commands use {name}, which is no attribute of {self._adapter.commands.label}, but changes "
                 "or cannot be checked, so no snapshot is written: make it an annotated attribute, "
@@ -82,6 +82,15 @@ class OutsideState:
             )
         self.problem = self._changed or self._sentinel_problem(reach)
         return self.problem
+
+    def _new_state(self, reach: Reach, now: dict[str, set[object]]) -> Iterator[str]:
+        """Yield the names that did not exist at the start, unless they are constants of a late import."""
+        uses = reach.uses()
+        for name, value in reach.data:
+            if name not in self._initial and now.get(name, {None}) != {None}:
+                is_assigned = name in uses.assigned or name in uses.assigned_globals
+                if is_assigned or not uses.only_reads(name, value):
+                    yield name
 
     def _describe(self, reach: Reach) -> dict[str, set[object]]:
         uses, found = reach.uses(), dict[str, set[object]]()
@@ -179,7 +188,8 @@ def _cached_results(function: Any) -> list[Any]:
         return [result for each in held if type(each) is dict for result in each.values()]
     # A bounded cache reveals its keys and results directly. Its table and its marker for keywords follow.
     table = max((place for place, each in enumerate(held) if type(each) is dict), default=0)
-    return [each for each in held[:table] if not issubclass(type(each), type | FunctionType | ModuleType)]
+    keys = set(map(id, held[table])) if table else set()
+    return [each for each in held[:table] if id(each) not in keys]
 
 
 def _checksum(value: Any) -> object:

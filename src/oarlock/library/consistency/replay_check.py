@@ -189,9 +189,23 @@ class ReplayCheck:
             self._report("the type of the state has changed, so the checksums of Oarlock 0.2 do not cover it")
 
     def _differs(self, text: str, index: int = 0) -> None:
-        if not self.is_unchanged:
+        if self.is_unchanged:
+            self._report(f"{text}, although the code is unchanged: it is not deterministic")
+        elif self._corrects_lost_anchors():
+            self._report(f"{text}: Oarlock 0.3 had cut a cache off from the state, so the new outcome stands")
+        else:
             raise ReplayDiffers(text, self._advice(), index)
-        self._report(f"{text}, although the code is unchanged: it is not deterministic")
+
+    def _corrects_lost_anchors(self) -> bool:  # compat: 0.3
+        """Whether the recorded run has lost writes in a cache, which its commands now put into the state.
+
+        To refuse would send the operator back to 0.3, whose next snapshot would lose them for good.
+        """
+        code, earlier, adapter = self._code, self._earlier, self._adapter
+        if code is None or earlier is None or earlier.keeps_anchors:
+            return False
+        is_same = all(code.commands.get(name) == earlier.commands.get(name) for name in self._ran())
+        return is_same and adapter.replaced_at > 0 and adapter.backend.has_anchors
 
     def _report(self, problem: str) -> None:
         if not self.problem:

@@ -34,6 +34,7 @@ class Backend(ABC):
             `TakesLong`, and the command is then dispatched again.
         is_derived: Whether `snapshot` and `restore` are derived from annotations.
         snapshot_level: The feature level from which all members can read the snapshots.
+        has_anchors: Whether a cache or a helper refers to an object of the state.
         no_snapshots: Why they could not be derived for a class that has neither, or "".
         provisional: The fields, parts and enum members of the state that the majority's code lacks.
         surprises: How the application has behaved unlike plain Python, by command or attribute.
@@ -43,6 +44,7 @@ class Backend(ABC):
     stage: Callable[[Command, list[Any]], None] | None = None
     is_derived = False
     snapshot_level = 0
+    has_anchors = False
     no_snapshots = ""
 
     def __init__(self, machine: Any, declarations: StateMachine) -> None:

@@ -61,6 +61,7 @@ class ObjectBackend(Backend):
                     f"a command calls `pop` of the set {name}, which returns other items once a snapshot has "
                     "been loaded: if that matters, remove the `min` instead, or use a list"
                 )
+        self.has_anchors = self._methods is not None and self._methods.has_anchors()
         self._originals = Originals(machine, self.surprises)
         with suppress(Exception):  # see `_live_sums`
             self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)

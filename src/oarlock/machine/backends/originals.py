@@ -7,7 +7,9 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
+from oarlock.machine.parts import Parts
 from oarlock.machine.snapshots.contents import all_attributes, is_mutable, items_of, walk
+from oarlock.machine.snapshots.initial import machines_in
 from oarlock.machine.values.generics import GenericMachine
 
 _REMEMBERED = 256
@@ -30,8 +32,13 @@ class Originals:
         self._machine, self._surprises = machine, surprises
         self._recent = deque[tuple[str, Any]](maxlen=_REMEMBERED)
         self._runs: dict[str, int] = {}
+        self._has_attributes = not all(
+            isinstance(each, GenericMachine | Parts) for each in machines_in(machine)
+        )
 
     def add(self, command: str, items: list[Any]) -> None:
+        if not self._has_attributes:
+            return
         self._recent.extend((command, item) for item in items)
         runs = self._runs[command] = self._runs.get(command, 0) + 1
         if runs.bit_count() == 1:

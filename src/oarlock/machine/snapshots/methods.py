@@ -217,6 +217,12 @@ class SnapshotMethods:
         """Return the parts that are encoded all at once, by path."""
         return {each._path: each._machine for each in self._leaves() if not each._incremental}
 
+    def has_anchors(self) -> bool:
+        """Whether a cache or a constant refers to an object of the state, other than to a part."""
+        return any(
+            not isinstance(anchor, StateMachine) for each in self._initial_states() for anchor in each.anchors
+        )
+
     def types(self) -> dict[str, Types]:
         """Return `ClassSchema.state`."""
         return {each._path: each._schema.types for each in self._leaves()}

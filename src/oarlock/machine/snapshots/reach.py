@@ -12,7 +12,7 @@ from typing import Any
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.snapshots.contents import Program, is_machine, items_of, package_of
-from oarlock.machine.snapshots.uses import CONSTRUCTORS, Uses, codes_in
+from oarlock.machine.snapshots.uses import CONSTRUCTORS, Uses, codes_in, names_in
 from oarlock.machine.values.graph import OBJECT, layout
 from oarlock.machine.values.pydantic_models import is_model
 from oarlock.machine.values.round_trip import ATOMS
@@ -85,7 +85,7 @@ class Reach:
         if is_generated or not self._program.has(function.__globals__.get("__name__", function.__module__)):
             return
         self._functions.append(function)
-        names = {name for code in codes_in(function.__code__) for name in code.co_names}
+        names = {name for code in codes_in(function.__code__) for name in names_in(code)}
         self._names |= names - {function.__name__} if function.__name__ in CONSTRUCTORS else names
         for name in sorted(names):
             if name in function.__globals__:
@@ -95,10 +95,11 @@ class Reach:
         for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
             with suppress(ValueError):  # it is not assigned yet
                 self._add(name, cell.cell_contents)
-        own = {name: each for name, each in vars(function).items() if name[:2] != "__"}
-        if kind_of(function) is None:  # a command gets copies of its defaults
-            own["defaults"] = (function.__defaults__, function.__kwdefaults__)
-        self._add(function.__name__, own)
+        own = [each for name, each in vars(function).items() if name[:2] != "__"]
+        if kind_of(function) is None:  # A command gets copies of its defaults.
+            own += [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+        if own:
+            self._add(function.__name__, tuple(own))
 
     def _look_up(self, scope: type | ModuleType) -> None:
         for name, value in [*vars(scope).items()]:

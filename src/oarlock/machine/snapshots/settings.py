@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import islice
-from types import FunctionType
+from types import BuiltinFunctionType, FunctionType
 from typing import Any
 
 from oarlock.machine.declare import kind_of
@@ -17,6 +17,7 @@ from oarlock.machine.snapshots.contents import (
     is_mutable,
     is_self_contained,
     outside_machines,
+    owner_of,
     walk,
 )
 from oarlock.machine.snapshots.reach import Reach
@@ -84,7 +85,11 @@ class Changes:
 
     def is_constant(self, name: str, value: Any, state: Collection[int]) -> bool:
         """Whether an attribute need not be stored, as long as a snapshot finds it unchanged."""
-        is_function = type(value) is FunctionType and not value.__closure__
+        is_function = (
+            type(value) in (FunctionType, BuiltinFunctionType)
+            and owner_of(value) is None
+            and not getattr(value, "__closure__", None)
+        )
         if is_machine(value):  # its commands can be submitted, and it has no snapshots
             return False
         return (

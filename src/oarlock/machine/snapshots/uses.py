@@ -56,7 +56,7 @@ class _Place(NamedTuple):
         return self.steps[self.number]
 
     def moved(self, by: int) -> _Place:
-        return _Place(self.steps, max(self.number + by, 0))
+        return _Place(self.steps, min(max(self.number + by, 0), len(self.steps) - 1))
 
 
 @lru_cache(maxsize=4096)
@@ -72,6 +72,24 @@ def codes_in(code: CodeType) -> Iterator[CodeType]:
             yield from codes_in(each)
 
 
+def names_in(code: CodeType) -> set[str]:
+    """Return the globals and attributes that a function names, also with a literal in `getattr`."""
+    names = set(code.co_names) - {"getattr"}
+    for number, step in enumerate(steps := _steps_of(code) if "getattr" in code.co_names else ()):
+        if step.argval == "getattr":
+            names.add(_literal_of(_Place(steps, number)) or "getattr")
+    return names
+
+
+def _literal_of(function: _Place) -> str | None:
+    """Return the second argument of a call such as `getattr(self.owner, "name", None)`."""
+    place = function.moved(2)
+    while place.step.opname == "LOAD_ATTR":
+        place = place.moved(1)
+    is_text = place.step.opname == "LOAD_CONST" and type(place.step.argval) is str
+    return place.step.argval if is_text and _consumer(place)[0].step.opname in _CALLS else None
+
+
 class Uses:
     """What some functions do, by name.
 
@@ -80,12 +98,14 @@ class Uses:
 
     Attributes:
         assigned: The attributes that are assigned or deleted.
+        assigned_globals: The same for globals.
         identical: The names whose values may be compared with `is`.
         compares_identity: Whether `is` also compares values that have no such name.
     """
 
     def __init__(self, functions: Iterable[FunctionType], own_constructors: Sequence[Any] = ()) -> None:
         self.assigned: set[str] = set()
+        self.assigned_globals: set[str] = set()
         self.identical: set[str] = set()
         self.compares_identity = False
         self._loads: dict[str, list[_Place]] = {}
@@ -100,6 +120,8 @@ class Uses:
                 self._loads.setdefault(step.argval, []).append(_Place(steps, number))
             elif step.opname in _ASSIGNMENTS and not builds:
                 self.assigned.add(step.argval)
+            elif step.opname in ("STORE_GLOBAL", "DELETE_GLOBAL"):
+                self.assigned_globals.add(step.argval)
             elif step.opname == "IS_OP" and steps[number - 1].opname != "LOAD_CONST":
                 operands = steps[max(number - 4, 0) : number]
                 self.identical.update(each.argval for each in operands if each.opname in _LOADS)
@@ -155,7 +177,8 @@ def _consumer(place: _Place) -> tuple[_Place, int]:
         place = place.moved(1)
         step = place.step
         pushes = step.opname.startswith(("LOAD_", "PUSH_NULL")) and step.opname not in _ATTRIBUTE_LOADS
-        if not pushes and (not above or above + _effect(step) <= 0 or _is_branch(step)):
+        is_last = place.number == len(place.steps) - 1
+        if is_last or (not pushes and (not above or above + _effect(step) <= 0 or _is_branch(step))):
             return place, above
         above += _effect(step)
 
