@@ -370,3 +370,19 @@ def test_an_object_in_a_battery_and_in_an_attribute_is_named() -> None:
     call(later, "add", True)
     later.capture_state().close()
     assert "in a battery and in the attribute open" in str(later.backend.surprises)
+
+
+def test_a_client_that_is_no_cache_is_not_copied_for_a_trial_restore() -> None:
+    class Announcing(WrittenSums):
+        def __init__(self) -> None:
+            super().__init__()
+            self.client = Bus()
+            self.client.lock = threading.Lock()
+            self.client.subscribers.append(lambda event: events.append(event))
+
+        def restore(self, items: list[int]) -> None:
+            self.client.publish("restored")
+
+    events = list[str]()
+    member(Announcing()).capture().close()
+    assert events == []

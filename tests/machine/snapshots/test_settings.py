@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from oarlock import IncompatibleCode, StateMachine, command
+from oarlock.library.consistency.code_identity import identify
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
@@ -105,6 +106,12 @@ def test_reading_makes_no_state(body: str) -> None:
     cls = with_command(body)
     copied(member(cls(1)), member(shop := cls(2)))
     assert vars(shop) == vars(Shop(2))
+
+
+def test_another_price_list_is_other_code_for_a_replay() -> None:
+    same, also, other = Shop(), Shop(), Shop()
+    other.prices["oar"] += 1
+    assert identify(member(same)).whole == identify(member(also)).whole != identify(member(other)).whole
 
 
 def test_a_setting_that_has_changed_nevertheless_is_stored() -> None:

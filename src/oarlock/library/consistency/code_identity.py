@@ -15,6 +15,7 @@ import msgspec
 
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
+from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.snapshots.contents import Program, is_known_library, package_of
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
@@ -27,7 +28,7 @@ class Code(msgspec.Struct, frozen=True):
 
     python: str
     whole: int
-    """Changes with any source file that the state machine uses, and with any of `commands`."""
+    """Changes with any source file that the state machine uses, with `commands`, and with a setting."""
     sources: int
     """Changes only with the source files, unlike a constant that holds a setting or the process ID."""
     version: int
@@ -62,6 +63,7 @@ def identify(adapter: MachineAdapter) -> Code:
         [reach.checksum(each, None) for each in others],
         adapter.schema_checksum,
         sorted(adapter.commands.declared.skip),
+        _settings(adapter),
     )
     parameters = {name: each for name, each in adapter.schema.parameters.items() if name in commands}
     total = crc32(msgspec.msgpack.encode(whole))
@@ -69,6 +71,17 @@ def identify(adapter: MachineAdapter) -> Code:
     named = crc32(f"{sources} {type(served).__qualname__} {adapter.schema_checksum}".encode())
     identity = named if has_file else total
     return Code(python, total, identity, adapter.code_version, commands, parameters, keeps_anchors=True)
+
+
+def _settings(adapter: MachineAdapter) -> list[str]:
+    """Describe the settings that commands read, such as a price list. With others, a replay may differ."""
+    backend = adapter.backend
+    derived = backend.methods.derived if isinstance(backend, ObjectBackend) and backend.is_derived else None
+    texts = []
+    for name, value in derived.inputs.items() if derived else ():
+        with suppress(Exception):
+            texts.append(_constant(name.upper(), value))
+    return texts
 
 
 class _Reach:

@@ -38,6 +38,7 @@ class DerivedPair:
         type: The type of the state: a `TypedDict` of the attributes.
         settings, constants: The names of those attributes.
         stored_settings: The settings that stay state, because an earlier snapshot has them.
+        inputs: Those settings and constants that commands name, with their values.
         popped_sets: The sets from which commands take an item, in an order that no snapshot stores.
         level: The feature level from which all members can derive these snapshots.
 
@@ -62,6 +63,8 @@ class DerivedPair:
         hints = {name: each for name, each in hints.items() if name not in self.constants}
         self.settings = _settings_among(own, [name for name in plain if name in hints], changes)
         self.stored_settings: frozenset[str] = frozenset()
+        unchanged = sorted(self.settings | self.constants)
+        self.inputs = {name: own[name] for name in unchanged if changes.uses.mentions([name])}
         self.popped_sets = [
             name for name in own if type(own[name]) is set and changes.uses.calls(name, "pop")
         ]

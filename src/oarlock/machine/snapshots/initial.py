@@ -20,6 +20,7 @@ from oarlock.machine.snapshots.contents import (
     is_machine,
     is_self_contained,
     items_of,
+    outside_machines,
     walk,
 )
 from oarlock.machine.snapshots.copies import StandIn, copy_of
@@ -78,12 +79,20 @@ class InitialState:
 
     def _copy_machine(self) -> Any:
         machine = self._machine
-        if any(hasattr(type(each), "__del__") for each in (machine, *attributes(machine).values())):
+        if hasattr(type(machine), "__del__") or any(map(self._is_client, attributes(machine).values())):
             return None
         try:
             return copy_of(machine, [(each, each) for each in self._connections])
         except Exception:
             return None
+
+    def _is_client(self, value: Any) -> bool:
+        """Whether a copy of an attribute could close or use a connection of the original."""
+        if hasattr(type(value), "__del__"):
+            return True
+        inside = walk(outside_machines(value), outside_machines)
+        has_lock = any(type(each).__module__ == "_thread" for each in inside)
+        return has_lock and not is_self_contained(value, self._program)
 
     # ---- Trial restores
 
