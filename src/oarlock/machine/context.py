@@ -10,15 +10,16 @@ import decimal
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
 T = TypeVar("T")
 
-_DEFINED_IN = "__oarlock_context__"
+_defined_in: WeakKeyDictionary[type, Context] = WeakKeyDictionary()
 
 
 def note_context(machine: type) -> None:
     """Remember the context of a class statement, because another thread may create the member."""
-    setattr(machine, _DEFINED_IN, copy_context())
+    _defined_in[machine] = copy_context()
 
 
 class FixedContext:
@@ -32,7 +33,7 @@ class FixedContext:
     """
 
     def __init__(self, machine: type) -> None:
-        self._sources: list[Context] = [getattr(machine, _DEFINED_IN, Context())]
+        self._sources: list[Context] = [_defined_in.get(machine, Context())]
         self.adopt_current()
 
     def adopt_current(self) -> None:
