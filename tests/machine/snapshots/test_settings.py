@@ -9,6 +9,7 @@ import threading
 from collections import defaultdict
 from dataclasses import dataclass
 from decimal import Decimal
+from functools import cached_property
 from typing import Any
 
 import pytest
@@ -214,6 +215,15 @@ class Sequence:
         return self.last
 
 
+class Lazy:
+    @cached_property
+    def asked(self) -> list[str]:
+        return []
+
+    def get(self, key: str) -> None:
+        self.asked.append(key)
+
+
 class Drawing:
     def __init__(self) -> None:
         self.source = random.Random(1)
@@ -223,7 +233,7 @@ class Drawing:
 
 
 @pytest.mark.parametrize(
-    "make", [Sequence, Drawing, threading.Event, lambda: defaultdict(list), lambda: {1: []}]
+    "make", [Sequence, Lazy, Drawing, threading.Event, lambda: defaultdict(list), lambda: {1: []}]
 )
 def test_an_undeclared_attribute_that_commands_could_change_keeps_the_log(make: Any) -> None:
     class Doubtful(Shop):

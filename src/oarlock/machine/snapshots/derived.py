@@ -48,13 +48,7 @@ class DerivedPair:
 
     def __init__(self, machine: StateMachine) -> None:
         cls, own = type(machine), attributes(machine)
-        hints = {
-            name: _storable(hint)
-            for name, hint in typing.get_type_hints(cls, include_extras=True).items()
-            if (typing.get_origin(hint) or hint) is not typing.ClassVar and name not in caches_of(cls)
-        }
-        if not hints:
-            raise TypeError("it annotates no attribute in its body")
+        hints = _annotations_of(cls)
         changes = Changes(machine, COMMANDS, _classes_in(hints.values()))
         parts = {name: each for name, each in own.items() if _is_part(each)}
         hints |= {name: hints_of(each.snapshot, each).get("return", Any) for name, each in parts.items()}
@@ -121,6 +115,18 @@ class DerivedPair:
                 object.__setattr__(machine, name, blank)
             elif name in own:
                 object.__delattr__(machine, name)
+
+
+def _annotations_of(cls: type) -> dict[str, Any]:
+    """Return the types of the attributes that a class annotates, except for caches. Raises `TypeError`."""
+    hints = {
+        name: _storable(hint)
+        for name, hint in typing.get_type_hints(cls, include_extras=True).items()
+        if (typing.get_origin(hint) or hint) is not typing.ClassVar and name not in caches_of(cls)
+    }
+    if not hints:
+        raise TypeError("it annotates no attribute in its body")
+    return hints
 
 
 def _classes_in(hints: Iterable[Any]) -> list[type]:

@@ -21,7 +21,7 @@ from oarlock.machine.snapshots.contents import (
     walk,
 )
 from oarlock.machine.snapshots.reach import Reach
-from oarlock.machine.values.graph import OBJECT, layout
+from oarlock.machine.values.graph import OBJECT, caches_of, layout
 
 COMMANDS = ("command", "upgrade")
 _VALUES_MAX = 100_000
@@ -91,6 +91,14 @@ class Changes:
             and not getattr(value, "__closure__", None)
         )
         if is_machine(value):  # its commands can be submitted, and it has no snapshots
+            return False
+        # The trial restore does not compare what a helper keeps in a cached property.
+        helpers = [each for each in walk([value], outside_machines) if not is_machine(each)]
+        if any(
+            self.uses.mentions(caches_of(cls))
+            for cls in {*map(type, helpers)}
+            if self.program.has(cls.__module__)
+        ):
             return False
         return (
             (is_function or is_self_contained(value, self.program))

@@ -15,7 +15,7 @@ import operator
 import re
 import types
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from functools import cached_property, lru_cache
@@ -215,15 +215,11 @@ _SPLIT, _MERGED = "a shared object would become two", "two objects would become 
 class Comparison:
     """Compares objects with their copies. Shared objects are recognized across calls, until `forget`.
 
-    Args:
-        constants: Objects outside the state that are only equal to themselves, by name.
-
     Attributes:
         unset_differs: Whether a model and its copy disagree on which fields were set explicitly.
     """
 
-    def __init__(self, constants: Mapping[str, Any] | None = None) -> None:
-        self._constants = {id(each): name for name, each in (constants or {}).items()}
+    def __init__(self) -> None:
         self.unset_differs = False
         self._copies: dict[int, Any] = {}
         self._originals: dict[int, Any] = {}
@@ -278,9 +274,6 @@ class Comparison:
             if not (cls in ATOMS and ours == theirs) and list(map(token, ours)) != list(map(token, theirs)):
                 self._found[Difference(path, _VALUE)] = None
             return
-        if kind is OBJECT and self._constants:
-            for name in filter(None, map(self._constants.get, map(id, ours))):
-                self._found[Difference(path, f"{name} would become a copy, unlike an enum member")] = None
         if mutable or kind is OBJECT:
             ours, theirs = self._unseen(path, mutable, ours, theirs)
         if read is not None and ours:
