@@ -35,9 +35,10 @@ demo: $(READY) ## Start three members, kill them under load, verify that nothing
 	@echo
 	@echo "To keep a cluster running and try it yourself:  $(BIN)/oarlock demo"
 
-lint: $(READY) ## Lint, spelling and types.
+lint: $(READY) ## Lint, complexity, spelling and types.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/python scripts/check_complexity.py src/oarlock/machine src/oarlock/library
 	$(BIN)/codespell *.md benchmarks deploy docs examples scripts src tests
 	$(BIN)/mypy
 
