@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from copy import deepcopy
 from decimal import Decimal
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
@@ -56,7 +56,7 @@ class Schema:
     """The structure of the values that match an annotation.
 
     Args:
-        subclasses: Whether `types` also describes the loaded subclasses that a tag can name.
+        subclasses: Whether `types` also describes the loaded subclasses that a tag can name, or which ones.
 
     Attributes:
         types: The description that is stored and announced.
@@ -72,7 +72,7 @@ class Schema:
         ordered: Whether equal values have the same encoding in every process. Sets do not.
     """
 
-    def __init__(self, annotation: Any, *, subclasses: bool = False) -> None:
+    def __init__(self, annotation: Any, *, subclasses: bool | Collection[type] = False) -> None:
         self.defaults: Defaults = {}
         self.optional: Defaults = {}
         self.converts = self.has_decimals = self.has_details = self.validates = False
@@ -83,18 +83,18 @@ class Schema:
         self.shape = crc32(self._visit(info_of(tree), Node("")).encode())
         self.has_details |= tree.native is None
         if subclasses:
-            self._add_subclasses(tree)
+            self._add_subclasses(tree, None if isinstance(subclasses, bool) else subclasses)
 
-    def _add_subclasses(self, tree: Tree) -> None:
+    def _add_subclasses(self, tree: Tree, only: Collection[type] | None) -> None:
         """Describe the subclasses. They do not change checksums, because each process may load others."""
         kept = deepcopy(self.optional), self.converts, self.has_decimals, self.ordered
-        for record in with_subclasses(tree):
-            place = next(
-                (at for cls, at in self._records.items() if (get_origin(cls) or cls) is record.cls), None
-            )
-            for each in subclass_trees(record) if place is not None else ():
-                self._visit(info_of(each), holder := Node(""))
-                self.types[place or 0].subclasses += holder.inner
+        records = {each.cls: each for each in with_subclasses(tree)}
+        for place, node in enumerate(self.types):  # The list grows, so the subclasses get their turn, too.
+            cls = next((get_origin(each) or each for each, at in self._records.items() if at == place), None)
+            for each in subclass_trees(records[cls]) if cls in records else ():
+                if only is None or each.cls in only:
+                    self._visit(info_of(each), holder := Node(""))
+                    node.subclasses += holder.inner
         self.optional, self.converts, self.has_decimals, self.ordered = kept
 
     @property

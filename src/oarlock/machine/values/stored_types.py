@@ -1,0 +1,54 @@
+"""`StoredTypes`: the types that are stored beside a single value, and their translation for a reader."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+from msgspec import Raw
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.machine.values.compatibility import Types
+from oarlock.machine.values.reader import ENCODED_TAG, tags_in
+from oarlock.machine.values.schema import Schema
+from oarlock.machine.values.translation import Translation
+from oarlock.machine.values.type_tree import tree_of, with_subclasses
+
+_KEPT_MAX = 64
+_NO_CLASSES = frozenset[type]()
+_decode_types = msgpack_decoder(Types).decode
+
+
+class StoredTypes:
+    """Describes the values of one annotation, for readers that may have other classes."""
+
+    def __init__(self, annotation: Any) -> None:
+        self._annotation, self._tree = annotation, tree_of(annotation)
+        self._encoded = lru_cache(_KEPT_MAX)(self._encode)
+        self._translation = lru_cache(_KEPT_MAX)(self._translate)
+
+    def of(self, encoded: bytes) -> bytes:
+        """Return the encoded types of a value, or no bytes if they have no names that a reader could change.
+
+        Of the subclasses, they describe only those that the value has, so that equal values have equal bytes
+        in all processes.
+        """
+        if ENCODED_TAG not in encoded:
+            return self._encoded(_NO_CLASSES)
+        return self._encoded(frozenset(tree.cls for _, tree in tags_in(self._tree, encoded) if tree))
+
+    def translation(self, encoded: bytes | Raw, written: bytes) -> Translation:
+        """Return the translation of a stored value, given the types that were stored with it."""
+        if ENCODED_TAG not in bytes(encoded):
+            return self._translation(_NO_CLASSES, written)
+        # A subclass may have been loaded since the previous call.
+        return self._translation(frozenset(each.cls for each in with_subclasses(self._tree)), written)
+
+    def _encode(self, subclasses: frozenset[type]) -> bytes:
+        types = Schema(self._annotation, subclasses=subclasses).types
+        return msgspec.msgpack.encode(types) if any(each.names for each in types) else b""
+
+    def _translate(self, subclasses: frozenset[type], written: bytes) -> Translation:
+        types = Schema(self._annotation, subclasses=subclasses).types
+        return Translation(types, _decode_types(written) if written else [])
