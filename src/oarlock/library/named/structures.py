@@ -203,8 +203,12 @@ class _Dict(_Structure):
         found: dict[bytes, bytes] = {}
         if method == "update":
             arguments = [{key: strip(value, found) for key, value in arguments[0].items()}]
-        else:
-            arguments = [strip(each, found) if type(each) is bytes else each for each in arguments]
+        elif method == "replace":
+            key, *values = arguments
+            arguments = [key, *(None if each is None else strip(each, found) for each in values)]
+        elif method in ("set", "setdefault"):
+            key, value, ttl = arguments
+            arguments = [key, strip(value, found), ttl]
         if not (found or self.schemas.table):
             return super().run(method, arguments)
         before = self._values(method, arguments)
@@ -249,16 +253,19 @@ class _Queue(_Structure):
                 found: dict[bytes, bytes] = {}
                 battery.put(item := strip(arguments[0], found), *arguments[1:])
                 self.item_bytes += ITEM_BYTES + len(item)
-                schemas.add([item], found)
+                if found:
+                    schemas.add([item], found)
                 return None
             case "get":
                 task = battery.get(*arguments)
-                return task and Task(task.token, completed(task.item, schemas.table), task.attempt)
+                if task is None or not schemas.table:
+                    return task
+                return Task(task.token, completed(task.item, schemas.table), task.attempt)
             case "done":
                 entry = battery._tasks.get(arguments[0])
                 if is_done := battery.done(*arguments):
                     self.item_bytes -= ITEM_BYTES + len(entry.item)
-                    schemas.remove([entry.item])
+                    schemas.release(reference_of(entry.item), 1)
                 return is_done
             case "clear_dead":
                 dead = battery.__oarlock_dead__()

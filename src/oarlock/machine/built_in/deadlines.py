@@ -38,7 +38,7 @@ V = TypeVar("V")
 Weigh = Callable[[Any, Any, float], int]
 """Returns the weight of a key, given the collection's dictionary, the key and its deadline."""
 GroupOf = Callable[[Any, Any], bytes]
-"""Returns the group of a key, given the collection's dictionary and the key."""
+"""Returns the group of a key, given the collection's dictionary and the key; b"" for none."""
 
 _UNTIL, _WEIGHT, _KEY, _GROUP = 0, 2, 3, 4
 """The fields of an entry. The second one is a serial number."""
@@ -62,17 +62,19 @@ class _WeighedRun(Run):
 class _GroupedRun(_WeighedRun):
     def __init__(self, entries: Iterable[Timed]) -> None:
         super().__init__(entries)
-        self.groups: Counter[bytes] = Counter(map(itemgetter(_GROUP), self))
+        self.groups: Counter[bytes] = Counter(filter(None, map(itemgetter(_GROUP), self)))
 
     def added(self, entry: Timed) -> None:
         self.weight += entry[_WEIGHT]
-        self.groups[entry[_GROUP]] += 1
+        if group := entry[_GROUP]:
+            self.groups[group] += 1
 
     def removed(self, entry: Timed) -> None:
         self.weight -= entry[_WEIGHT]
-        self.groups[group := entry[_GROUP]] -= 1
-        if not self.groups[group]:
-            del self.groups[group]
+        if group := entry[_GROUP]:
+            self.groups[group] -= 1
+            if not self.groups[group]:
+                del self.groups[group]
 
 
 class FrozenDeadlines(NamedTuple):
