@@ -6,7 +6,7 @@ import asyncio
 import gc
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, make_dataclass, replace
 from typing import TypedDict
 
 import msgspec
@@ -192,3 +192,17 @@ async def test_only_the_task_of_a_job_cannot_write_copies_of_its_item(members):
         await writing
     await out.put(User("afterwards"))
     assert await out.size() == 2
+
+
+def test_a_subclass_that_lacks_a_field_is_guarded_like_its_base(oarlock_member):
+    new_base, old_base = (make_dataclass("Account", [("name", str)]) for _ in range(2))
+    newer, accounts = cluster.dict("accounts", new_base), cluster.dict("accounts", old_base)
+    new = make_dataclass("Customer", [("plan", str, "free")], bases=(new_base,))
+    old = make_dataclass("Customer", [], bases=(old_base,))
+    newer.set("ann", new("ann", "gold"))
+    ann = accounts.get("ann")
+    assert ann == old("ann")
+    accounts.set("bob", old("bob"))
+    for key, value in (("ann", old("bob")), ("cid", rename(ann))):
+        with refused():
+            accounts.set(key, value)

@@ -19,8 +19,11 @@ from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.schema import Schema
+from oarlock.machine.values.tags import TAG
 from oarlock.machine.values.translation import Translation
+from oarlock.machine.values.type_tree import tree_of, with_subclasses
 
+_TAG = TAG.encode()
 _WRITERS_MAX = 16
 """For how many schemas of other writers a type keeps its translation."""
 
@@ -37,6 +40,19 @@ class _Stored(msgspec.Struct, array_like=True):
 _decode, _decode_types = msgpack_decoder(_Stored).decode, msgpack_decoder(Types).decode
 
 
+class _Description:
+    """The schema of a type, as it is stored and as it is compared with those of other writers."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._types, self.classes = schema.types, schema.classes
+        has_names = any(each.names or each.subclasses for each in self._types)
+        self.written = msgspec.msgpack.encode(self._types) if has_names else b""
+        self.translation = lru_cache(_WRITERS_MAX)(self._translate_from)
+
+    def _translate_from(self, written: bytes) -> Translation:
+        return Translation(self._types, _decode_types(written) if written else [])
+
+
 class Values:
     """The values of one type, which are checked like the arguments of a command."""
 
@@ -46,12 +62,10 @@ class Values:
             self._gate = Gate(type_, Boundary.GENERIC_ARGUMENT, f"a value of the type {self._label}")
         except TypeError as error:
             raise UsageError(f"the type {self._label} cannot be stored: {error}") from None
-        self._types, self._classes = (schema := Schema(type_)).types, schema.classes
-        self._written = (
-            msgspec.msgpack.encode(self._types) if any(each.names for each in self._types) else b""
-        )
-        self._type = type_
-        self._translation = lru_cache(_WRITERS_MAX)(self._translate_from)
+        self._type, self._tree = type_, tree_of(type_)
+        self._declared = _Description(Schema(type_))
+        self._classes = self._declared.classes
+        self._with_subclasses = lru_cache(1)(lambda loaded: _Description(Schema(type_, subclasses=True)))
 
     @property
     def is_outdated(self) -> bool:
@@ -85,11 +99,11 @@ class Values:
 
     def check_overwrite(self, stored: bytes | None, key: str, name: str, retired: Collection[str]) -> None:
         """Raise `WrongVersion` if the value that is stored under a key has fields that the type lacks."""
-        if stored is None or not self._written:
+        if stored is None or not (own := self._description_for(stored)).written:
             return
         try:
             other = _decode(stored)
-            translation = self._translation(other.types)
+            translation = own.translation(other.types)
             raw: bytes | msgspec.Raw = other.value
             with suppress(Untranslatable):  # Most unknown fields are found without the translation, too.
                 raw, _ = translation.rewrite(raw, None, retired)
@@ -105,7 +119,8 @@ class Values:
             verb = " does not match" if isinstance(error, Mismatched) else ""
             raise UsageError(f"{name!r} holds {self._label}: the value{verb}: {error}") from None
         details = passed.details or details_of(value, passed.received)
-        return msgspec.msgpack.encode(_Stored(msgspec.Raw(passed.encoded), self._written, details))
+        written = self._description_for(passed.encoded).written
+        return msgspec.msgpack.encode(_Stored(msgspec.Raw(passed.encoded), written, details))
 
     def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
         try:
@@ -116,7 +131,9 @@ class Values:
             raise UsageError(f"{name!r} has a value that is no {self._label}: {error}") from error
         if lost := [each for each in lost if each.field not in retired]:
             labels = {each.label for each in lost}
-            classes = [each for each in self._classes if each.__name__ in labels] or self._classes
+            classes = {each for each in self._description_for(encoded).classes if each.__name__ in labels}
+            if classes.isdisjoint(self._classes):  # A subclass lacks the fields, and handles name its base.
+                classes.update(self._classes)
             fields = frozenset(each.field for each in lost)
             loss = Loss(fields, frozenset(classes), self._type, retired, encoded)
             partial_values.add(value, loss)
@@ -125,15 +142,20 @@ class Values:
 
     def _decode(self, encoded: bytes, retired: Collection[str]) -> tuple[Any, list[Mismatch]]:
         """Return a value, and the fields that it has lost."""
-        stored = _decode(encoded)
-        translation = self._translation(stored.types)
+        stored, own = _decode(encoded), self._description_for(encoded)
+        translation = own.translation(stored.types)
         raw, details = translation.rewrite(stored.value, stored.details, retired)
-        value = self._gate.codec.load(raw)
+        # Validators are only overruled for what this type has stored. Any handle can write to a structure.
+        codec, is_own = self._gate.codec, own.written and stored.types == own.written
+        value = codec.load(raw) if is_own else codec.decode(raw)
         value = with_details(value, placed(details, value, raw), trusted=False)
-        return value, translation.dropped(raw) if self._written else []
+        return value, translation.dropped(raw) if own.written else []
 
-    def _translate_from(self, written: bytes) -> Translation:
-        return Translation(self._types, _decode_types(written) if written else [])
+    def _description_for(self, encoded: bytes) -> _Description:
+        """Describe the type. A value with a tag needs the subclasses, which may be loaded at any time."""
+        if _TAG not in encoded:
+            return self._declared
+        return self._with_subclasses(tuple(each.cls for each in with_subclasses(self._tree)))
 
 
 def _refuse(subject: str, fields: Collection[str], retired: Collection[str]) -> None:
