@@ -10,7 +10,7 @@ import os
 import signal
 import sys
 import threading
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 from types import SimpleNamespace
 from zoneinfo import ZoneInfo
@@ -112,12 +112,14 @@ def work(name: str, client, orders, hits, jobs) -> None:
             assert token < held.token
             token, latest = held.token, orders.setdefault("latest", Order(0))
             assert latest.number < token
-            order = replace(latest, number=token)
+            order = Order(token)
             assert orders.replace("latest", latest, order)
             assert not orders.replace("latest", latest, order)
             jobs.put(order)
             with jobs.take(ttl=600) as job:
-                assert repr(job.item) == repr(orders.get("latest")) == repr(Order(token))
+                # A member of 0.3 answers the retry of a command with a fixed offset in place of the zone.
+                assert job.item == order
+            assert repr(orders.get("latest")) == repr(order)
         progress.count = count
 
 

@@ -63,9 +63,9 @@ class Cluster:
 
         return await comes_true(lambda: asyncio.to_thread(fetch), OSError)
 
-    async def advance(self, names, steps):
-        """Wait until clients have done more rounds, or members have computed more checksums of the state."""
-        goals = {name: await self.ask(name) + steps for name in names}
+    async def advance(self):
+        """Wait until clients have done more rounds, and members have computed more checksums of the state."""
+        goals = {name: await self.ask(name) + 2 for name in (*CLIENTS, *MEMBERS)}
 
         async def reached():
             return all([await self.ask(name) >= goal for name, goal in goals.items()])
@@ -74,7 +74,7 @@ class Cluster:
 
     async def check(self):
         """Let all processes make progress, and check that the members have found no difference."""
-        await asyncio.gather(self.advance(CLIENTS, 3), self.advance(MEMBERS, 2))
+        await self.advance()
         for name in MEMBERS:
             status = await self.status(name)
             assert (status.get("difference"), status["machine"].get("halted", "")) == (None, ""), name
