@@ -11,7 +11,8 @@ import pydantic
 import pytest
 from typing_extensions import TypedDict
 
-from oarlock.errors import IncompatibleCode
+from oarlock.errors import IncompatibleCode, WrongVersion
+from oarlock.library.named.values import Values
 from oarlock.machine.values.compatibility import SILENT, mismatches
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.schema import Schema
@@ -259,3 +260,19 @@ def test_values_with_tags_are_read_by_name() -> None:
     found = target.machine.value
     assert found == values(second, *after)
     assert [zones(each, "start", "end") for each in found] == [["Europe/Oslo", "America/Lima"]] * 3
+
+
+def test_a_named_value_has_the_types_of_exactly_its_own_subclasses() -> None:
+    def classes(*fields: Any) -> tuple[Any, Any]:
+        event = make_dataclass("Event", [])
+        return event, make_dataclass("Refund", fields, bases=(event,))
+
+    first, second = state("NEW DONE"), state("DONE NEW")
+    (old, old_refund), (new, new_refund) = classes(("state", first), ("why", str)), classes(("state", second))
+    stored = Values(old).encode(old_refund(first.DONE, "late"), "events")
+    other = make_dataclass("Other", [("count", int)], bases=(old,))
+    assert Values(old).encode(old_refund(first.DONE, "late"), "events") == stored
+    assert Values(old).encode(other(1), "events") != stored
+    assert Values(new).decode(stored, "events", ["why"]) == new_refund(second.DONE)
+    with pytest.raises(WrongVersion, match="why"):
+        Values(new).check_overwrite(stored, "a", "events", ())

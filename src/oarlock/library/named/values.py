@@ -14,18 +14,13 @@ from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
 from oarlock.library.named.unknown_fields import Loss, partial_values, warn_of
 from oarlock.library.recipes.job import items_in_progress
 from oarlock.machine.values.codec import was_interrupted
-from oarlock.machine.values.compatibility import Mismatch, Types, Untranslatable
+from oarlock.machine.values.compatibility import Mismatch, Untranslatable
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.schema import Schema
-from oarlock.machine.values.tags import TAG
-from oarlock.machine.values.translation import Translation
+from oarlock.machine.values.stored_types import StoredTypes
 from oarlock.machine.values.type_tree import tree_of, with_subclasses
-
-_TAG = TAG.encode()
-_WRITERS_MAX = 16
-"""For how many schemas of other writers a type keeps its translation."""
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -37,20 +32,7 @@ class _Stored(msgspec.Struct, array_like=True):
     details: Details | None
 
 
-_decode, _decode_types = msgpack_decoder(_Stored).decode, msgpack_decoder(Types).decode
-
-
-class _Description:
-    """The schema of a type, as it is stored and as it is compared with those of other writers."""
-
-    def __init__(self, schema: Schema) -> None:
-        self._types, self.classes = schema.types, schema.classes
-        has_names = any(each.names or each.subclasses for each in self._types)
-        self.written = msgspec.msgpack.encode(self._types) if has_names else b""
-        self.translation = lru_cache(_WRITERS_MAX)(self._translate_from)
-
-    def _translate_from(self, written: bytes) -> Translation:
-        return Translation(self._types, _decode_types(written) if written else [])
+_decode = msgpack_decoder(_Stored).decode
 
 
 class Values:
@@ -63,9 +45,7 @@ class Values:
         except TypeError as error:
             raise UsageError(f"the type {self._label} cannot be stored: {error}") from None
         self._type, self._tree = type_, tree_of(type_)
-        self._declared = _Description(Schema(type_))
-        self._classes = self._declared.classes
-        self._with_subclasses = lru_cache(1)(lambda loaded: _Description(Schema(type_, subclasses=True)))
+        self._types, self._classes = StoredTypes(type_), Schema(type_).classes
 
     @property
     def is_outdated(self) -> bool:
@@ -99,11 +79,11 @@ class Values:
 
     def check_overwrite(self, stored: bytes | None, key: str, name: str, retired: Collection[str]) -> None:
         """Raise `WrongVersion` if the value that is stored under a key has fields that the type lacks."""
-        if stored is None or not (own := self._description_for(stored)).written:
+        if stored is None or not self._classes:
             return
         try:
             other = _decode(stored)
-            translation = own.translation(other.types)
+            translation = self._types.translation(other.value, other.types)
             raw: bytes | msgspec.Raw = other.value
             with suppress(Untranslatable):  # Most unknown fields are found without the translation, too.
                 raw, _ = translation.rewrite(raw, None, retired)
@@ -119,7 +99,7 @@ class Values:
             verb = " does not match" if isinstance(error, Mismatched) else ""
             raise UsageError(f"{name!r} holds {self._label}: the value{verb}: {error}") from None
         details = passed.details or details_of(value, passed.received)
-        written = self._description_for(passed.encoded).written
+        written = self._types.of(passed.encoded)
         return msgspec.msgpack.encode(_Stored(msgspec.Raw(passed.encoded), written, details))
 
     def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
@@ -131,8 +111,9 @@ class Values:
             raise UsageError(f"{name!r} has a value that is no {self._label}: {error}") from error
         if lost := [each for each in lost if each.field not in retired]:
             labels = {each.label for each in lost}
-            classes = {each for each in self._description_for(encoded).classes if each.__name__ in labels}
-            if classes.isdisjoint(self._classes):  # A subclass lacks the fields, and handles name its base.
+            known = {*self._classes, *(each.cls for each in with_subclasses(self._tree))}
+            classes = {each for each in known if each.__name__ in labels}
+            if not classes or not classes.issubset(self._classes):  # Handles name the base of a subclass.
                 classes.update(self._classes)
             fields = frozenset(each.field for each in lost)
             loss = Loss(fields, frozenset(classes), self._type, retired, encoded)
@@ -142,20 +123,14 @@ class Values:
 
     def _decode(self, encoded: bytes, retired: Collection[str]) -> tuple[Any, list[Mismatch]]:
         """Return a value, and the fields that it has lost."""
-        stored, own = _decode(encoded), self._description_for(encoded)
-        translation = own.translation(stored.types)
+        stored = _decode(encoded)
+        translation = self._types.translation(stored.value, stored.types)
         raw, details = translation.rewrite(stored.value, stored.details, retired)
         # Validators are only overruled for what this type has stored. Any handle can write to a structure.
-        codec, is_own = self._gate.codec, own.written and stored.types == own.written
+        codec, is_own = self._gate.codec, stored.types and stored.types == self._types.of(bytes(stored.value))
         value = codec.load(raw) if is_own else codec.decode(raw)
         value = with_details(value, placed(details, value, raw), trusted=False)
-        return value, translation.dropped(raw) if own.written else []
-
-    def _description_for(self, encoded: bytes) -> _Description:
-        """Describe the type. A value with a tag needs the subclasses, which may be loaded at any time."""
-        if _TAG not in encoded:
-            return self._declared
-        return self._with_subclasses(tuple(each.cls for each in with_subclasses(self._tree)))
+        return value, translation.dropped(raw) if self._classes else []
 
 
 def _refuse(subject: str, fields: Collection[str], retired: Collection[str]) -> None:
