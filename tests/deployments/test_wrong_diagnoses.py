@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypedDict
 
@@ -107,7 +108,15 @@ async def test_a_class_starts_from_whichever_snapshot_it_writes(
     assert has_snapshot(tmp_path)
 
 
+@dataclass
+class Kept:
+    names: list[Name]
+
+
 class Uncopyable(Counting):
+    def restore(self, state: Kept) -> None:
+        self.names = [each["name"] for each in state.names]
+
     def __del__(self) -> None:
         pass
 

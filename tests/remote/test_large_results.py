@@ -20,7 +20,8 @@ from oarlock.library import results
 from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure
 from oarlock.machine import MachineAdapter
-from oarlock.machine.values.calls import Call, MethodSignature, encode_query, spec_of
+from oarlock.machine.values.calls import Call, encode_query, spec_of
+from oarlock.machine.values.results import Results
 from oarlock.wire.framing import FRAME_BYTES_MAX
 from tests.polling import PATIENCE
 from tests.remote.office import Members, Office
@@ -53,6 +54,10 @@ class Archive(oarlock.StateMachine):
 
     @oarlock.query
     def table(self) -> dict[int, Any]:
+        return self.numbers
+
+    @oarlock.query
+    def anything(self) -> Any:
         return self.numbers
 
     @oarlock.query
@@ -128,11 +133,11 @@ async def test_a_result_just_below_the_limit_is_encoded_once(
 ) -> None:
     await members.start(kind=Archive)
     client, size, sizes = members.connect(kind=Archive), FRAME_BYTES_MAX - 50, []
-    encode = MethodSignature.encode_result_within
-    monkeypatch.delattr(MethodSignature, "encode_result")
+    encode = Results.encode_within
+    monkeypatch.delattr(Results, "encode")
     monkeypatch.setattr(
-        MethodSignature,
-        "encode_result_within",
+        Results,
+        "encode_within",
         lambda spec, value, limit: sizes.append(len(value)) or encode(spec, value, limit),
     )
     assert len(await client.query(Archive.blob, size)) == size
@@ -150,7 +155,7 @@ async def test_a_result_just_below_the_limit_is_encoded_once(
 )
 async def test_slices_give_the_same_bytes_as_one_encoding(collection: Callable[[], Any]) -> None:
     value = collection()
-    whole, spec = msgspec.msgpack.encode(value), spec_of(Archive.table)
+    whole, spec = msgspec.msgpack.encode(value), spec_of(Archive.anything)
 
     async def encoded(limit: int | None) -> Any:
         return await results.draft_of(value, spec, Call("table"), limit, in_slices=True).encode()

@@ -107,7 +107,7 @@ async def test_a_cached_read_includes_an_own_write_whose_result_was_unreadable(m
         return type("Office", (Office,), {"add": oarlock.command(add)})
 
     await members.start(kind=swapping("a", "b"))
-    client = await members.connect(kind=(older := swapping("b", "a")))
+    client = await members.connect(kind=(older := swapping("c")))
     monkeypatch.setattr("oarlock.library.member.service.Connection.notify", lambda *_: None)
     await client.submit(client.machine.settings.set, "a", 0)  # opens the session
     assert await client.stale(LONG).query(older.total) == 0

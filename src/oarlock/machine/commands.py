@@ -139,7 +139,7 @@ class CommandTable:
         if any(map(is_too_deep, call.arguments)) or (call.details and are_too_deep(call.details)):
             raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
         arguments = spec.arguments_of(call)
-        if call.tagged:
+        if spec.has_tags(call):
             self._check_tags(call, spec)
         if call.details:
             self._check_details(call, spec)
@@ -155,7 +155,11 @@ class CommandTable:
                 f"{version}",
                 needed,
             )
-        if call.shape == spec.shape or (adopted := spec.adopt(call, arguments)) is call:
+        return self._entry_for(call, data, spec, arguments)
+
+    def _entry_for(self, call: Call, data: bytes, spec: MethodSignature, arguments: list[Any]) -> bytes:
+        level = self.extensions.level
+        if not spec.needs_adoption(call, level) or (adopted := spec.adopt(call, arguments, level)) is call:
             return data
         if adopted.tagged:
             self._check_tags(adopted, spec)

@@ -366,8 +366,10 @@ class MachineAdapter:
             if not call.session and call is not request:
                 try:
                     name, method, spec, decoders = shortcuts[call.name]
-                    if len(raw := call.arguments) == len(decoders) and (
-                        call.defaults is None or (call.shape, call.details, call.tagged) == spec.usual_call
+                    is_usual = call.shape == spec.shape or call.defaults is None
+                    if (
+                        is_usual
+                        and (len(raw := call.arguments), call.details, call.tagged) == spec.usual_call
                     ):
                         arguments = [*map(operator.call, decoders, raw)]
                 except Exception:

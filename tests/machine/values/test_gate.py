@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import datetime as dt
 import logging
+import threading
 import uuid
 from collections import Counter, OrderedDict, defaultdict, deque
 from contextlib import closing
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Annotated, Any, NamedTuple, TypedDict
+from zoneinfo import ZoneInfo
 
 import attrs
 import msgspec
@@ -19,6 +21,7 @@ import pytest
 from oarlock import StateMachine, UsageError, WrongVersion, command
 from oarlock.batteries import Dict, List, Parts
 from oarlock.errors import IncompatibleCode
+from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call, encode_open
 from oarlock.machine.values.calls import decode_call, spec_of
 
@@ -454,3 +457,149 @@ def test_an_object_that_occurs_twice_in_the_arguments_becomes_two_with_one_warni
     first, second = adapter.machine.kept[0]
     assert first is not second
     assert caplog.text.count("occurs twice in the arguments") == 1
+
+
+@dataclass
+class Signup:
+    day: dt.date
+    email: str
+
+    def __post_init__(self):
+        not_past(self.day)
+        self.email = self.email.lower()
+
+
+def test_a_replay_without_validators_never_gets_their_raw_input(a_year_passes):
+    adapter, given = keeper(Signup), {"day": LATER, "email": "Ann@X"}
+    raw = msgspec.msgpack.encode(("keep", [given]))
+    entries = call(adapter, "keep", given), adapter.commands.admit(raw, 1)
+    a_year_passes()
+    for entry in entries:
+        apply(adapter, entry)
+    assert [each.email for each in adapter.machine.kept] == ["ann@x"] * 2
+    with pytest.raises(IncompatibleCode, match="in the past"):
+        apply(adapter, raw)
+
+
+@attrs.define
+class Priced:
+    price: Decimal
+    _pin: int = 0
+    _lock: Any = attrs.field(init=False, factory=threading.Lock, repr=False, eq=False)
+
+
+def test_the_checksum_of_a_state_has_no_tags_before_their_level():
+    def whole_sums(pin):
+        adapter = keeper(Priced, level=2)
+        adapter.machine.kept.append(Priced(Decimal(1), pin))
+        return {key: each for key, each in state_sums(adapter).items() if "|" not in key}
+
+    assert whole_sums(0) == whole_sums(1) != {}
+
+
+def test_a_private_helper_of_an_attrs_class_is_created_again():
+    adapter = keeper(Priced)
+    submit(adapter, "keep", Priced(Decimal(1), 7))
+    assert restored(adapter).machine.kept == [Priced(Decimal(1), 7)]
+
+
+def test_a_subclass_that_does_not_match_its_annotations_is_not_returned_as_its_base():
+    @dataclass(frozen=True)
+    class Sloppy(Fee):
+        reason: str = None
+
+    adapter = keeper(Fee)
+    adapter.machine.kept.append(Sloppy(1))
+    assert "Expected `str`" in str(submit(adapter, "give"))
+
+
+def test_what_a_command_stores_does_not_depend_on_the_imports_of_its_member():
+    @dataclass
+    class Event:
+        pass
+
+    classes = [type("Twin", (Event,), {"__module__": module}) for module in "ab"]
+
+    class Events(Parts):
+        def __init__(self):
+            self.events = List[Event]()
+
+        @command
+        def add(self) -> None:
+            self.events.append(classes[0]())
+
+    adapter = adapter_of(Events())
+    assert submit(adapter, "add") is None
+    assert type(adapter.machine.events[0]) is classes[0]
+    with pytest.raises(CaptureFailed, match="a name of its own"):
+        snapshot_of(adapter)
+
+
+@dataclass
+class Link:
+    next: Link | None = None
+
+
+@dataclass
+class End(Link):
+    pass
+
+
+@pytest.mark.parametrize("depth", [60, 190])
+def test_a_deep_item_is_stored_or_refused_at_any_depth_of_the_stack(depth):
+    class Chains(Parts):
+        def __init__(self):
+            self.chains = List[Link]()
+
+        @command
+        def add(self, plain: bool) -> None:
+            chain = Link() if plain else End()
+            for _ in range(depth):
+                chain = Link(chain)
+            self.chains.append(chain)
+
+    adapter = adapter_of(Chains())
+    assert submit(adapter, "add", True) is None
+    assert "End would become Link" in str(submit(adapter, "add", False))
+
+
+@dataclass
+class Order:
+    count: int
+
+
+@dataclass
+class Bulk(Order):
+    boxes: pydantic.PositiveInt
+
+
+@pydantic.dataclasses.dataclass(config=pydantic.ConfigDict(strict=True))
+class Tags:
+    names: Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split(","))]
+    count: pydantic.PositiveInt = 1
+
+
+def test_constraints_hold_in_subclasses_and_leave_parsers_out():
+    with pytest.raises(UsageError, match="greater than 0"):
+        call(keeper(Order), "keep", Bulk(1, -5))
+    adapter, tags = keeper(Tags), Tags("a,b")
+    submit(adapter, "keep", tags)
+    tags.count = 0
+    with pytest.raises(UsageError, match="greater than 0"):
+        call(adapter, "keep", tags)
+
+
+def test_a_dictionary_with_other_keys_is_accepted_beside_a_value_with_details():
+    adapter, noon = (
+        keeper(tuple[Order, dt.datetime]),
+        dt.datetime(2030, 1, 1, 12, tzinfo=ZoneInfo("Asia/Tokyo")),
+    )
+    submit(adapter, "keep", ({"count": 1, "csrf": "x"}, noon))
+    assert repr(adapter.machine.kept) == repr([(Order(1), noon)])
+
+
+def test_an_ordered_dictionary_keeps_its_order_as_a_dict():
+    adapter, recent = keeper(dict[str, int]), OrderedDict(a=1, b=2)
+    recent.move_to_end("a")
+    submit(adapter, "keep", recent)
+    assert list(adapter.machine.kept[0]) == list(submit(adapter, "give")) == ["b", "a"]

@@ -438,7 +438,9 @@ class SnapshotMethods:
         state, columns = part.state, dict[str, int]()
         try:
             if isinstance(state, bytes):
-                typed = self._codec.encode(self._codec.load(state)) if self._schema.has_decimals else state
+                typed = state
+                if self._schema.has_decimals:
+                    typed = encode_value(self._codec.tagged(self._codec.load(state), tags=inspection.tags))
                 # A version of the class with other settings omits others, and so cannot compare this sum.
                 key = f"{self._path}:{checksum((self.key, part.omitted)):08x}" if part.omitted else self.key
                 sums[key] = unordered(typed, self._schema.optional)

@@ -104,7 +104,7 @@ class MethodSignature:
         self.result_shape, self.converts_result = shape_bits(schema.shape), schema.converts
         self.result_types, self.immutable_results = schema.types, self.results.immutable
         self._schema = given = Schema(GenericAlias(tuple, tuple(self.annotations)), subclasses=True)
-        self.defaults, self.classes, self.validates = given.defaults, given.classes, given.validates
+        self.defaults, self.classes, self.validates = given.own_defaults, given.classes, given.validates
         needed = [each.name for each in parameters if each.default is each.empty]
         head = Node(
             "array",
@@ -116,10 +116,12 @@ class MethodSignature:
         )
         self.parameter_types = given.types = [head, *given.types[1:]]
         self.shape = checksum(given.types) or 1
-        self.usual_call = self.shape, None, False
-        """The `shape`, `details` and `tagged` of a call whose arguments need only `decoders`."""
+        self.usual_call = len(parameters), None, False
+        """The number of arguments, `details` and `tagged` of a call that needs only `decoders`."""
         self._is_nameless = not any(each.names for each in given.types[1:])
         self._watched_calls = 0 if self.is_built_in else _WATCHED_CALLS
+        self._has_code = any(each.codec.has_code for each in self._gates)
+        self._is_extended = any(each.codec.is_extended for each in self._gates)
         self._has_fresh = any(each.fresh for each in given.types)
         self._plain_tail = (0, 0, 0, None, self.shape) if self.results.may_have_details else ()
         """The rest of a `Call` with plain arguments. Its shape asks for the details of the result."""
@@ -160,7 +162,9 @@ class MethodSignature:
                 return encode_value((name, args, *self._plain_tail))
             except ENCODE_ERRORS:
                 pass  # The gate raises a better error.
-        args = self._positional(args, kwargs)
+        return self._encode_checked(name, self._positional(args, kwargs))
+
+    def _encode_checked(self, name: str, args: tuple[Any, ...]) -> bytes:
         passed = self._pass(args)
         raw, details = [msgspec.Raw(each.encoded) for each in passed], [each.details for each in passed]
         if any(map(is_too_deep, raw)) or (any(details) and are_too_deep(details)):
@@ -168,11 +172,19 @@ class MethodSignature:
         if self._watched_calls:
             self._warn_of_sharing(args, passed)
         tagged = any(each.is_tagged for each in passed)
-        if not (tagged or any(details)) and (self._is_nameless or self._has_extra_keys(passed, raw)):
+        if self._is_nameless and not (tagged or any(details) or self._has_code):
             return encode_value((name, raw, *self._plain_tail))
-        details_or_none = details if any(details) else None
+        defaults = self._schema.defaults if tagged else self.defaults
         return encode_decoded(
-            Call(name, raw, defaults=self.defaults, shape=self.shape, details=details_or_none, tagged=tagged)
+            Call(
+                name,
+                raw,
+                defaults=None if self._has_extra_keys(passed, raw) else defaults,
+                shape=self.shape,
+                details=details if any(details) else None,
+                tagged=tagged,
+                stable=self._has_code and not any(each.is_built for each in passed),
+            )
         )
 
     def _warn_of_sharing(self, args: tuple[Any, ...], passed: list[Passed]) -> None:
@@ -223,14 +235,23 @@ class MethodSignature:
 
     def logged_arguments(self, call: Call, level: int) -> list[Any]:
         """Decode the arguments of a log entry, as the releases of a feature level do. Raises `UsageError`."""
-        arguments = self._decoded(call, _loaded if call.tagged and level > 2 else _loaded_untagged)
+        has_tags = call.tagged and level > 2
+
+        def decode(gate: Gate, raw: msgspec.Raw) -> Any:
+            first = gate.codec.decode if has_tags else gate.codec.decode_untagged
+            # Without its validators, a value is only right if they would not have changed it.
+            return gate.codec.load(raw, first) if call.stable else first(raw)
+
+        arguments = self._decoded(call, decode)
         if call.details is None or level < 2:
             return arguments
         return self._with_details(arguments, call, as_0_3=level < 3)
 
     def misplaces_details(self, call: Call) -> bool:
         """Whether feature level 2 would give a detail of a call to the wrong value, or lose it."""
-        given = zip(call.details or (), self._decoded(call, _loaded_untagged), call.arguments, strict=False)
+        given = zip(
+            call.details or (), self._decoded(call, _validated_untagged), call.arguments, strict=False
+        )
         return any(have_moved(details, placed(details, value, raw)) for details, value, raw in given)
 
     def _decoded(self, call: Call, decode: Callable[[Gate, msgspec.Raw], Any]) -> list[Any]:
@@ -256,6 +277,15 @@ class MethodSignature:
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise UsageError(f"{self.qualname}: {error}") from None
 
+    def has_tags(self, call: Call) -> bool:
+        """Whether members would follow tags in a call. In a union of records, they always do."""
+        pairs = zip(self._gates, call.arguments, strict=False)
+        return call.tagged or (self._is_extended and any(gate.codec.has_tags(raw) for gate, raw in pairs))
+
+    def needs_adoption(self, call: Call, level: int) -> bool:
+        """Whether a call comes from another class, or may have input that validators have to convert."""
+        return call.shape != self.shape or (self._has_code and not call.stable and level > 2)
+
     def check_tags(self, call: Call) -> None:
         """Raise `UsageError` if a call names a subclass that a replay of the log might not find."""
         for gate, raw in zip(self._gates, call.arguments, strict=False):
@@ -266,17 +296,17 @@ class MethodSignature:
                         "created: import it before that, on all members"
                     )
 
-    def adopt(self, call: Call, arguments: list[Any]) -> Call:
+    def adopt(self, call: Call, arguments: list[Any], level: int) -> Call:
         """Return the call of a client with another class, in a form that means the same to all members.
 
         Defaults that differ each time are computed here, once.
         """
         defaults = call.defaults
-        if self._has_fresh:
+        if self._has_fresh or (self._has_code and not call.stable and level > 2):
             with suppress(UsageError):
                 own = decode_call(self.encode("", tuple(arguments), {}))
-                call = replace(call, arguments=own.arguments, details=own.details, tagged=own.tagged)
-                return replace(call, defaults=own.defaults)
+                call = replace(call, arguments=own.arguments, details=own.details, defaults=own.defaults)
+                return replace(call, tagged=own.tagged, stable=own.stable)
         if defaults is None or self.defaults.keys() <= defaults.keys():
             return call
         return replace(call, defaults=self.defaults | defaults)
@@ -314,14 +344,6 @@ def _validated_untagged(gate: Gate, raw: msgspec.Raw) -> Any:
     return gate.validated(gate.codec.decode_untagged(raw))
 
 
-def _loaded(gate: Gate, raw: msgspec.Raw) -> Any:
-    return gate.codec.load(raw)
-
-
-def _loaded_untagged(gate: Gate, raw: msgspec.Raw) -> Any:
-    return gate.codec.load(raw, gate.codec.decode_untagged)
-
-
 def _omits_defaults(cls: type) -> bool:
     return issubclass(cls, msgspec.Struct) and cls.__struct_config__.omit_defaults
 
@@ -334,9 +356,9 @@ def are_too_deep(details: list[Details | None] | None) -> bool:
         return True
 
 
-def is_too_deep(raw: msgspec.Raw) -> bool:
-    """Whether an encoded value has more than `DEPTH_MAX` levels of containers."""
-    if len(raw) <= DEPTH_MAX or len(bytes(raw).translate(None, _NO_CONTAINERS)) <= DEPTH_MAX:
+def is_too_deep(raw: msgspec.Raw, depth: int = DEPTH_MAX) -> bool:
+    """Whether an encoded value has more than a number of levels of containers."""
+    if len(raw) <= depth or len(bytes(raw).translate(None, _NO_CONTAINERS)) <= depth:
         return False
     try:
         level = [msgspec.msgpack.decode(raw)]
@@ -344,7 +366,7 @@ def is_too_deep(raw: msgspec.Raw) -> bool:
         return True
     except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
         return False
-    for _ in range(DEPTH_MAX + 1):
+    for _ in range(depth + 1):
         containers = [each for each in level if type(each) in (list, dict)]
         if not containers:
             return False
@@ -400,6 +422,8 @@ class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """If a member has completed the arguments: the checksum of the client's, by which a retry is known."""
     tagged: bool = False
     """Whether the arguments have tags, which count from feature level 3."""
+    stable: bool = False
+    """Whether the sender has seen that validators do not change the arguments."""
 
 
 decode_call = msgspec.msgpack.Decoder(Call).decode
@@ -407,12 +431,12 @@ decode_call = msgspec.msgpack.Decoder(Call).decode
 
 def encode_decoded(call: Call) -> bytes:
     """Encode a `Call` for the log."""
-    fields = msgspec.structs.astuple(call)[: None if call.tagged else -1]
-    return encode_value(
-        fields
-        if call.shape or call.details or call.original or call.tagged
-        else fields[: 5 if call.defaults is None else 6]
-    )
+    fields = msgspec.structs.astuple(call)
+    if call.tagged or call.stable:
+        return encode_value(fields)
+    if call.shape or call.details or call.original:
+        return encode_value(fields[:9])
+    return encode_value(fields[: 5 if call.defaults is None else 6])
 
 
 def encode_call(

@@ -22,7 +22,8 @@ class Codec:
             snapshot at its next start, before any command has imported another one.
 
     Attributes:
-        decode_untagged: Decodes what is known to have no tags, or was written before there were any.
+        decode_untagged: The quickest way to decode what has no tags. For a type that Oarlock 0.3 knows, it
+            ignores tags as that release does.
         is_extended: Whether the type is one that msgspec, and so Oarlock 0.3, cannot decode.
 
     Raises:
@@ -74,7 +75,7 @@ class Codec:
         except (MemoryError, RecursionError):
             raise
         except Exception as error:  # A validator can raise anything.
-            if not self._has_code() or was_interrupted(decode, encoded):
+            if not self.has_code or was_interrupted(decode, encoded):
                 raise
             try:
                 value = self.rebuild(encoded, untyped=untyped)
@@ -85,7 +86,9 @@ class Codec:
             warn_once(self, f"a stored value is loaded although its class now rejects it: {error!s:.300}")
             return value
 
-    def _has_code(self) -> bool:
+    @property
+    def has_code(self) -> bool:
+        """Whether decoding can run the application's code, in any loaded subclass."""
         return any(each.record.has_code for each in with_subclasses(self.tree))
 
     def rebuild(self, encoded: bytes | Raw, *, untyped: bool = False) -> Any:

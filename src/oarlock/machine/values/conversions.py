@@ -20,7 +20,7 @@ from oarlock.machine.values.pydantic_models import encode_value, is_model
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.records import Style, style_of
 from oarlock.machine.values.round_trip import ATOMS
-from oarlock.machine.values.tags import SEQUENCES, Tagger, alternative_for
+from oarlock.machine.values.tags import SEQUENCES, Tagger, alternative_for, is_encodable
 from oarlock.machine.values.type_tree import Kind, Tree, tree_of
 
 _ANY = tree_of(Any)
@@ -102,6 +102,11 @@ class Conversions:
         if type(given) is datetime is type(received) and place.in_set:
             if given.isoformat() == received.isoformat():
                 return  # Details have no place in a set, so only the offset remains.
+        elif type(given) is time is type(received) and given.utcoffset() is None:
+            self.noted += _compared(given, received, place)  # Without a date, a `ZoneInfo` has no offset.
+            given = given.replace(tzinfo=None)
+        elif isinstance(given, enum.Enum) and place.under_code and given.value == received:
+            return  # A model has `use_enum_values`.
         elif type(given) is not type(received) and _is_convertible(given, received):
             given = _as_annotated(tree, given)
         yield from _compared(given, received, place)
@@ -143,9 +148,9 @@ class Conversions:
         if tree.cls is defaultdict and _has_factory(given) and not _has_factory(received):
             yield Change(place.path, "a defaultdict would lose its factory", "annotate it as dict")
         yield from _own_attributes(given, received, place)
-        if given.keys() == received.keys():  # As a plain dictionary, an `OrderedDict` may have another order.
-            keys = {key: key for key in received}
-            received = {keys[key]: received[key] for key in given}
+        if list(given) != list(received) and given.keys() == received.keys():
+            yield Change(place.path, "the order of the keys would change", "pass a dict")
+            return
         for (key, value), (new_key, new_value) in zip(given.items(), received.items(), strict=True):
             below = place.below(f"[{key!r:.40}]")
             yield from self.unlisted(tree.inner[0], key, new_key, below)
@@ -163,12 +168,12 @@ class Conversions:
         untyped = next((each for each in tree.inner if each.kind is Kind.UNTYPED), None)
         alternative = untyped or alternative_for(tree, received)
         if alternative is None:
-            return iter(_compared(given, received, place))
+            return self._leaf(tree, given, received, place)
         return self.unlisted(alternative, given, received, place)
 
     def _record(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         if tree.record.style is Style.TYPED_DICT:
-            own = tree if type(received) is dict else None
+            own = tree if isinstance(received, dict) else None
         else:
             own = tree.for_class(type(received)) if isinstance(received, tree.cls) else None
         if own is None:
@@ -191,7 +196,7 @@ class Conversions:
                 changes = list(self.unlisted(declared.get(name, _ANY), value, theirs[name], below))
             else:
                 changes = [Change(below.path, "the value would be lost", "declare it as a field")]
-            if name.startswith("_") and name not in declared and not tree.is_model:
+            if changes and _is_helper(tree, name, value):
                 self.noted += changes  # It is a helper or a cache, which the class has to create again.
             else:
                 yield from changes
@@ -201,6 +206,9 @@ class Conversions:
         name, is_dict = tree.cls.__name__, tree.record.style is Style.TYPED_DICT
         change = Change(place.path, f"{type(given).__name__} would become {name}", f"pass {name}")
         fields = _fields_of(tree, given)
+        if fields is None and tree.is_model:
+            self.built = True  # The model has parsed it, as a `RootModel` does.
+            return
         is_sliced = not is_dict and isinstance(given, tree.cls)
         if (
             fields is None
@@ -237,6 +245,12 @@ def _own_attributes(given: Any, received: Any, place: Place) -> list[Change]:
     """Compare what a container has beside its items, such as `maxlen`, if it has kept its class."""
     is_kept = type(given) is type(received) and type(given) not in (list, tuple, dict)
     return _compared(attributes(given), attributes(received), place) if is_kept else []
+
+
+def _is_helper(tree: Tree, name: str, value: Any) -> bool:
+    if not name.startswith("_") or tree.is_model:
+        return False
+    return name not in tree.record.names or not is_encodable(value)
 
 
 def _like(untyped: Tree, container: Any) -> Tree:

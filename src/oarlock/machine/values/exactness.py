@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import typing
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -17,14 +18,16 @@ from oarlock.machine.values.type_tree import Kind, Tree
 Test = Callable[[Any], bool]
 _SCALARS = (type(None), bool, int, str, bytes)
 _LOSSLESS = (Decimal, UUID, date, timedelta, bytearray)
+_DICTIONARIES = (dict, Counter, defaultdict)
+"""The dictionaries whose order msgspec gets right. It ignores `move_to_end` of an `OrderedDict`."""
 _FLOAT_INTEGER_MAX = 1 << 53
 
 
 def exactness_test(tree: Tree) -> Test | None:
     """Return a function that recognizes the values of a type that need neither a tag nor a comparison.
 
-    Return None if no value needs them. That is so for scalars, and for containers of them: whatever decodes
-    as such a type is the value itself, or a listed conversion.
+    Return None if no value needs them. That is so for scalars, and for lists, tuples and sets of them:
+    whatever decodes as such a type is the value itself, or a listed conversion.
     """
     return _never if tree.native is None else _test(tree, {})
 
@@ -41,7 +44,7 @@ def _test(tree: Tree, records: dict[Tree, Test]) -> Test | None:
     if tree.kind is Kind.RECORD:
         return records.get(tree) or _record_test(tree, records)
     tests = [_test(each, records) for each in tree.inner]
-    if not any(tests):
+    if not any(tests) and tree.kind is not Kind.PAIRS:
         return None
     if tree.kind is Kind.CHOICE:
         return _choice_test(tree, tests)
@@ -73,8 +76,9 @@ def _choice_test(tree: Tree, tests: list[Test | None]) -> Test:
 def _container_test(tree: Tree, tests: list[Test | None]) -> Test:
     cls = tree.cls
     if tree.kind is Kind.ITEMS:
+        alike = (list, tuple) if cls in (list, tuple) else (cls,)
         item = typing.cast(Test, tests[0])
-        return lambda value: type(value) is cls and all(map(item, value))
+        return lambda value: type(value) in alike and all(map(item, value))
     if tree.kind is Kind.PLACES:
         places = [(place, test) for place, test in enumerate(tests) if test]
         return lambda value: (
@@ -82,7 +86,7 @@ def _container_test(tree: Tree, tests: list[Test | None]) -> Test:
         )
     key, item_or_none = tests
     return lambda value: (
-        type(value) is dict
+        type(value) in _DICTIONARIES
         and (key is None or all(map(key, value)))
         and (item_or_none is None or all(map(item_or_none, value.values())))
     )

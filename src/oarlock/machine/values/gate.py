@@ -24,8 +24,9 @@ from oarlock.machine.values.exactness import exactness_test
 from oarlock.machine.values.graph import Comparison, is_plainly_equal
 from oarlock.machine.values.pydantic_models import encode_value, fields_of
 from oarlock.machine.values.reader import Reader
-from oarlock.machine.values.round_trip import may_lose_zones
+from oarlock.machine.values.round_trip import ATOMS, may_lose_zones
 from oarlock.machine.values.schema import Schema
+from oarlock.machine.values.tags import UnknownClass
 from oarlock.machine.values.type_tree import Tree
 from oarlock.machine.values.warnings import has_warned, warn_once
 
@@ -51,6 +52,10 @@ class Rejected(Exception):
 
 class Mismatched(Rejected):
     """A value does not match its annotation."""
+
+
+class Unnamed(Rejected):
+    """A value has a subclass that no tag can name."""
 
 
 class Passed(NamedTuple):
@@ -83,14 +88,16 @@ class Gate:
     def __init__(self, annotation: Any, boundary: Boundary, label: str) -> None:
         self.codec = Codec(annotation)
         self._boundary, self._label = boundary, label
-        self._is_trusted = boundary in (Boundary.ITEM, Boundary.RESULT)
+        # A snapshot refuses a model that only its details would restore, such as one with a `SecretStr`.
+        has_models = any(each.is_model for each in self.codec.tree.records)
+        self._is_trusted = boundary is Boundary.RESULT or (boundary is Boundary.ITEM and not has_models)
         self._is_exact = exactness_test(self.codec.tree)
         self._encodes_first = self.codec.tree.has_untyped and not self.codec.is_extended
         self._schema = Schema(annotation)
         self._is_untyped_result = boundary is Boundary.RESULT and annotation is Any
         self.validate = None if boundary is Boundary.RESULT else constraints_test(self.codec.tree)
         self.is_needed = self._is_exact is not None and not self._is_untyped_result
-        """Whether any value can be refused, or need tags or details."""
+        """Whether a value can be refused, or need details. A result without an annotation cannot."""
 
     def needs_check(self, value: Any) -> bool:
         """Whether a value may need more than its plain encoding to arrive exactly."""
@@ -114,7 +121,11 @@ class Gate:
             raise Rejected(str(changes[0]))
         if conversions.noted:
             warn_once(self, f"{self._label}: {conversions.noted[0]}")
-        return self._once(passed._replace(is_built=True)) if conversions.built else passed
+        return (
+            self._once(passed._replace(is_built=True), bool(conversions.noted))
+            if conversions.built
+            else passed
+        )
 
     def copy(self, value: Any) -> Any:
         """Return what the receiver of a value would get. Raises like `pass_`."""
@@ -122,13 +133,18 @@ class Gate:
             return self._decode(self.codec.decode_untagged, _encode(value))
         return self.pass_(value).received
 
-    def survives_plainly(self, value: Any) -> bool:
-        """Whether a value needs neither tags nor details. Unlike `pass_`, this works at any depth."""
-        try:
-            found = Comparison().differences(value, self.codec.decode_untagged(encode_value(value)))
-        except (*ENCODE_ERRORS, *DECODE_ERRORS):
-            return False
-        return self._is_untyped_result or all(each.is_sharing for each in found)
+    def may_be_deep(self, value: Any) -> bool:
+        """Whether the type sets no limit to the depth to which the check of a value recurses."""
+        tree = self.codec.tree
+        return tree.is_recursive or (tree.has_untyped and type(value) not in ATOMS)
+
+    def copy_plainly(self, value: Any) -> Any:
+        """Like `copy`, at any depth, but without tags and details. Raises `Rejected`."""
+        received = self._decode(self.codec.decode_untagged, _encode(self.codec.tagged(value, tags=False)))
+        for each in () if self._is_untyped_result else Comparison().differences(value, received):
+            if not (each.is_sharing or set(each.classes or (object,)) <= {list, tuple}):
+                raise Rejected(f"{each.what}, because it is nested too deeply")
+        return received
 
     def _trip(self, value: Any, *, verbatim: bool = False) -> Passed:
         """Encode and decode a value, with its tags and its UTC offsets."""
@@ -138,14 +154,14 @@ class Gate:
         except RecursionError:
             raise
         except ENCODE_ERRORS as error:
-            raise Rejected(reason(error)) from None
+            raise (Unnamed if isinstance(error, UnknownClass) else Rejected)(reason(error)) from None
         decode: Callable[[bytes], Any] = self.codec.decode
         if verbatim:
             decode = partial(self.codec.rebuild, untyped=untyped)
         elif untyped and form is not value:
             decode = partial(Reader(untyped=True).read, self.codec.tree)
         encoded = _encode(form)
-        received = self._decode(decode, encoded, untyped=untyped)
+        received = self._first_decode(decode, encoded, untyped, form is not value)
         if may_lose_zones(encoded):
             with suppress(TypeError, Rejected, *DECODE_ERRORS):  # TypeError: records are keys.
                 text = _with_text_dates(form)
@@ -154,6 +170,18 @@ class Gate:
                     encoded, received = text, local
         is_tagged = form is not value and (untyped or self.codec.has_tags(encoded))
         return Passed(encoded, received, is_tagged=is_tagged, is_verbatim=verbatim)
+
+    def _first_decode(
+        self, decode: Callable[[bytes], Any], encoded: bytes, untyped: bool, has_tags: bool
+    ) -> Any:
+        try:
+            return self._decode(decode, encoded, untyped=untyped)
+        except (MemoryError, RecursionError):
+            raise
+        except Exception as error:
+            if has_tags and self._boundary is Boundary.RESULT:  # Without its tags, it might pass unnoticed.
+                raise Rejected(str(error)) from None
+            raise
 
     def _has_kept_types(self, value: Any, local: Any, received: Any) -> bool:
         """Whether the text of each datetime has been decoded as a datetime again."""
@@ -216,12 +244,15 @@ class Gate:
             return untyped.cls is object
         return self._boundary is Boundary.RESULT
 
-    def _once(self, passed: Passed) -> Passed:
-        """Send the records that were built from dictionaries, if each receiver would build other ones."""
+    def _once(self, passed: Passed, has_extra_keys: bool) -> Passed:
+        """Send the records that were built from dictionaries, if the application's code had a part in that.
+
+        Keys that the class lacks are passed on, if possible, because a newer class may have them.
+        """
         if self._boundary is Boundary.RESULT:
             return passed
         is_fresh = any(each.fresh for each in self._schema.types)
-        if not is_fresh and not (self.codec.tree.has_code and self._varies(passed)):
+        if not is_fresh and not (self.codec.tree.has_code and (not has_extra_keys or self._varies(passed))):
             return passed
         again, _, changes = self._checked(passed.received, self._trip(passed.received))
         if changes and self._varies(passed):

@@ -13,12 +13,14 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
-from oarlock.machine.values.calls import MethodSignature
-from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Rejected, reason
+from oarlock.machine.values.calls import MethodSignature, is_too_deep
+from oarlock.machine.values.copying import deep_copy
+from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Rejected, Unnamed, reason
 from oarlock.machine.values.pydantic_models import encode_value, from_fields
 from oarlock.machine.values.round_trip import comparison_for, may_lose_zones, with_zones
 from oarlock.machine.values.warnings import has_warned, warn_once
 
+_DEPTH_MAX = 50
 _ITEMS = "_items"
 
 
@@ -33,12 +35,9 @@ class Items:
         """Return the values as a snapshot would restore them. Raises `UsageError`."""
         copies: list[Any] = []
         try:
-            for gate, value in zip(self._gates, values, strict=False):
-                copies.append(gate.copy(value))
+            copies.extend(map(_copy, self._gates, values))
         except Rejected as error:
             raise self._refusal(len(copies), str(error), isinstance(error, Mismatched)) from None
-        except RecursionError:  # Where it strikes depends on the stack, so the members might disagree.
-            return self.copies_of_0_3(values)
         return copies
 
     def copies_of_0_3(self, values: tuple[Any, ...]) -> list[Any]:
@@ -96,6 +95,24 @@ class Items:
     def _refusal(self, place: int, why: str, is_mismatch: bool) -> UsageError:
         verb = " does not match" if is_mismatch else ""
         return UsageError(f"{self._spec.qualname}: argument {self._spec.names[place]}{verb}: {why}")
+
+
+def _copy(gate: Gate, value: Any) -> Any:
+    if gate.may_be_deep(value) and _is_deep(gate, value):
+        return gate.copy_plainly(value)
+    try:
+        return gate.copy(value)
+    except Unnamed:
+        # That depends on what this process has imported, so the command must not. The snapshot reports it.
+        return deep_copy(value)
+
+
+def _is_deep(gate: Gate, value: Any) -> bool:
+    """Whether the gate might overflow the stack, which it would do on some members only."""
+    try:
+        return is_too_deep(msgspec.Raw(encode_value(gate.codec.tagged(value, tags=False))), _DEPTH_MAX)
+    except (TypeError, ValueError, OverflowError):  # The gate says what cannot be stored.
+        return False
 
 
 def items_of(spec: MethodSignature) -> Items:

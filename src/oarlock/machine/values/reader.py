@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal, get_origin
 
 import msgspec
 from msgspec import Raw, ValidationError
@@ -19,6 +19,7 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values import pydantic_models
 from oarlock.machine.values.pydantic_models import encode_value, from_fields
 from oarlock.machine.values.records import Style
+from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.tags import COLLECTIONS, LITERALS, TAG, VALUE, name_of
 from oarlock.machine.values.type_tree import Kind, Tree, leaves_of, tree_of
 
@@ -28,10 +29,6 @@ _DEPTH_MAX = 200
 _ANY = tree_of(Any)
 _split = msgpack_decoder(list[Raw]).decode
 _decode_plain = msgspec.msgpack.Decoder().decode
-_decode_text = msgpack_decoder(str).decode
-_LITERAL_DECODERS: dict[str, Callable[[Raw], Any]] = {
-    name: msgpack_decoder(cls).decode for name, cls in LITERALS.items()
-}
 
 
 class Reader:
@@ -74,22 +71,8 @@ class Reader:
         return _at(path, tree.native or _decode_plain, data)
 
     def _any(self, tree: Tree, data: bytes, path: str) -> Any:
-        if is_array(data):
-            return [self.read(_ANY, each, path) for each in _split(data)]
-        if not is_map(data) or not self._untyped:
-            return _decode_plain(data)
-        fields = dict(_fields_in(data))
-        if TAG not in fields:
-            return {key: self.read(_ANY, each, path) for key, each in fields.items()}
-        name, inner = _decode_text(fields[TAG]), fields.get(VALUE, Raw(b"\xc0"))
-        if name == "datetime":  # msgspec's own parser would round an offset to minutes.
-            return datetime.fromisoformat(_decode_text(inner))
-        if name in LITERALS:
-            return _LITERAL_DECODERS[name](inner)
-        if name not in COLLECTIONS:
-            raise ValidationError(f"no class {name!r:.100} is known - at `{path}`")
-        items = [self.read(_ANY, each, path) for each in _split(inner)]
-        return dict(zip(items[::2], items[1::2], strict=True)) if name == "dict" else COLLECTIONS[name](items)
+        plain = _decode_plain(data)
+        return _at(path, _untagged, plain) if self._untyped else plain
 
     def _items(self, tree: Tree, data: bytes, path: str) -> Any:
         parts = _at(path, _split, data)
@@ -115,13 +98,10 @@ class Reader:
         if len(found) == 1:
             return self.read(found[0], data, path)
         if name is not None:
-            raise _unknown(name, path)
-        readable = [(each, *value) for each in found if (value := self._attempt(each, data, path))]
-        if len(readable) == 1:
-            return readable[0][1]
-        if not readable:
+            raise _unknown(tree, name, path)
+        if not found:
             raise ValidationError(f"the value is none of {tree.annotation} - at `{path}`")
-        first, second = (each[0].cls.__name__ for each in readable[:2])
+        first, second = (getattr(each.cls, "__name__", "Any") for each in found[:2])
         raise ValidationError(
             f"a value without a tag could be {first} or {second}: pass an instance, or, if the value was "
             f"stored before the union, make the new class a subclass of the stored one - at `{path}`"
@@ -139,17 +119,11 @@ class Reader:
             return pydantic_models.read_field(choice.memo["leaves"], _decode_plain(data), self._model)
         return self._leaf(choice.memo["leaves"], data, path)
 
-    def _attempt(self, tree: Tree, data: bytes, path: str) -> list[Any]:
-        try:
-            return [self.read(tree, data, path)]
-        except DECODE_ERRORS:
-            return []
-
     def _record(self, tree: Tree, data: bytes, path: str) -> Any:
         if (name := tag_of(data)) is None:
             return self._fields(tree, data, path, is_tagged=False)
         if (own := named(tree, name)) is None:
-            raise _unknown(name, path)
+            raise _unknown(tree, name, path)
         return self._fields(own, data, path, is_tagged=True)
 
     def _fields(self, tree: Tree, data: bytes, path: str, *, is_tagged: bool) -> Any:
@@ -207,6 +181,25 @@ _READS: dict[Kind, Callable[[Reader, Tree, bytes, str], Any]] = {
 }
 
 
+def _untagged(value: Any) -> Any:
+    """Return the value that plain data with tags stands for, in an untyped place."""
+    if type(value) is list:
+        return [each if type(each) in ATOMS else _untagged(each) for each in value]
+    if type(value) is not dict:
+        return value
+    if TAG not in value:
+        return {key: each if type(each) in ATOMS else _untagged(each) for key, each in value.items()}
+    name, inner = value[TAG], value.get(VALUE, "")
+    if name == "datetime":  # msgspec's own parser would round an offset to minutes.
+        return datetime.fromisoformat(inner)
+    if name in LITERALS:
+        return msgspec.convert(inner, LITERALS[name])
+    if name not in COLLECTIONS:
+        raise ValidationError(f"no class {name!r:.100} is known")
+    items = _untagged(inner)
+    return dict(zip(items[::2], items[1::2], strict=True)) if name == "dict" else COLLECTIONS[name](items)
+
+
 def _at(path: str, function: Callable[[Any], Any], argument: Any) -> Any:
     """Call a function, and add the place in the whole value to its error, as msgspec does."""
     try:
@@ -217,7 +210,11 @@ def _at(path: str, function: Callable[[Any], Any], argument: Any) -> Any:
         raise ValidationError(text if place == "$" else f"{text} - at `{place}`") from error
 
 
-def _unknown(name: str, path: str) -> ValidationError:
+def _unknown(tree: Tree, name: str, path: str) -> ValidationError:
+    records = [each for each in (tree, *tree.inner) if each.kind is Kind.RECORD]
+    if len(classes := [cls for each in records for cls in each.namesakes().get(name, ())]) > 1:
+        first, second = (f"{each.__module__}.{each.__qualname__}" for each in classes[:2])
+        return ValidationError(f"the tag {name} could mean {first} or {second}: rename the newer class")
     return ValidationError(
         f"the annotation has no class {name!r:.100}, and no such subclass is imported - at `{path}`"
     )
@@ -297,14 +294,23 @@ def alternatives_for(choice: Tree, data: bytes) -> list[Tree]:
         for each in choice.inner
         if each.kind is Kind.RECORD and each.record.by_position == is_array(data)
     ]
-    return [each for each in records if _has_all_fields(each, data)] if len(records) > 1 else records
+    return [each for each in records if _fits(each, data)] if len(records) > 1 else records
 
 
-def _has_all_fields(tree: Tree, data: bytes) -> bool:
+def _fits(tree: Tree, data: bytes) -> bool:
+    """Whether a record has exactly these fields and literals. Decoding it could take exponential time."""
     try:
-        return all(key in tree.fields for key, _ in parts_of(tree, data, False))
+        parts = dict(parts_of(tree, data, False))
+        required = {each.key for each in tree.record.fields if each.required}
+        if not required <= parts.keys() <= tree.fields.keys():
+            return False
+        for key, part in parts.items():
+            inner = tree.fields[key][1]
+            if get_origin(inner.annotation) is Literal and inner.native is not None:
+                inner.native(part)
     except DECODE_ERRORS:
         return False
+    return True
 
 
 def parts_of(tree: Tree, data: bytes, is_tagged: bool) -> Iterator[tuple[Any, Raw]]:

@@ -60,6 +60,7 @@ class Record:
 
     Attributes:
         has_code: Whether building an instance runs the application's code, which may change or reject it.
+        computed: The attributes that `__post_init__` assigns.
 
     Raises:
         TypeError, NameError: The fields' annotations cannot be used.
@@ -79,6 +80,8 @@ class Record:
             self.own_tag = config.tag_field, config.tag
         self._hook = _hook_of(self.cls, style)
         self._validated = [each for each in getattr(self.cls, "__attrs_attrs__", ()) if each.validator]
+        hooks = [vars(base).get(name) for base in self.cls.__mro__ for name in _HOOKS.values()]
+        self.computed = [name for hook in hooks for name in _assigned_by(hook)]
         self.has_code = style is Style.MODEL or self._hook is not None or bool(self._validated)
 
     def read(self, value: Any) -> dict[str, Any]:
@@ -136,10 +139,8 @@ class Record:
 
     def _is_whole(self, value: Any, error: Exception) -> bool:
         """Whether an instance has all attributes that its hook assigns, although the hook has failed."""
-        if isinstance(error, MemoryError | RecursionError):
-            return False
-        hooks = [vars(base).get(name) for base in self.cls.__mro__ for name in _HOOKS.values()]
-        return all(hasattr(value, name) for hook in hooks for name in _assigned_by(hook))
+        is_local = isinstance(error, MemoryError | RecursionError)
+        return not is_local and all(hasattr(value, name) for name in self.computed)
 
 
 _HOOKS = {Style.DATACLASS: "__post_init__", Style.STRUCT: "__post_init__", Style.ATTRS: "__attrs_post_init__"}

@@ -109,15 +109,15 @@ class Results:
     def _pass(self, result: Any) -> Passed | None:
         """Send a result through the gate, or return None if its plain encoding is all there is to send."""
         try:
-            return self.gate.pass_(result) if self.gate.needs_check(result) else None
-        except (Rejected, MemoryError) as error:
-            if isinstance(error, Mismatched):
-                return None  # The caller reports it, unless its own annotation accepts the result.
-            raise
-        except RecursionError:
-            if self.gate.survives_plainly(result):
+            try:
+                return self.gate.pass_(result) if self.gate.needs_check(result) else None
+            except RecursionError:
+                self.gate.copy_plainly(result)
                 return None
-            raise Rejected("it is nested too deeply") from None
+        except Mismatched:
+            return None  # The caller reports it, unless its own annotation accepts the result.
+        except (Rejected, MemoryError):
+            raise
         except Exception:  # A validator has failed, and will do so for the caller.
             return None
 

@@ -65,6 +65,7 @@ class Schema:
         shape: A checksum of the structure. Checksums of two values are comparable only if their schemas have
             the same `shape`.
         defaults: The default values of all fields.
+        own_defaults: The same, without the fields of subclasses.
         optional: The default values of the fields that may be missing from an encoding. Two equal dataclass
             instances can have different encodings, because msgspec omits some fields unless they were set.
         converts: Whether decoding may change how a value is encoded, for example from 0 to 0.0.
@@ -82,20 +83,27 @@ class Schema:
         tree = tree_of(annotation)
         self.shape = crc32(self._visit(info_of(tree), Node("")).encode())
         self.has_details |= tree.native is None
+        self.own_defaults = deepcopy(self.defaults) if subclasses else self.defaults
         if subclasses:
             self._add_subclasses(tree, None if isinstance(subclasses, bool) else subclasses)
 
     def _add_subclasses(self, tree: Tree, only: Collection[type] | None) -> None:
         """Describe the subclasses. They do not change checksums, because each process may load others."""
         kept = deepcopy(self.optional), self.converts, self.has_decimals, self.ordered
+        known = len(self._records)
         records = {each.cls: each for each in with_subclasses(tree)}
+        classes: dict[int, Any] = {}
         for place, node in enumerate(self.types):  # The list grows, so the subclasses get their turn, too.
-            cls = next((get_origin(each) or each for each, at in self._records.items() if at == place), None)
+            if len(classes) != len(self._records):
+                classes = {at: get_origin(each) or each for each, at in self._records.items()}
+            cls: Any = classes.get(place)
             for each in subclass_trees(records[cls]) if cls in records else ():
                 if only is None or each.cls in only:
                     self._visit(info_of(each), holder := Node(""))
                     node.subclasses += holder.inner
         self.optional, self.converts, self.has_decimals, self.ordered = kept
+        if len(self._records) > known:
+            self.defaults = {name: [*dict.fromkeys(sums)] for name, sums in self.defaults.items()}
 
     @property
     def has_fields(self) -> bool:

@@ -110,7 +110,7 @@ class Tagger:
         if isinstance(value, dict) and TAG in value and self._tags:  # It may come from a web request.
             raise UnknownClass(f"a dictionary in the place of {tree.cls.__name__} cannot have the key {TAG}")
         own = tree if isinstance(value, dict) or not self._tags else self._tree_of(tree, type(value))
-        fields = own.record.read(value)
+        fields = _storable_fields(own, value)
         changed = self._changed(own, fields)
         has_tag = self._tags and (must_tag or own is not tree or _would_lose_fields(own, value, fields))
         if own.is_model and not isinstance(value, dict):
@@ -125,6 +125,8 @@ class Tagger:
         for key, (_, inner) in tree.fields.items():
             if key in fields and (new := self.visit(inner, fields[key])) is not fields[key]:
                 changed[key] = new
+        for key in [key for key in fields if key not in tree.fields] if self._untyped else ():
+            changed[key] = self._any(tree, fields[key])
         return changed
 
     def _positions(self, tree: Tree, value: Any) -> Any:
@@ -254,14 +256,34 @@ def _has_private(tree: Tree) -> bool:
     return tree.record.style is Style.ATTRS and any(name.startswith("_") for name in tree.fields)
 
 
+def _storable_fields(tree: Tree, value: Any) -> dict[str, Any]:
+    """Return a record's fields, without the private helpers of an attrs class, such as a lock."""
+    fields = tree.record.read(value)
+    for each in tree.record.fields if _has_private(tree) else ():
+        if each.name.startswith("_") and not each.required and not is_encodable(fields.get(each.key)):
+            del fields[each.key]
+    return fields
+
+
+def is_encodable(value: Any) -> bool:
+    try:
+        encode_value(list(value) if isinstance(value, deque) else value)
+    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError):
+        return False
+    return True
+
+
 def _would_lose_fields(tree: Tree, value: Any, fields: dict[str, Any]) -> bool:
     if tree.record.style is Style.TYPED_DICT:
         return not fields.keys() <= tree.fields.keys()
     if isinstance(value, dict) or not _has_private(tree):
         return False
-    # A private field with its default has always arrived, and needs no feature level.
-    private = (each for each in tree.record.fields if each.name.startswith("_") and each.key in fields)
-    return not all(_is_default(fields[each.key], each.default, each.factory) for each in private)
+    # A private field that has its default, or that the class computes, needs no tag and no feature level.
+    return not all(
+        each.name in tree.record.computed or _is_default(fields[each.key], each.default, each.factory)
+        for each in tree.record.fields
+        if each.name.startswith("_") and each.key in fields
+    )
 
 
 def _is_default(value: Any, default: Any, factory: Any) -> bool:

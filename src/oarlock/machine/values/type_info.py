@@ -18,7 +18,10 @@ _COLLECTIONS: dict[type, Any] = {
 
 def info_of(tree: Tree) -> types.Type:
     """Return the description of a type. Raises `TypeError` if its values cannot be decoded."""
-    return _info(tree, {})
+    if "info" not in tree.memo:
+        tree.memo["info"] = _info(tree, {})
+    info: types.Type = tree.memo["info"]
+    return info
 
 
 def _info(tree: Tree, records: dict[Tree, Any]) -> types.Type:

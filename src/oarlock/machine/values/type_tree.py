@@ -12,7 +12,7 @@ import types
 import typing
 from collections import abc
 from collections.abc import Callable, Iterator
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any
 
 import msgspec
@@ -44,6 +44,7 @@ _CONTAINERS: dict[Any, type] = {
     **dict.fromkeys((abc.Set, abc.MutableSet), set),
     **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
 }
+_SUBCLASSES_KEPT = 4096
 _QUALIFIERS = (typing.Final, typing.Required, typing.NotRequired)
 
 
@@ -87,6 +88,10 @@ class Tree:
         return any(each.record.has_code for each in self.records)
 
     @cached_property
+    def is_recursive(self) -> bool:
+        return any(each in inner.walk() for each in self.records for inner in each.inner)
+
+    @cached_property
     def has_untyped(self) -> bool:
         return any(each.kind is Kind.UNTYPED for each in self.walk())
 
@@ -114,26 +119,55 @@ class Tree:
         if cls not in self.memo:
             arguments = typing.get_args(_unwrapped(self.annotation)[0])
             is_alike = arguments and getattr(cls, "__parameters__", ()) == self.cls.__parameters__
-            try:
-                tree = tree_of(typing.cast(Any, cls)[arguments] if is_alike else cls)
-                check(tree)
-                self.memo[cls] = tree if tree.kind is Kind.RECORD else None
-            except TypeError:
-                self.memo[cls] = None
+            self.memo[cls] = _tree_of_subclass(cls, arguments) if is_alike else _plain_subclass(cls)
         return typing.cast("Tree | None", self.memo[cls])
 
     def subclasses(self) -> dict[str, type]:
-        """Return the loaded subclasses of a record by name, without those that share a name."""
+        """Return the loaded subclasses of a record by name.
+
+        A name that two classes have names neither, unless this type has known one of them before. So a late
+        import does not change what a running member reads and writes.
+        """
+        known: dict[str, type] = self.memo.get("subclasses", {})
+        found = {}
+        for name, classes in self.namesakes().items():
+            place = known[name].__module__ if name in known else None
+            if (
+                same := classes
+                if len(classes) == 1
+                else [each for each in classes if each.__module__ == place]
+            ):
+                found[name] = known[name] if known.get(name) in same else same[0]
+        self.memo["subclasses"] = found
+        return found
+
+    def namesakes(self) -> dict[str, list[type]]:
+        """Return all loaded subclasses of a record, by their names."""
         if self.cls is msgspec.Struct or self.cls.__module__.startswith("pydantic."):
             return {}  # Such a base class would let a client name any model of any library.
-        latest, left = dict[tuple[str, str], type](), type.__subclasses__(self.cls)
+        latest, left = dict[tuple[str, str], type](), collections.deque(type.__subclasses__(self.cls))
         while left:
             # `slots=True` and a reload replace a class, but the first one stays in this list for a while.
-            cls = left.pop(0)
+            cls = left.popleft()
             latest[cls.__module__, cls.__qualname__] = cls
             left += type.__subclasses__(cls)
-        counts = collections.Counter(each.__name__ for each in (self.cls, *latest.values()))
-        return {each.__name__: each for each in latest.values() if counts[each.__name__] == 1}
+        found: dict[str, list[type]] = {}
+        for cls in latest.values():
+            if cls.__name__ != self.cls.__name__:
+                found.setdefault(cls.__name__, []).append(cls)
+        return found
+
+
+def _tree_of_subclass(cls: Any, arguments: tuple[Any, ...] = ()) -> Tree | None:
+    try:
+        check(tree := tree_of(cls[arguments] if arguments else cls))
+    except TypeError:
+        return None
+    return tree if tree.kind is Kind.RECORD else None
+
+
+_plain_subclass = lru_cache(_SUBCLASSES_KEPT)(_tree_of_subclass)
+"""The methods of a class share these trees, because a base class may have hundreds of subclasses."""
 
 
 def tree_of(annotation: Any) -> Tree:
@@ -150,7 +184,12 @@ def _build(annotation: Any, records: dict[Any, Tree]) -> Tree:
     if bare is Any or bare is object or isinstance(bare, typing.TypeVar):
         return Tree(annotation, Kind.UNTYPED, object if bare is object else None, metadata)
     if style := style_of(origin):
-        return _build_record(bare, style, records)
+        record = _build_record(bare, style, records)
+        if all(isinstance(each, str | msgspec.Meta) for each in metadata):
+            return record
+        tree = Tree(annotation, Kind.CHOICE, None, metadata)  # A record's tree is shared, so it has none.
+        tree.inner = [record]
+        return tree
     if origin in (typing.Union, types.UnionType):
         tree = Tree(annotation, Kind.CHOICE, None, metadata)
         for each in [_build(each, records) for each in arguments]:
