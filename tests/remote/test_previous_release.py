@@ -125,9 +125,16 @@ class ReadyCluster(Cluster):
                 {str(each): depot.Order(each) for each in range(99)}
             )
             before = (await client.structures())[0].bytes
-            command = sys.executable, "-m", "oarlock", "replica", "upgrade", self.directory / "a.data"
-            assert await (await asyncio.create_subprocess_exec(*command)).wait() == 0
+            assert await self.run_upgrade() == ""
             assert (await client.structures())[0].bytes < 0.8 * before
+
+    async def run_upgrade(self):
+        """Run the command, and return its warnings."""
+        command = sys.executable, "-m", "oarlock", "replica", "upgrade", self.directory / "a.data"
+        process = await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.PIPE)
+        _, warnings = await process.communicate()
+        assert process.returncode == 0
+        return warnings.decode()
 
 
 @pytest.mark.processes
@@ -145,6 +152,8 @@ async def test_a_rolling_upgrade_from_0_3_under_load_from_clients_of_both_releas
             await cluster.check()
             await cluster.deploy(MEMBERS, NEW)
             await cluster.deploy("c", old)
+            if kind is ReadyCluster:
+                assert "are not enabled: these members are down or run 0.3: " in await cluster.run_upgrade()
             await cluster.deploy("c", NEW)
             await cluster.upgrade()
             await cluster.check()

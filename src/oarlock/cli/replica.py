@@ -230,11 +230,7 @@ def _copy_backup(data_dir: Path, file: Path, timeout: float) -> int:
 
     if is_running(data_dir):
         send_request(data_dir, "snapshot", timeout)
-        try:
-            send_request(data_dir, "omissions", timeout)
-        except OarlockError as error:
-            if str(error) != "unsupported request":  # compat: 0.2
-                click.echo(f"Warning: {error}", err=True)
+        _warn_of(data_dir, "omissions", timeout)
     else:
         log = read_log(data_dir)
         if not log.snapshot_index or any(log.commands(after=log.snapshot_index)):
@@ -284,11 +280,23 @@ def _restore(
 def _upgrade(data_dir: Path) -> None:
     """Switch the cluster to the state machine version that the member in DATA_DIR runs.
 
-    The version switch cannot be undone.
+    This also enables the features of this release of Oarlock, if all members run it. Neither can be undone.
     """
     from oarlock.library.member.admin_requests import send_request
 
     click.echo(f"The cluster is at version {send_request(data_dir, 'upgrade', 60.0)}.")
+    _warn_of(data_dir, "level", 60.0)
+
+
+def _warn_of(data_dir: Path, request: str, timeout: float) -> None:
+    """Ask the member a question, and print its objection, if any."""
+    from oarlock.library.member.admin_requests import send_request
+
+    try:
+        send_request(data_dir, request, timeout)
+    except OarlockError as error:
+        if str(error) != "unsupported request":  # The member runs an earlier release.
+            click.echo(f"Warning: {error}", err=True)
 
 
 def show_backup(file: Path) -> bool:

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from oarlock.errors import WrongVersion
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LEVEL, LOCKS, RELEASES, encode_enable
 from oarlock.machine.versions import SWITCH
@@ -113,6 +114,13 @@ class Features:
             else:
                 await asyncio.sleep(_POLL_SECONDS)
         return ""
+
+    def require_latest(self) -> int:
+        """Return the cluster's level. Raises `WrongVersion` with the obstacle if it is not this release's."""
+        if (level := self._machine.extensions.level) < LEVEL:
+            obstacle = self._obstacle(LEVEL, by_operator=True) or "try again"
+            raise WrongVersion(f"the features of Oarlock {RELEASES[LEVEL]} are not enabled: {obstacle}")
+        return level
 
     def _obstacle(self, needed: int, by_operator: bool) -> str:
         raft, up, older = self._runtime.raft, self._rollout.versions(), RELEASES[max(needed - 1, 1)]

@@ -290,7 +290,13 @@ class LocalAccess(MemberAccess):
         return {
             "snapshot": partial(self.snapshot, None, WRITE_SECONDS),
             "upgrade": partial(self.upgrade, seconds),
+            "level": self._level,
         }
+
+    async def _level(self) -> int:
+        """Return the feature level. Raises `WrongVersion` if it is not this release's."""
+        self.running()
+        return self.frontend.features.require_latest()
 
     # ---- State
 
