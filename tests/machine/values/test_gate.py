@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import enum
 import logging
 import threading
 import uuid
@@ -603,3 +604,16 @@ def test_an_ordered_dictionary_keeps_its_order_as_a_dict():
     recent.move_to_end("a")
     submit(adapter, "keep", recent)
     assert list(adapter.machine.kept[0]) == list(submit(adapter, "give")) == ["b", "a"]
+
+
+class Level(enum.Enum):
+    HIGH = 2
+
+
+class Reading(pydantic.BaseModel):
+    level: float | Level
+
+
+def test_one_alternative_of_a_union_does_not_become_another():
+    with pytest.raises(UsageError, match="in level, Level would become float"):
+        call(keeper(Reading), "keep", Reading(level=Level.HIGH))

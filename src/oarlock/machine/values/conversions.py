@@ -167,6 +167,9 @@ class Conversions:
     def _choice(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         untyped = next((each for each in tree.inner if each.kind is Kind.UNTYPED), None)
         alternative = untyped or alternative_for(tree, received)
+        classes = [each.cls for each in tree.inner]
+        if type(given) is not type(received) and type(given) in classes and type(received) in classes:
+            return iter(_compared(given, received, place))  # One alternative has become another.
         if alternative is None:
             return self._leaf(tree, given, received, place)
         return self.unlisted(alternative, given, received, place)
