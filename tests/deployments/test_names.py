@@ -62,7 +62,25 @@ def test_a_member_without_a_record_of_the_previous_code_does_not_misread_the_log
         cluster.start("c", Dict[int, New.State])
         cluster.until("c", lambda _: "fetching the state of" in cluster.log("c"))
         assert cluster.call("c", "query", Dict.get, 1) is New.State.DONE
-        assert "misread" in cluster.log("c")
+
+
+def test_members_do_not_halt_when_they_learn_the_types_of_an_entry_that_they_have_applied(
+    tmp_path: Path,
+) -> None:
+    with Deployment(tmp_path, kill=True) as cluster:
+        cluster.start("abc", Dict[int, Old.State])
+        cluster.submit("a", Dict.set, 1, Old.State.DONE)
+        for name in "abc":
+            cluster.stop(name)
+        for file in tmp_path.glob("[ab]/checksums/*"):
+            file.unlink()
+        cluster.start("ab", Dict[int, New.State])
+        cluster.submit("a", Dict.set, 1, New.State.NEW)
+        cluster.start("c", Dict[int, Old.State])
+        cluster.until("c", lambda _: cluster.call("c", "query", Dict.get, 1) is Old.State.NEW)
+        rejects(cluster, "c", "a, b .*DONE would be read as CANCELLED", Dict.set, 2, Old.State.DONE)
+        cluster.submit("a", Dict.set, 2, New.State.NEW)
+        assert not any("fetching the state of" in cluster.log(name) for name in "ab")
 
 
 @pytest.mark.parametrize("kill", [False, True])

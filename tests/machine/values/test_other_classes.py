@@ -82,11 +82,10 @@ def test_a_client_waits_for_a_change_of_the_result_that_the_member_has_sent() ->
     assert guard.translate_digest(call, digest(own), member) == digest(sent)
 
 
-def test_a_member_notices_a_misread_entry_before_or_after_it_learns_the_writer_s_types() -> None:
+def test_a_member_refuses_to_misread_an_entry_once_it_knows_the_writer_s_types() -> None:
     call, theirs = encode_call(CLIENT.put, (FIRST.DONE,), {}), MachineAdapter(CLIENT()).schema.parameters
     apply(member := enabled(MEMBER()), call)
-    problem = member.commands.other_versions.learn(member.schema.parameters, theirs)
-    assert "DONE would be read as NEW" in problem
+    member.commands.other_versions.learn(member.schema.parameters, theirs)
     with pytest.raises(IncompatibleCode, match="DONE would be read as NEW"):
         apply(member, call)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
-from oarlock.errors import IncompatibleCode, RequestTimeout, WrongVersion
+from oarlock.errors import RequestTimeout, WrongVersion
 from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code
@@ -112,9 +112,7 @@ class PeerCode:
                 self._update()
         elif schema is not None:
             self._reports[sender], self._schemas[sender] = report, schema
-            if problem := machine.commands.other_versions.learn(machine.schema.parameters, schema.parameters):
-                # This member has applied one of the sender's entries before it knew the sender's types.
-                self._runtime.halt(IncompatibleCode(problem))
+            machine.commands.other_versions.learn(machine.schema.parameters, schema.parameters)
             self._update()
         if report.knows != machine.schema_checksum or self._reports.get(sender) is not report:
             self._announce(sender, None if schema is machine.schema else machine.schema)
