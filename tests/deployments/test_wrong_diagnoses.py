@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass
@@ -162,3 +163,37 @@ async def test_members_that_are_all_contradicted_continue(
         for replica in replicas:
             await replica.submit(Erratic.count)
             assert not replica.status().difference.wrong
+
+
+@dataclass
+class Visit:
+    year: int
+
+    def __post_init__(self) -> None:
+        if self.year < int(os.environ["THIS_YEAR"]):
+            raise ValueError("in the past")
+
+
+class Clinic(oarlock.StateMachine):
+    def __init__(self) -> None:
+        self.visits: list[Visit] = []
+
+    @oarlock.command
+    def book(self, visit: Visit, rebuild: bool) -> int:
+        self.visits.append(Visit(visit.year) if rebuild else visit)
+        return len(self.visits)
+
+
+async def test_a_replay_skips_validators_only_if_its_commands_do_what_they_did(
+    tmp_path: Path, urls: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("THIS_YEAR", "2030")
+    async with alone(Clinic(), tmp_path, urls) as replica:
+        await replica.submit(Clinic.book, Visit(2030), False)
+    monkeypatch.setenv("THIS_YEAR", "2031")
+    async with alone(Clinic(), tmp_path, urls) as replica:
+        assert await replica.submit(Clinic.book, Visit(2031), True) == 2
+    monkeypatch.setenv("THIS_YEAR", "2032")
+    with pytest.raises(oarlock.errors.IncompatibleCode, match="runs a validator that now rejects"):
+        async with alone(Clinic(), tmp_path, urls):
+            pass

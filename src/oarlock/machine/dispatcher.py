@@ -283,6 +283,17 @@ class MachineAdapter:
         return self.backend.has_sums
 
     @property
+    def has_skipped_validators(self) -> bool:
+        """Whether a snapshot or a log entry had a value that its validators now reject."""
+        backend, commands = self.backend, self.commands.by_name.values()
+        in_state = (
+            isinstance(backend, ObjectBackend)
+            and self.can_snapshot
+            and backend.methods.has_skipped_validators
+        )
+        return in_state or any(each.spec.has_skipped_validators for each in commands)
+
+    @property
     def state_keys(self) -> list[str]:
         """The names under which the state's checksums are reported: see `StateSums`."""
         backend = self.backend

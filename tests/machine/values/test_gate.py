@@ -617,3 +617,30 @@ class Reading(pydantic.BaseModel):
 def test_one_alternative_of_a_union_does_not_become_another():
     with pytest.raises(UsageError, match="in level, Level would become float"):
         call(keeper(Reading), "keep", Reading(level=Level.HIGH))
+
+
+@pytest.mark.parametrize("cls", [Booking, StructBooking, ModelBooking, Labelled, Offer])
+def test_a_validator_does_not_decide_what_a_command_does_with_a_battery(cls, a_year_passes):
+    class Visits(Parts):
+        def __init__(self):
+            self.open, self.done = Dict[int, cls](), Dict[int, cls]()
+
+        @command
+        def close(self, value: Any = None) -> None:
+            self.done[1] = self.open.pop(1) if value is None else value
+
+    adapter, visit = adapter_of(Visits()), cls(day=LATER)
+    adapter.machine.open[1] = visit
+    a_year_passes()
+    assert submit(adapter, "close") is None
+    assert adapter.machine.done[1] == visit
+    assert "does not match" in str(submit(adapter, "close", {"day": "no date"}))
+
+
+def test_a_model_that_a_new_validator_would_change_does_not_stop_snapshots():
+    class Pet(pydantic.BaseModel):
+        name: Annotated[str, pydantic.AfterValidator(str.title)]
+
+    adapter = keeper(Pet)
+    adapter.machine.kept.append(Pet.model_construct(name="rex"))
+    assert restored(adapter).machine.kept[0].name == "rex"

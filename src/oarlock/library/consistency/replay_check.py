@@ -189,6 +189,11 @@ class ReplayCheck:
             self._report("the type of the state has changed, so the checksums of Oarlock 0.2 do not cover it")
 
     def _differs(self, text: str, index: int = 0) -> None:
+        if self.is_unchanged and self._adapter.has_skipped_validators:
+            # A command that runs such a validator itself now fails, which would undo what was acknowledged.
+            text += ", probably because it runs a validator that now rejects a stored value"
+            advice = "Let that validator accept the value, for example by checking dates only in the caller"
+            raise ReplayDiffers(text, f"{advice}. To accept the new outcome, remove {self._directory}", index)
         if self.is_unchanged:
             self._report(f"{text}, although the code is unchanged: it is not deterministic")
         elif self._corrects_lost_anchors():

@@ -73,7 +73,7 @@ from oarlock.machine.values.graph import (
     layout,
 )
 from oarlock.machine.values.placement import placed
-from oarlock.machine.values.pydantic_models import encode_value, fields_of, from_fields
+from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of, from_fields
 from oarlock.machine.values.round_trip import (
     compare_models,
     comparison_for,
@@ -226,6 +226,10 @@ class SnapshotMethods:
     def types(self) -> dict[str, Types]:
         """Return `ClassSchema.state`."""
         return {each._path: each._schema.types for each in self._leaves()}
+
+    @property
+    def has_skipped_validators(self) -> bool:
+        return any(each._codec.has_skipped_validators for each in self._leaves())
 
     def classes(self) -> list[type]:
         return [cls for each in self._leaves() for cls in each._schema.classes]
@@ -513,7 +517,7 @@ class SnapshotMethods:
                 restored = from_fields(kind, fields)
             except ValueError:  # A validator rejects it, which the trial restore judges.
                 return fields
-            if lost := compare_models(value, restored):
+            if (lost := compare_models(value, restored)) and not _loads_as_stored(value, fields):
                 raise ValueError(lost)
         return fields
 
@@ -720,7 +724,7 @@ class SnapshotMethods:
         if not (field := rewritten_field(encoded, self._encode_state(state))):
             return state
         where = f"{self._path}.{field}".strip(".")[:100]
-        with suppress(*DECODE_ERRORS):
+        with suppress(Incomplete, *DECODE_ERRORS):
             state = self._codec.rebuild(encoded)
             state = with_details(state, placed(details, state, encoded))
             if not rewritten_field(encoded, self._encode_state(state)):
@@ -757,6 +761,14 @@ class SnapshotMethods:
             some = items[start : start + _SLICE_ITEMS_MAX]
             total = crc32(encode_value(some)[len(array_header(len(some))) :], total)
         return total == crc32(encoded)
+
+
+def _loads_as_stored(model: Any, fields: Any) -> bool:
+    """Whether only a validator changes a model. A start undoes that: see `Codec.rebuild`."""
+    try:
+        return bool(Codec(type(model)).rebuild(encode_value(fields)) == model)
+    except (Incomplete, *DECODE_ERRORS):
+        return False
 
 
 def _ignore(name: str, value: Any) -> None:

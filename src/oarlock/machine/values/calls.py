@@ -142,6 +142,10 @@ class MethodSignature:
         """Whether a subclass has been loaded or replaced since the types were described."""
         return self._subclasses != self._loaded_classes()
 
+    @property
+    def has_skipped_validators(self) -> bool:
+        return any(each.codec.has_skipped_validators for each in self._gates)
+
     def _versions(self, since: int | Mapping[str, int]) -> list[int]:
         if not isinstance(since, Mapping):
             return [since] * (len(self.names) + 1)
@@ -239,8 +243,9 @@ class MethodSignature:
 
         def decode(gate: Gate, raw: msgspec.Raw) -> Any:
             first = gate.codec.decode if has_tags else gate.codec.decode_untagged
-            # Without its validators, a value is only right if they would not have changed it.
-            return gate.codec.load(raw, first) if call.stable else first(raw)
+            # Without its validators, a value is only right if they would not have changed it. Before
+            # feature level 3, a battery would then reject it, and the command would have another effect.
+            return gate.codec.load(raw, first) if call.stable and level > 2 else first(raw)
 
         arguments = self._decoded(call, decode)
         if call.details is None or level < 2:

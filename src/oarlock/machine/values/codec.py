@@ -24,6 +24,7 @@ class Codec:
     Attributes:
         decode_untagged: The quickest way to decode what has no tags. For a type that Oarlock 0.3 knows, it
             ignores tags as that release does.
+        has_skipped_validators: Whether `load` has returned a value that a validator rejects.
         is_extended: Whether the type is one that msgspec, and so Oarlock 0.3, cannot decode.
 
     Raises:
@@ -35,6 +36,7 @@ class Codec:
         check(self.tree)
         self._known = {each.cls for each in with_subclasses(self.tree)} if pinned else None
         self.decode_untagged: Callable[[bytes | Raw], Any] = self.tree.native or self._read
+        self.has_skipped_validators = False
         self.is_extended = self.tree.native is None
         self._has_records = bool(self.tree.records)
 
@@ -83,6 +85,7 @@ class Codec:
                 raise
             except Exception:
                 raise error from error.__cause__
+            self.has_skipped_validators = True
             warn_once(self, f"a stored value is loaded although its class now rejects it: {error!s:.300}")
             return value
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec
 from typing import Annotated, Any
 
+from oarlock.machine.values.records import Style
 from oarlock.machine.values.tags import SEQUENCES, alternative_for
 from oarlock.machine.values.type_tree import Kind, Tree, with_subclasses
 
@@ -39,6 +40,35 @@ def constraints_test(tree: Tree) -> Callable[[Any], None] | None:
                     left.append((below, one, is_validated))
 
     return validate
+
+
+def has_validators(record: Tree) -> bool:
+    """Whether the application's code, or the clock, has a say in decoding a class."""
+    if not record.is_model:
+        return record.record.has_code
+    cls, decorators = record.cls, record.cls.__pydantic_decorators__
+    if decorators.field_validators or decorators.model_validators or decorators.validators:
+        return True
+    metadata = [each for field in cls.model_fields.values() for each in field.metadata]
+    metadata += [each for inner in record.walk() for each in inner.metadata]
+    classes = [*map(type, metadata), *(inner.cls for inner in record.walk())]
+    names = [getattr(each, "__name__", "") for each in classes]
+    return cls.__pydantic_post_init__ is not None or any(
+        name.endswith("Validator") or name.startswith(("FutureDate", "PastDate")) for name in names
+    )
+
+
+def has_only_instances(tree: Tree, value: Any) -> bool:
+    """Whether each record in a value is an instance of its class, and not input for its constructor."""
+    left = [(tree, value)]
+    while left:
+        tree, value = left.pop()
+        if tree.kind is Kind.RECORD:
+            if not isinstance(value, dict if tree.record.style is Style.TYPED_DICT else tree.cls):
+                return False
+            tree = tree if isinstance(value, dict) else tree.for_class(type(value)) or tree
+        left += [(inner, each) for inner, each in _inside(tree, value) if inner.records]
+    return True
 
 
 def _has_constraints(tree: Tree) -> bool:

@@ -17,17 +17,17 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.constraints import constraints_test
+from oarlock.machine.values.constraints import constraints_test, has_only_instances, has_validators
 from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.exactness import exactness_test
 from oarlock.machine.values.graph import Comparison, is_plainly_equal
-from oarlock.machine.values.pydantic_models import encode_value, fields_of
+from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.round_trip import ATOMS, may_lose_zones
 from oarlock.machine.values.schema import Schema
 from oarlock.machine.values.tags import UnknownClass
-from oarlock.machine.values.type_tree import Tree
+from oarlock.machine.values.type_tree import Tree, with_subclasses
 from oarlock.machine.values.warnings import has_warned, warn_once
 
 ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
@@ -95,7 +95,9 @@ class Gate:
         self._encodes_first = self.codec.tree.has_untyped and not self.codec.is_extended
         self._schema = Schema(annotation)
         self._is_untyped_result = boundary is Boundary.RESULT and annotation is Any
-        self.validate = None if boundary is Boundary.RESULT else constraints_test(self.codec.tree)
+        self.validate = (
+            None if boundary in (Boundary.ITEM, Boundary.RESULT) else constraints_test(self.codec.tree)
+        )
         self.is_needed = self._is_exact is not None and not self._is_untyped_result
         """Whether a value can be refused, or need details. A result without an annotation cannot."""
 
@@ -115,7 +117,7 @@ class Gate:
             return self._with_details(value, Passed(encoded, received), self._schema.has_details)
         passed, conversions, changes = self._checked(value, self._trip(value))
         if changes and self._boundary is Boundary.RESULT and self.codec.tree.has_code:
-            with suppress(Rejected):  # A command may have changed what `__post_init__` sets.
+            with suppress(Rejected, Incomplete):  # A command may have changed what `__post_init__` sets.
                 passed, conversions, changes = self._checked(value, self._trip(value, verbatim=True))
         if changes:
             raise Rejected(str(changes[0]))
@@ -132,6 +134,18 @@ class Gate:
         if self._is_exact is None:
             return self._decode(self.codec.decode_untagged, _encode(value))
         return self.pass_(value).received
+
+    def is_up_to_validators(self, value: Any) -> bool:
+        """Whether a value consists of well-typed records, so that only their own code can object to it."""
+        if not any(map(has_validators, with_subclasses(self.codec.tree))):
+            return False
+        try:
+            self.codec.rebuild(self.codec.encode(value))
+        except Incomplete:
+            pass
+        except (*ENCODE_ERRORS, *DECODE_ERRORS):
+            return False
+        return has_only_instances(self.codec.tree, value)
 
     def may_be_deep(self, value: Any) -> bool:
         """Whether the type sets no limit to the depth to which the check of a value recurses."""

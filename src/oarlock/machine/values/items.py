@@ -105,6 +105,13 @@ def _copy(gate: Gate, value: Any) -> Any:
     except Unnamed:
         # That depends on what this process has imported, so the command must not. The snapshot reports it.
         return deep_copy(value)
+    except (MemoryError, RecursionError):
+        raise
+    except Exception:
+        # A validator may read the clock, so its verdict must not decide what a command does in a replay.
+        if not gate.is_up_to_validators(value):
+            raise
+        return deep_copy(value)
 
 
 def _is_deep(gate: Gate, value: Any) -> bool:

@@ -14,6 +14,10 @@ from typing import Any
 import msgspec
 
 
+class Incomplete(Exception):
+    """A record cannot be built without its own code, which has failed."""
+
+
 def is_model(kind: Any) -> bool:
     """Whether `kind` is a Pydantic model class."""
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
@@ -76,10 +80,10 @@ def rebuild(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Calla
         model = validate(kind, plain, built)
     except (MemoryError, RecursionError):
         raise
-    except Exception:
+    except Exception as error:
         model = _construct(kind, plain, built, read)
         if model is None or _changed_fields(model, plain):
-            raise
+            raise Incomplete from error
         return model
     for name in _changed_fields(model, plain):
         with suppress(

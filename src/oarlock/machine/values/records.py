@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import NODEFAULT
 
-from oarlock.machine.values.pydantic_models import is_model
+from oarlock.machine.values.pydantic_models import Incomplete, is_model
 from oarlock.machine.values.type_variables import class_hints
 
 
@@ -119,8 +119,9 @@ class Record:
             if self._hook is not None:
                 self._hook(value)
         except Exception as error:
-            if not (verbatim and self._is_whole(value, error)):
+            if not verbatim:
                 raise
+            self._check_whole(value, error)
         for name, each in given.items() if verbatim else ():
             object.__setattr__(value, name, each)
         return value
@@ -131,16 +132,19 @@ class Record:
         except Exception as error:
             # Nothing creates a `Struct` without its `__post_init__`, but that method's frame still holds it.
             value = _instance_in(error, self.cls) if verbatim else None
-            if value is None or not self._is_whole(value, error):
+            if value is None:
                 raise
+            self._check_whole(value, error)
         for name, each in given.items() if verbatim and self.has_code else ():
             msgspec.structs.force_setattr(value, name, each)
         return value
 
-    def _is_whole(self, value: Any, error: Exception) -> bool:
-        """Whether an instance has all attributes that its hook assigns, although the hook has failed."""
-        is_local = isinstance(error, MemoryError | RecursionError)
-        return not is_local and all(hasattr(value, name) for name in self.computed)
+    def _check_whole(self, value: Any, error: Exception) -> None:
+        """Raise unless an instance has all attributes that its hook assigns, although the hook has failed."""
+        if isinstance(error, MemoryError | RecursionError):
+            raise error
+        if not all(hasattr(value, name) for name in self.computed):
+            raise Incomplete from error
 
 
 _HOOKS = {Style.DATACLASS: "__post_init__", Style.STRUCT: "__post_init__", Style.ATTRS: "__attrs_post_init__"}
