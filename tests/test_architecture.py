@@ -38,7 +38,10 @@ IMPURE_FILES = {"rpc/http2/aio.py"} | {
         "values/loans",
         "values/warnings",
         "backends/originals",
-        *(f"snapshots/{each}" for each in ("anchors", "contents", "copies", "reach", "settings")),
+        *(
+            f"snapshots/{each}"
+            for each in ("anchors", "contents", "copies", "reach", "settings", "stand_ins")
+        ),
     )
 }
 PURE_FILES = (

@@ -14,7 +14,7 @@ from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.machine import CaptureFailed
 
 PROGRAM = """
-import collections, enum, functools, io, itertools, logging, queue, random, types, typing
+import collections, contextvars, enum, functools, io, itertools, logging, queue, random, types, typing
 from dataclasses import dataclass, field
 from decimal import Decimal
 import msgspec, oarlock
@@ -64,6 +64,8 @@ COUNTING = "LOG = []\ndef count(): LOG.append(1); return len(LOG)\n"
         ("LOG", COUNTING + "class N:\n def on(self): return count()", "n = N(); getattr(n, 'on', None)()"),
         ("known", "@functools.cache\ndef known(): return set()", "known().add(1)"),
         ("known", "@functools.lru_cache\ndef known(key): return []", "known(1).append(1)"),
+        ("known", "@functools.cache\ndef known(): return []", "rows = known(); rows.append(1)"),
+        ("last", "last = contextvars.ContextVar('last', default=0)", "last.set(last.get() + 1)"),
         ("box", "box = types.SimpleNamespace(n=0)", "box.n += 1; n = box.n"),
         ("box", "box = collections.UserList()", "box.append(1); n = len(box)"),
         ("box", "box = queue.Queue()", "box.put(1); n = box.qsize()"),
@@ -118,6 +120,15 @@ def test_a_sentinel_in_the_state_keeps_the_log_while_it_is_there(
         ("MISSING = object()", "{}.get(1, MISSING) is MISSING"),
         ("@functools.lru_cache\ndef fee(n, *, k): return n", "fee(len(self.seats), k=1)"),
         ("@functools.cache\ndef table(): return {1: 2}", "n = table()[1]"),
+        ("@functools.cache\ndef names(): return ['a']", "rows = names(); n = len(rows)"),
+        (
+            "class Fees: low = 0\n@functools.cache\ndef fees(): (new := Fees()).low = 1; return new",
+            "known = fees(); n = known.low + 1",
+        ),
+        ("A = Seat('')\nE = enum.Enum('E', 'A')", "self.seats.append(A); e = 1; e is E.A; E.A is e"),
+        ("FREE = Seat('')", "self.seats.append(FREE); type(self) is type(self.seats)"),
+        ("request = contextvars.ContextVar('request')", "request.set(len(self.seats))"),
+        ("n = contextvars.ContextVar('n')", "before = n.set(1); n.get(); n.reset(before)"),
         ("log = logging.getLogger('hall')", "log.debug('%s', len(self.seats))"),
         ("events = queue.Queue()", "events.put(1)"),
         ("from sys import stderr", "print(end='', file=stderr)"),

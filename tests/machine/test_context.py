@@ -18,11 +18,11 @@ import pytest
 import oarlock
 import oarlock.sync
 from oarlock.batteries import Dict
-from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
+from oarlock.machine import MachineAdapter, encode_call
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.clock import QueryClock
 from oarlock.server.processes import HOST, PortReservation
-from tests.machine.snapshots.test_snapshot import apply
+from tests.machine.snapshots.test_snapshot import apply, copied
 from tests.polling import PATIENCE
 
 TENANT: ContextVar[str] = ContextVar("tenant", default="none")
@@ -124,13 +124,34 @@ def test_a_query_cannot_change_the_context_of_commands() -> None:
         assert apply(adapter, SPLIT) == ["0.667"]
 
 
-def test_a_context_that_a_command_has_changed_lasts_and_keeps_the_log() -> None:
-    adapter = at_level_3(Shares())
+def test_a_decimal_context_that_a_command_has_changed_is_a_part_of_the_state() -> None:
+    adapter, other = at_level_3(Shares()), at_level_3(Shares())
     with decimal.localcontext() as own:
         apply(adapter, encode_call(Shares.coarsen, (), {}))
         assert (apply(adapter, SPLIT), own.prec) == (["0.7"], 28)
-    with pytest.raises(CaptureFailed, match="decimal context"):
-        adapter.capture()
+    copied(adapter, other)
+    assert apply(other, SPLIT) == ["0.7"]
+    copied(at_level_3(Shares()), other)
+    assert apply(other, SPLIT) == [str(Decimal(2) / 3)]
+
+
+@pytest.mark.parametrize(("level", "share"), [(2, "0.67"), (3, "0.667")])
+def test_a_query_sees_the_variables_of_its_caller(level: int, share: str) -> None:
+    def call() -> tuple[str, str]:
+        TENANT.set("ann")
+        with decimal.localcontext(prec=2):
+            return adapter.read(lambda: (TENANT.get(), shares.preview()), QueryClock(0))
+
+    with decimal.localcontext(prec=3):
+        adapter = MachineAdapter(shares := Shares())
+    adapter.extensions.enable(level)
+    assert Context().run(call) == ("ann", share)
+
+
+def test_a_module_may_change_its_decimal_context_below_the_class() -> None:
+    scope = {"Shares": Shares, "decimal": decimal}
+    Context().run(exec, "class Imported(Shares): pass\ndecimal.getcontext().prec = 3", scope)
+    assert apply(Context().run(at_level_3, scope["Imported"]()), SPLIT) == ["0.667"]
 
 
 @dataclass

@@ -7,18 +7,27 @@ command would round as the caller who happened to begin its batch does, and diff
 from __future__ import annotations
 
 import decimal
+import inspect
 from collections.abc import Callable
-from contextvars import Context, copy_context
+from contextvars import Context, ContextVar, copy_context
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 T = TypeVar("T")
+DecimalSettings = tuple[int, str, int, int, int, int, list[str]]
+"""The precision, rounding, exponent limits, `capitals`, `clamp` and traps of a decimal context."""
 
 _defined_in: WeakKeyDictionary[type, Context] = WeakKeyDictionary()
 
 
 def note_context(machine: type) -> None:
     """Remember the context of a class statement, because another thread may create the member."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    # A module may change its decimal context below the class. The copy only sees that if the context exists.
+    if frame is not None and "getcontext" in frame.f_code.co_names:
+        decimal.getcontext()
     _defined_in[machine] = copy_context()
 
 
@@ -50,31 +59,53 @@ class FixedContext:
                     self._decimal = value.copy()
         self.reset()
 
-    def reset(self) -> None:
-        """Undo what commands have changed."""
+    def reset(self, stored: DecimalSettings | None = None) -> None:
+        """Undo what commands have changed, and adopt the decimal context of a snapshot that has one."""
         self.of_commands = self._initial.copy()
-        self.of_commands.run(decimal.setcontext, self._decimal.copy())
+        self.of_commands.run(decimal.setcontext, _decimal_context(stored) if stored else self._decimal.copy())
 
     def run(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Call anything but a command, in any thread. What it changes in the context ends with the call."""
+        """Store or load a snapshot, in any thread. What that changes in the context ends with the call."""
         return self._initial.copy().run(self._call, function, arguments)
+
+    def ask(self, query: Callable[..., T], *arguments: Any) -> T:
+        """Call a query with its caller's context variables, except for the decimal context."""
+        return copy_context().run(self._call, query, arguments)
 
     def _call(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         decimal.setcontext(self._decimal.copy())
         return function(*arguments)
 
-    def has_changed(self) -> bool:
-        """Whether commands have changed the decimal context, which no snapshot stores."""
-        return _settings(self.of_commands.copy().run(decimal.getcontext)) != _settings(self._decimal)
+    def changed_decimal(self) -> DecimalSettings | None:
+        """Return the decimal context if commands have changed it, which makes it a part of the state."""
+        current = _settings(self.of_commands.copy().run(decimal.getcontext))
+        return None if current == _settings(self._decimal) else current
+
+    def has_changed(self, variable: ContextVar[Any]) -> bool:
+        """Whether commands have left a variable with another value, which no snapshot stores."""
+        if variable not in self.of_commands:
+            return False
+        try:
+            return self.of_commands[variable] is not self._initial.copy().run(variable.get)
+        except LookupError:
+            return True
 
 
-def _settings(context: decimal.Context) -> tuple[Any, ...]:
-    traps = {signal for signal, is_set in context.traps.items() if is_set}
+def _decimal_context(settings: DecimalSettings) -> decimal.Context:
+    *numbers, traps = settings
+    context = decimal.Context(*numbers, flags=[])  # type: ignore[arg-type, misc]
+    for signal in context.traps:
+        context.traps[signal] = signal.__name__ in traps
+    return context
+
+
+def _settings(context: decimal.Context) -> DecimalSettings:
+    traps = sorted(signal.__name__ for signal, is_set in context.traps.items() if is_set)
     return context.prec, context.rounding, context.Emin, context.Emax, context.capitals, context.clamp, traps
 
 
 _PYTHONS_SETTINGS = (
     *(28, decimal.ROUND_HALF_EVEN, -999_999, 999_999, 1, 0),
-    {decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow},
+    ["DivisionByZero", "InvalidOperation", "Overflow"],
 )
 """The settings of `decimal.DefaultContext`, unless the program has changed those."""

@@ -51,10 +51,6 @@ from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, curre
 
 T = TypeVar("T")
 _number = msgspec.msgpack.Decoder(int)
-_CHANGED_CONTEXT = (
-    "a command has changed the decimal context, which no snapshot stores: set it at import, or use "
-    "`with decimal.localcontext()`"
-)
 
 
 class Skipped(Exception):
@@ -83,6 +79,7 @@ class MachineAdapter:
         extensions: The built-in locks and the TTLs of keys.
         on_change: A callback that receives the name and arguments of each executed command. When a snapshot
             is installed or the version is switched, the callback receives "" as the name.
+        context: The context variables of commands and snapshots.
         running: The command that is being applied.
         parts: The state machines that are attributes of `machine`.
         inside: Whether a method of the state machine is running. Only the state machine's own methods may
@@ -113,7 +110,7 @@ class MachineAdapter:
         self.extensions.on_epoch = self._end_sessions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
         self._clock = CommandClock(extensions=self.extensions)
-        self._context = FixedContext(type(backend.machine))
+        self.context = FixedContext(type(backend.machine))
         self.running: Command | None = None
         self._declared = declared = self.commands.declared
         self._excludes = bool(declared.retired or declared.skip)
@@ -152,7 +149,7 @@ class MachineAdapter:
             self._apply_batch(commands, results)
             commands = commands[len(results) :]
         if self.extensions.level >= 3:
-            self._context.of_commands.run(self._apply_batch, commands, results)
+            self.context.of_commands.run(self._apply_batch, commands, results)
         self._applied_index = applied_index or self._applied_index
         self.fingerprints.reach(applied_index)
         # The traceback of a failure leads to the frames that hold `results`, which would close a cycle. For
@@ -177,12 +174,17 @@ class MachineAdapter:
             current_version.reset(before)
 
     def ask(self, query: Callable[[], T]) -> T:
-        """Run a query in the fixed context, where `machine_version` returns the cluster's version."""
-        return cast("T", self._context.run(self._ask, query))
+        """Run a query in its caller's context, where `machine_version` returns the cluster's version."""
+        if self.extensions.level < 3:  # compat: 0.3, whose commands have no fixed decimal context either
+            return self._with_version(query)
+        return cast("T", self.context.ask(self._with_version, query))
 
-    def _ask(self, query: Callable[[], T]) -> T:
-        current_version.set(self._version)
-        return query()
+    def _with_version(self, function: Callable[[], T]) -> T:
+        before = current_version.set(self._version)
+        try:
+            return function()
+        finally:
+            current_version.reset(before)
 
     @property
     def time(self) -> float:
@@ -207,12 +209,11 @@ class MachineAdapter:
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query, treating all deadlines up to the time of `clock` as expired."""
-        return cast("T", self._context.run(self._read, query, clock))
-
-    def _read(self, query: Callable[[], T], clock: QueryClock) -> T:
-        query_clock.set(clock)
-        current_version.set(self._version)
-        return self.backend.read(query)
+        before = query_clock.set(clock)
+        try:
+            return self.ask(lambda: self.backend.read(query))
+        finally:
+            query_clock.reset(before)
 
     def without_local(self, sums: StateSums) -> StateSums:
         """Remove the checksums of the attributes that queries have changed on this member."""
@@ -225,7 +226,7 @@ class MachineAdapter:
         """Run the state machine's `snapshot` or `restore` method, with direct calls to commands allowed."""
         inside, self.inside = self.inside, True
         try:
-            return self.ask(method)
+            return cast("T", self.context.run(self._with_version, method))
         finally:
             self.inside = inside
 
@@ -237,7 +238,7 @@ class MachineAdapter:
 
         A member calls this when it starts, so the caller's context becomes that of the commands.
         """
-        self._context.adopt_current()
+        self.context.adopt_current()
         refuse_direct_calls(self)
 
     def unguard(self) -> None:
@@ -249,6 +250,10 @@ class MachineAdapter:
     @property
     def can_snapshot(self) -> bool:
         return self.backend.can_snapshot
+
+    @property
+    def can_restore(self) -> bool:
+        return self.backend.can_restore
 
     @property
     def snapshots_enabled(self) -> bool:
@@ -307,12 +312,9 @@ class MachineAdapter:
                 f"Oarlock {RELEASES[level - 1]} cannot read a snapshot of {self.commands.label}, which has "
                 "no `restore`: call `upgrade()` once all members run this release"
             ) from NotEnabled("derived snapshots", level)
-        if self._context.has_changed():
-            self.backend.surprises["decimal context"] = _CHANGED_CONTEXT
-            if self.backend.is_derived:
-                raise CaptureFailed(_CHANGED_CONTEXT) from ValueError(_CHANGED_CONTEXT)
+        decimal = self.context.changed_decimal()
         return self._as_machine(
-            lambda: self.backend.capture(self._sessions, self.version, self.extensions, whole)
+            lambda: self.backend.capture(self._sessions, self.version, self.extensions, whole, decimal)
         )
 
     def capture_state(self) -> Checkable | None:
@@ -329,7 +331,7 @@ class MachineAdapter:
 
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         """Decode a snapshot. Raises `StorageError` if the snapshot does not match the machine's class."""
-        return self._context.run(self.backend.prepare, chunks)
+        return self.context.run(self.backend.prepare, chunks)
 
     def install(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         """Replace the state. Raises `StorageError`, which is fatal, if `restore` fails."""
@@ -341,6 +343,7 @@ class MachineAdapter:
 
     def _replace(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         self._sessions, self.added = prepared.sessions, prepared.added
+        self.context.reset(prepared.decimal)
         self.fingerprints.restart(applied_index)
         self._applied_index = self.replaced_at = self.changed_at = applied_index
         self.extensions.install(prepared.extensions)
@@ -350,7 +353,6 @@ class MachineAdapter:
     def reset(self) -> None:
         """Reset to the initial state, for a member that restarts with an empty log."""
         self._version.number = 1
-        self._context.reset()
         self._as_machine(self.backend.reset)
         self._replace(DecodedSnapshot(Sessions(), None), 0)
         self.last_run.clear()

@@ -125,7 +125,7 @@ def _starting_point(
 async def _install(
     snapshots: SnapshotStorage | None, machine: Machine, index: Index, in_thread: InThread
 ) -> None:
-    if snapshots is None or not machine.can_snapshot:
+    if snapshots is None or not getattr(machine, "can_restore", machine.can_snapshot):
         raise StorageError(
             f"there is a snapshot up to index {index}, but this state machine cannot be restored from it: "
             "it needs both `snapshot` and `restore`"

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import functools
 import itertools
+import logging
+import queue
 import sqlite3
+import textwrap
 import threading
 from collections import defaultdict
 from collections.abc import Callable
@@ -19,6 +22,7 @@ import oarlock
 from oarlock import StateMachine, command, query
 from oarlock.batteries import Dict, Parts
 from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
+from oarlock.machine.snapshots.copies import copy_of
 from tests.machine.snapshots.test_snapshot import apply, copied
 
 
@@ -99,6 +103,16 @@ def test_a_cache_that_refers_to_the_state_refers_to_the_loaded_one(helper: Any, 
     assert call(first, "order", "mast") == ["oar", "mast"]
     used.reset()
     assert call(used, "order", "new") == ["new"]
+
+
+def test_a_cache_may_be_a_method_of_the_state_from_level_3() -> None:
+    def make() -> Orders:
+        return Orders(lambda rows: rows.append)
+
+    assert not member(make(), level=2).snapshots_enabled
+    call(source := member(make()), "order", "oar")
+    copied(source, target := member(make()))
+    assert call(target, "order", "boat") == ["oar", "boat"]
 
 
 def test_no_snapshot_is_derived_once_the_state_has_left_a_cache_behind() -> None:
@@ -372,17 +386,196 @@ def test_an_object_in_a_battery_and_in_an_attribute_is_named() -> None:
     assert "in a battery and in the attribute open" in str(later.backend.surprises)
 
 
-def test_a_client_that_is_no_cache_is_not_copied_for_a_trial_restore() -> None:
+def test_a_client_that_is_no_cache_is_not_copied_and_does_not_keep_caches_stale() -> None:
     class Announcing(WrittenSums):
         def __init__(self) -> None:
             super().__init__()
             self.client = Bus()
             self.client.lock = threading.Lock()
             self.client.subscribers.append(lambda event: events.append(event))
+            self.ids = (number for number in range(9))
 
         def restore(self, items: list[int]) -> None:
+            self.items = items
             self.client.publish("restored")
 
     events = list[str]()
-    member(Announcing()).capture().close()
+    source, target = member(Announcing()), member(sums := Announcing())
+    source.capture().close()
     assert events == []
+    call(source, "add", 5)
+    call(target, "add", 1)
+    assert sums.sums()[0] == 1
+    copied(source, target)
+    assert (sums.sums()[0], events) == (5, ["restored"])
+
+
+class Outgoing(StateMachine, caches=["outbox"]):
+    def __init__(self, on_restore: Callable[[Any], object]) -> None:
+        self.sent, self.outbox = 0, queue.Queue[int]()
+        self.on_restore = on_restore
+
+    @command
+    def send(self) -> None:
+        self.sent += 1
+        self.outbox.put(self.sent)
+
+    def snapshot(self) -> int:
+        return self.sent
+
+    def restore(self, sent: int) -> None:
+        self.on_restore(self)
+        self.sent = sent
+
+
+def with_body(body: str) -> Any:
+    scope: dict[str, Any] = {"queue": queue}
+    exec("def on_restore(self):\n" + textwrap.indent(body, " "), scope)
+    return scope["on_restore"]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "while self.outbox.qsize(): self.outbox.get_nowait()",
+        "while self.outbox.qsize() > 0: self.outbox.get()",
+        "while not self.outbox.empty(): self.outbox.get()",
+        "try:\n while True: self.outbox.get_nowait()\nexcept queue.Empty: pass",
+        "'%d of %d' % (len(self.outbox.queue), self.outbox.maxsize + 1)",
+        "if self.outbox.full(): raise OverflowError",
+        "self.again = [self.outbox]",
+    ],
+)
+def test_a_restore_that_consults_a_connection_is_verified(body: str) -> None:
+    outgoing = Outgoing(with_body(body))
+    outgoing.again = [outgoing.outbox]
+    call(adapter := member(outgoing), "send")
+    with closing(adapter.capture(whole=True)) as capture:
+        assert capture.verified
+    assert outgoing.outbox.qsize() == 1
+
+
+@pytest.mark.parametrize(
+    ("body", "error"),
+    [
+        ("self.outbox.put(0)\nint('a:b')", "ValueError: invalid literal"),
+        ("while True:\n try: self.outbox.get()\n except Exception: pass", "waits for a result"),
+    ],
+)
+def test_a_trial_restore_that_fails_or_cannot_end_keeps_the_log(body: str, error: str) -> None:
+    with pytest.raises(CaptureFailed, match=error):
+        member(Outgoing(with_body(body))).capture()
+
+
+def test_a_hook_that_fails_after_it_has_used_a_connection_keeps_the_log() -> None:
+    class Failing(Names):
+        @oarlock.after_restore
+        def rebuild(self) -> None:
+            self.seen.changed.set()
+            raise KeyError("ann")
+
+    with pytest.raises(CaptureFailed, match="KeyError: 'ann'"):
+        member(Failing()).capture()
+
+
+@pytest.mark.parametrize(
+    ("wrap", "unwrap"),
+    [
+        (lambda add: add, lambda held: held),
+        (lambda add: {"a": [(add,)]}, lambda held: held["a"][0][0]),
+        (lambda add: {add}, lambda held: next(iter(held))),
+        (functools.partial, lambda held: held),
+    ],
+)
+def test_a_copied_function_does_not_lead_back_to_the_original(wrap: Any, unwrap: Any) -> None:
+    rows = list[int]()
+    copy = copy_of([rows, wrap(lambda row: rows.append(row)), wrap(rows.append)], [])
+    unwrap(copy[1])(1)
+    unwrap(copy[2])(2)
+    assert (rows, copy[0]) == ([], [1, 2])
+
+
+def test_an_index_that_a_hook_rebuilds_may_refer_to_items_that_move() -> None:
+    class Jobs(StateMachine, caches=["by_place"]):
+        jobs: list[Job]
+
+        def __init__(self) -> None:
+            self.jobs = [Job()]
+            self.index()
+
+        @oarlock.after_restore
+        def index(self) -> None:
+            self.by_place = dict(enumerate(self.jobs))
+
+        @command
+        def add(self) -> list[int]:
+            self.jobs.insert(0, Job(7))
+            self.index()
+            self.by_place[1].runs += 1
+            return [each.runs for each in self.jobs]
+
+    call(source := member(Jobs()), "add")
+    copied(source, target := member(Jobs()))
+    assert call(target, "add") == [7, 8, 1]
+
+
+class Row:
+    copies = 0
+
+    def __deepcopy__(self, memo: Any) -> Row:
+        Row.copies += 1
+        return Row()
+
+
+class Catalogue(StateMachine, caches=["rows", "left"]):
+    sold: int = 0
+
+    def __init__(self) -> None:
+        self.rows = {number: Row() for number in range(6000)}
+        self.left = [*range(11_000)]
+
+    @command
+    def sell(self, number: int) -> int:
+        self.sold += number in self.rows
+        return self.left.pop()
+
+
+def test_a_large_cache_is_only_copied_for_code_that_could_change_it() -> None:
+    class Refilled(Catalogue):
+        @oarlock.after_restore
+        def refill(self) -> None:
+            del self.left[11_000 - self.sold :]
+            self.left[0] -= 1
+
+    for cls, last in ((Catalogue, 10_999), (Refilled, 10_998)):
+        source, target = member(cls()), member(cls())
+        for each in (source, target, target):
+            call(each, "sell", 1)
+        copied(source, target)
+        assert (call(target, "sell", 1), source.machine.left[0], Row.copies) == (last, 0, 0)
+
+
+def test_a_subclass_of_a_battery_has_settings_and_caches() -> None:
+    class Stock(Dict[str, int], caches=["total", "outbox"]):
+        def __init__(self, limit: int = 1) -> None:
+            super().__init__()
+            self.limit, self.log = limit, logging.getLogger(__name__)
+            self.total, self.outbox = 0, queue.Queue[str]()
+
+        @oarlock.after_restore
+        def count(self) -> None:
+            self.total = sum(self.copy().values())
+
+        @command
+        def deliver(self, item: str) -> int:
+            self[item] = self.limit
+            self.total += self.limit
+            self.outbox.put(item)
+            return self.total
+
+    source, target = member(Stock(1)), member(stock := Stock(10))
+    call(source, "deliver", "oar")
+    call(target, "deliver", "lost")
+    with closing(source.capture(whole=True)) as capture:
+        target.install(target.prepare(capture.chunks()), 9)
+    assert (call(target, "deliver", "sail"), stock.outbox.qsize()) == (11, 2)

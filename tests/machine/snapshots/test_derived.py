@@ -114,17 +114,9 @@ def test_a_class_whose_annotations_miss_its_state_keeps_its_log() -> None:
         def add(self) -> None:
             self.items.append(1)
 
-    class Aliasing(StateMachine, caches=["append"]):
-        rows: dict[str, list[int]]
-
-        def __init__(self) -> None:
-            self.rows = {"main": []}
-            self.append = self.rows["main"].append
-
     for make, reason in (
         (Partly, "count is neither annotated"),
         (InTheClass, "items belongs to the class"),
-        (Aliasing, "the cache append refers to a part of the state"),
     ):
         adapter = MachineAdapter(make())
         assert not adapter.can_snapshot

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import logging
 import random
+import sys
 import textwrap
 import threading
 from collections import defaultdict
+from contextlib import closing
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import cached_property
-from typing import Any
+from types import ModuleType
+from typing import Any, ClassVar
 
 import pytest
 
 from oarlock import IncompatibleCode, StateMachine, command
+from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.code_identity import identify
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter
@@ -76,7 +80,11 @@ def with_command(body: str) -> Any:
         ("prices", "del self.prices[k]"),
         ("prices", "self.prices.pop(k)"),
         ("prices", "self.prices |= {}"),
-        ("prices", "prices = self.prices"),
+        ("prices", "prices = self.prices\nprices[k] = 1"),
+        ("prices", "prices = self.prices\nsame = prices\nk, prices = k, same\nprices.clear()"),
+        ("prices", "prices = self.prices\nreturn lambda: prices.clear()"),
+        ("prices", "(prices := self.prices).clear()"),
+        ("products", "product = self.products[k]\nproduct.cents = len(k)"),
         ("prices", "print(self.prices)"),
         ("prices", "print(k, self.prices if k else k)"),
         ("prices", "(self.prices or {}).clear()"),
@@ -97,6 +105,8 @@ def test_what_a_command_could_change_is_state_even_while_it_is_unchanged(name: s
     "body",
     [
         "if k not in self.prices: raise KeyError(k)",
+        "raise KeyError(f'{self.prices!r} {self.limit:>5}')",
+        "prices = self.prices\nself.sold.append(str(prices[k] * len(prices)))",
         "self.sold.append(str(self.prices[k.lower()] * self.limit))",
         "self.sold += [each for each in self.prices]",
         "self.sold += sorted(self.prices)[: len(self.prices)]",
@@ -109,10 +119,91 @@ def test_reading_makes_no_state(body: str) -> None:
     assert vars(shop) == vars(Shop(2))
 
 
-def test_another_price_list_is_other_code_for_a_replay() -> None:
-    same, also, other = Shop(), Shop(), Shop()
-    other.prices["oar"] += 1
-    assert identify(member(same)).whole == identify(member(also)).whole != identify(member(other)).whole
+class Tariff:
+    def __init__(self, fee: int) -> None:
+        self.fee = fee
+
+
+@pytest.mark.parametrize(
+    "make", [lambda fee: {"oar": fee}, lambda fee: dict.fromkeys(map(str, range(12_000)), fee), Tariff]
+)
+def test_another_setting_is_other_code_for_a_replay(make: Any) -> None:
+    class Charging(StateMachine):
+        total: int = 0
+
+        def __init__(self, fee: int) -> None:
+            self.fees = make(fee)
+
+        @command
+        def is_free(self) -> bool:
+            return not self.fees
+
+    same, also, other = (identify(member(Charging(fee))).whole for fee in (1, 1, 2))
+    assert same == also != other
+
+
+def test_a_setting_with_another_value_than_at_the_snapshot_is_logged(caplog: Any) -> None:
+    with closing(member(Shop(1)).capture()) as capture:
+        chunks = [*capture.chunks()]
+    for limit in (1, 2):
+        (shop := Shop(1)).limit = limit
+        checked = CheckedMachine(member(shop), None)
+        with caplog.at_level(logging.INFO, "oarlock"):
+            checked.install(checked.prepare(chunks), 1)
+        assert caplog.text.count("has another value") == caplog.text.count("setting limit") == limit - 1
+
+
+CHANCE = """
+import dataclasses, random, secrets, time, uuid
+from random import choice as pick
+from oarlock import StateMachine
+
+def new_key(): return secrets.token_hex()
+
+class Key:
+    def __init__(self): self.text = new_key()
+
+class Vault(StateMachine):
+    salt: str | list[int]
+    limit: int
+
+    def __init__(self, limit):
+        self.limit = limit
+        self.users = None
+        {}
+
+    def _new_salt(self): return new_key()
+    def _set_up(self): self.salt = str(time.time_ns())
+
+@dataclasses.dataclass
+class Generated(StateMachine):
+    limit: int
+    salt: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)
+"""
+
+
+@pytest.mark.parametrize(
+    ("name", "statement"),
+    [
+        ("Vault", "self.salt = uuid.uuid4().hex"),
+        ("Vault", "self.users, self.salt = None, new_key()"),
+        ("Vault", "text = new_key(); self.other = None; self.salt = text"),
+        ("Vault", "self.salt = ''.join(pick('abcdef') for _ in range(30))"),
+        ("Vault", "self.salt = [*range(50)]; random.shuffle(self.salt)"),
+        ("Vault", "self.salt = self._new_salt()"),
+        ("Vault", "self.salt = Key().text"),
+        ("Vault", "self._set_up()"),
+        ("Generated", "pass"),
+    ],
+)
+def test_what_init_draws_by_chance_or_from_the_clock_is_state(
+    monkeypatch: pytest.MonkeyPatch, name: str, statement: str
+) -> None:
+    monkeypatch.setitem(sys.modules, "vault", module := ModuleType("vault"))
+    exec(compile(CHANCE.format(statement), "vault.py", "exec", dont_inherit=True), vars(module))
+    first, second = (getattr(module, name)(limit) for limit in (1, 2))
+    copied(member(first), member(second))
+    assert (second.salt, second.limit) == (first.salt, 2)
 
 
 def test_a_setting_that_has_changed_nevertheless_is_stored() -> None:
@@ -185,14 +276,79 @@ def test_loggers_locks_and_helpers_need_no_declaration() -> None:
         one, other = other, one
 
 
-def test_a_constant_that_has_changed_nevertheless_keeps_the_log_and_is_reset_by_a_snapshot() -> None:
-    adapter = member(shop := Equipped())
-    shop.report.host = "elsewhere"
-    with pytest.raises(CaptureFailed, match=r"report\.host"):
+def test_a_constant_that_the_program_has_changed_keeps_the_log_and_its_value() -> None:
+    class Notifying(Shop):
+        def __init__(self) -> None:
+            super().__init__()
+            self.on_sale: Any = None
+
+    adapter = member(shop := Notifying())
+    shop.on_sale = print
+    with pytest.raises(CaptureFailed, match="on_sale"):
         adapter.capture()
-    call(adapter, "act", "sell")
-    copied(member(Equipped()), adapter)
-    assert (shop.report.host, call(adapter, "act", "sell")) == ("a", (1, 1))
+    call(adapter, "sell", "oar")
+    copied(member(Notifying()), adapter)
+    assert (shop.on_sale, shop.sold) == (print, [])
+
+
+class Passing(Equipped):
+    @command
+    def show(self) -> None:
+        print(self.report, self.actions)
+        self.report.host = "elsewhere"
+
+
+class Waiting(Equipped):
+    def __init__(self) -> None:
+        super().__init__()
+        self.ready = threading.Event()
+
+
+class Replacing(Equipped):
+    @command
+    def renew(self) -> None:
+        self.lock = threading.Lock()
+
+
+class Locking(Equipped):
+    @command
+    def close(self) -> bool:
+        return self.lock.acquire(blocking=False)
+
+
+class Sharing(Equipped):
+    notes: ClassVar[list[str]] = []
+
+    @command
+    def note(self) -> None:
+        self.notes.append("")
+
+
+@pytest.mark.parametrize("deployed", [Passing, Waiting, Replacing, Locking, Sharing])
+def test_doubt_about_new_code_keeps_the_log_but_lets_a_snapshot_load(deployed: Any) -> None:
+    call(source := member(Equipped()), "act", "sell")
+    copied(source, target := member(deployed()))
+    assert call(target, "act", "sell") == (2, 2)
+    assert target.backend.no_snapshots
+    assert not target.can_snapshot
+
+
+def test_a_cached_property_that_commands_fill_keeps_the_log() -> None:
+    class Remembering(Equipped):
+        @cached_property
+        def seen(self) -> set[str]:
+            return set(self.sold)
+
+        @command
+        def see(self, item: str) -> None:
+            self.seen.add(item)
+
+    call(adapter := member(Remembering()), "sell", "oar")
+    call(adapter, "see", "oar")
+    adapter.capture().close()
+    call(adapter, "see", "sail")
+    with pytest.raises(CaptureFailed, match="attribute seen"):
+        adapter.capture()
 
 
 def test_a_class_that_0_3_cannot_snapshot_has_none_before_level_3_unless_it_had_one() -> None:
@@ -248,6 +404,14 @@ def test_an_undeclared_attribute_that_commands_could_change_keeps_the_log(make: 
     assert "attribute helper" in member(Doubtful()).backend.no_snapshots
 
 
+def test_annotations_that_python_computes_lazily_are_no_code_of_a_command() -> None:
+    source = "class Lazy(Shop):\n    rate: int\n    def __init__(self, n): Shop.__init__(self); self.rate = n"
+    scope = {"Shop": Shop, "__name__": __name__}
+    exec(compile(source, "lazy.py", "exec", dont_inherit=True), scope)
+    copied(member(scope["Lazy"](1)), member(shop := scope["Lazy"](2)))
+    assert shop.rate == 2
+
+
 def test_a_pop_from_a_set_is_named() -> None:
     class Pool(StateMachine):
         free: set[int]
@@ -282,14 +446,18 @@ class Migrating(Written):
         self.counts = {key.upper(): each for key, each in state.get("counts", state).items()}
 
 
-class Underivable(Written):
+class Iterating(Written):
     def __init__(self) -> None:
         self.counts, self.changed = {}, iter([1])
 
 
+class Underivable(Written):
+    later: Undefined  # noqa: F821
+
+
 def test_a_new_restore_does_not_take_the_attributes_for_its_own_data() -> None:
     (source := member(Tally())).machine.counts["a"] = 1
-    for cls, counts in ((Written, {"a": 1}), (Migrating, {"A": 1})):
+    for cls, counts in ((Written, {"a": 1}), (Iterating, {"a": 1}), (Migrating, {"A": 1})):
         copied(source, member(tally := cls()))
         assert tally.counts == counts
     with pytest.raises(IncompatibleCode, match="accept a dictionary of attributes"):

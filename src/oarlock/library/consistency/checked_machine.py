@@ -88,6 +88,10 @@ class CheckedMachine:
     def can_snapshot(self) -> bool:
         return self.adapter.can_snapshot
 
+    @property
+    def can_restore(self) -> bool:
+        return self.adapter.can_restore
+
     def at(self, index: int, call: Callable[[], None]) -> None:
         """Schedule a callback for when `index` is applied. The callback is dropped if a snapshot skips it."""
         self._stops.setdefault(index, []).append(call)
@@ -202,6 +206,12 @@ class CheckedMachine:
 
     def install(self, prepared: Any, applied_index: int) -> None:
         self.adapter.install(prepared, applied_index)
+        for name in self.adapter.backend.changed_settings:
+            _log.warning(
+                "the setting %s has another value than when the snapshot was written, and the new one "
+                "applies. If it has to keep its value, like a salt, assign it in a command",
+                name,
+            )
         self._stops = {index: calls for index, calls in self._stops.items() if index > applied_index}
         self.snapshot_problem = self.replay.problem = ""
         self.replay.restart()

@@ -73,15 +73,11 @@ def identify(adapter: MachineAdapter) -> Code:
     return Code(python, total, identity, adapter.code_version, commands, parameters, keeps_anchors=True)
 
 
-def _settings(adapter: MachineAdapter) -> list[str]:
+def _settings(adapter: MachineAdapter) -> list[tuple[str, int]]:
     """Describe the settings that commands read, such as a price list. With others, a replay may differ."""
     backend = adapter.backend
     derived = backend.methods.derived if isinstance(backend, ObjectBackend) and backend.is_derived else None
-    texts = []
-    for name, value in derived.inputs.items() if derived else ():
-        with suppress(Exception):
-            texts.append(_constant(name.upper(), value))
-    return texts
+    return [(name, derived.checksums[name]) for name in derived.inputs] if derived else []
 
 
 class _Reach:

@@ -6,6 +6,7 @@ import enum
 import gc
 from collections.abc import Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import cache
 from itertools import count, islice
 from typing import Any
@@ -87,7 +88,7 @@ class OutsideState:
         """Yield the names that did not exist at the start, unless they are constants of a late import."""
         uses = reach.uses()
         for name, value in reach.data:
-            if name not in self._initial and now.get(name, {None}) != {None}:
+            if name not in self._initial and not now.get(name, set()) <= {None, False}:
                 is_assigned = name in uses.assigned or name in uses.assigned_globals
                 if is_assigned or not uses.only_reads(name, value):
                     yield name
@@ -105,6 +106,8 @@ class OutsideState:
             results = _cached_results(value)
             is_plain = all(map(is_immutable, results)) or uses.only_reads_results(name, results)
             return None if is_plain else object()
+        if type(value) is ContextVar:
+            return uses.calls(name, "get") and self._adapter.context.has_changed(value)
         if (owner := owner_of(value)) is not None:
             value = owner
         if is_machine(value):

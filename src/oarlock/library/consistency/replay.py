@@ -165,7 +165,7 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
 
 
 def _load(adapter: MachineAdapter, file: Path) -> None:
-    if not adapter.can_snapshot:
+    if not adapter.can_restore:
         raise IncompatibleCode(f"{file}: {adapter.commands.label} needs `snapshot` and `restore` to load it")
     snapshot, chunks = read_backup(file)
     adapter.install(adapter.prepare(chunks), snapshot.index)

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
+from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.ports import Capture, Command
 from oarlock.machine.snapshots.format import DecodedSnapshot
@@ -33,28 +34,38 @@ class Backend(ABC):
         stage: If set, it is called with each command of the application before its method runs. It may raise
             `TakesLong`, and the command is then dispatched again.
         is_derived: Whether `snapshot` and `restore` are derived from annotations.
-        snapshot_level: The feature level from which all members can read the snapshots.
         has_anchors: Whether a cache or a helper refers to an object of the state.
         no_snapshots: Why they could not be derived for a class that has neither, or "".
         provisional: The fields, parts and enum members of the state that the majority's code lacks.
+        changed_settings: The settings that had another value when the loaded snapshot was written.
         surprises: How the application has behaved unlike plain Python, by command or attribute.
     """
 
     lowest_level = 1
     stage: Callable[[Command, list[Any]], None] | None = None
     is_derived = False
-    snapshot_level = 0
     has_anchors = False
     no_snapshots = ""
 
     def __init__(self, machine: Any, declarations: StateMachine) -> None:
         self.machine, self.declarations = machine, declarations
         self.provisional: list[str] = []
+        self.changed_settings: list[str] = []
         self.surprises: dict[str, str] = {}
 
     @property
     @abstractmethod
     def can_snapshot(self) -> bool: ...
+
+    @property
+    def can_restore(self) -> bool:
+        """Whether a snapshot can be loaded. Other code may have written one, although this code cannot."""
+        return self.can_snapshot
+
+    @property
+    def snapshot_level(self) -> int:
+        """The feature level from which all members can read the snapshots."""
+        return 0
 
     @property
     @abstractmethod
@@ -70,7 +81,14 @@ class Backend(ABC):
         return query()
 
     @abstractmethod
-    def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:
+    def capture(
+        self,
+        sessions: Sessions,
+        version: int,
+        extensions: Extensions,
+        whole: bool,
+        decimal: DecimalSettings | None,
+    ) -> Capture:
         """Capture the state, and the dispatcher's, for a snapshot. Raises `CaptureFailed`."""
 
     @abstractmethod

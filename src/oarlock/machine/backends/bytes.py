@@ -21,6 +21,7 @@ from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageE
 from oarlock.machine.backends.base import Backend, Dispatch, Returned
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
+from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine, command, kind_of
 from oarlock.machine.ports import (
     Capture,
@@ -157,7 +158,19 @@ class BytesBackend(Backend):
             self._closed = True
             self.machine.close()
 
-    def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:
+    def capture(
+        self,
+        sessions: Sessions,
+        version: int,
+        extensions: Extensions,
+        whole: bool,
+        decimal: DecimalSettings | None,
+    ) -> Capture:
+        if decimal is not None:
+            self.surprises["decimal context"] = (
+                "a command has changed the decimal context, which a `Machine`'s snapshot does not store: "
+                "set it at import, or use `with decimal.localcontext()`"
+            )
         more = [msgspec.Raw(extensions.encode())] if extensions.level else []
         head = msgspec.msgpack.encode((sessions.now, sessions.stored(extensions.level), *more))
         capture = self._capture_machine()

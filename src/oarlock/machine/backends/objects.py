@@ -11,6 +11,7 @@ from oarlock.machine.backends.base import Backend
 from oarlock.machine.backends.originals import Originals
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
+from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.machine.snapshots.format import DecodedSnapshot
@@ -46,16 +47,22 @@ class ObjectBackend(Backend):
             what = f"the class {machine.__name__}" if isinstance(machine, type) else repr(machine)[:100]
             raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
         super().__init__(machine, machine)
-        self._methods = SnapshotMethods.of(machine)
+        self._loader = SnapshotMethods.of(machine)
+        """The methods that load a snapshot."""
         self._initial_sums: dict[str, int] = {}
-        if self._methods is None:
+        if self._loader is None:
             try:
-                self._methods, self.is_derived = SnapshotMethods.derive(machine), True
+                self._loader = SnapshotMethods.derive(machine)
             except UsageError as error:
                 self.no_snapshots = str(error)
+        if self._loader is not None and self._loader.derived is not None:
+            self.no_snapshots = self._loader.derived.doubt
+        self._methods = None if self.no_snapshots else self._loader
+        """The same methods, if they may also write one."""
         self._derived = None if self._methods is None else self._methods.derived
+        self._has_loaded = False
         if self._derived is not None:
-            self.snapshot_level = self._derived.level
+            self.is_derived = True
             for name in self._derived.popped_sets:
                 self.surprises[f"{name}.pop"] = (
                     f"a command calls `pop` of the set {name}, which returns other items once a snapshot has "
@@ -81,6 +88,17 @@ class ObjectBackend(Backend):
         return self._methods is not None
 
     has_sums = can_snapshot
+
+    @property
+    def can_restore(self) -> bool:
+        return self._loader is not None
+
+    @property
+    def snapshot_level(self) -> int:
+        if self._derived is None:
+            return 0
+        # Once the cluster has a snapshot, a member that could not read the next one cannot run anyway.
+        return 3 if self._derived.is_new and not self._has_loaded else 2
 
     def read(self, query: Callable[[], T]) -> T:
         outlines, self._queried = [*map(_outline, self._owners.values())], True
@@ -111,15 +129,25 @@ class ObjectBackend(Backend):
                 kept[text] = each
         return kept
 
-    def capture(self, sessions: Sessions, version: int, extensions: Extensions, whole: bool) -> Capture:
+    def capture(
+        self,
+        sessions: Sessions,
+        version: int,
+        extensions: Extensions,
+        whole: bool,
+        decimal: DecimalSettings | None,
+    ) -> Capture:
         self._originals.check()
         if problem := self.veto():
             raise CaptureFailed(problem) from ValueError(problem)
-        return self.methods.capture(sessions, version, extensions, whole=whole, provisional=self.provisional)
+        return self.methods.capture(
+            sessions, version, extensions, whole=whole, provisional=self.provisional, decimal=decimal
+        )
 
     def capture_state(self, level: int) -> Checkable | None:
         self._originals.check()
-        if self._methods is None or level < self.snapshot_level == 3:  # compat: 0.3 has no snapshots of it
+        is_beside_0_3 = level < 3 and self.snapshot_level == 3  # compat: 0.3 has only live checksums of it
+        if self._methods is None or is_beside_0_3:
             return self._live_sums()
         try:
             return self._methods.capture_state(level)
@@ -135,24 +163,33 @@ class ObjectBackend(Backend):
             return None
         return KnownSums(lambda: {f"|{name}": each for name, each in columns.items()} | {LIVE: 1})
 
+    @property
+    def loader(self) -> SnapshotMethods:
+        invariant(self.can_restore, "snapshot given to a state machine without snapshot support")
+        return self._loader  # type: ignore[return-value]
+
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
-        return self.methods.decode(chunks)
+        return self.loader.decode(chunks)
 
     def install(self, prepared: DecodedSnapshot, applied_index: int, *, used: bool) -> None:
-        for name in self.methods.outdated_settings(prepared):
+        for name in self.loader.outdated_settings(prepared):
             self.surprises[f".{name}"] = (
                 f"the attribute {name} has a new initial value, but keeps the stored one: if it is a "
                 f'setting, declare caches=["{name}"]'
             )
-        stale = self.methods.restore(prepared, used=used or self._queried)
-        for name in stale if self.is_derived else ():
+        stale = self.loader.restore(prepared, used=used or self._queried)
+        self._has_loaded |= bool(applied_index)
+        if (derived := self.loader.derived) is None:
+            return
+        self.changed_settings = derived.changed_settings(prepared.settings)
+        for name in stale:
             self.surprises[f".{name}"] = (
                 f"a snapshot has replaced the state, but the cache {name} is kept, because it holds a "
                 "connection or a callback: if it depends on the state, rebuild it in a method with "
                 "@oarlock.after_restore"
             )
-        if self.is_derived and applied_index:
-            self.snapshot_level = 2  # A member that cannot read the next snapshot could not read this one.
+        if used and derived.doubt:
+            self.surprises["doubt"] = f"a snapshot may not have replaced all state, because {derived.doubt}"
 
     def leave_level(self, level: int) -> None:
         # Any member may have a snapshot with the settings, so all keep them, whatever they have loaded.
@@ -163,7 +200,7 @@ class ObjectBackend(Backend):
         self._originals.add(command, items)
 
     def reset(self) -> None:
-        self.install(self.methods.blank(), 0, used=True)
+        self.install(self.loader.blank(), 0, used=True)
 
     def describe(self) -> tuple[dict[str, Types], list[tuple[str, str, str]]]:
         return ({}, []) if self._methods is None else (self._methods.types(), sorted(self._methods.names()))

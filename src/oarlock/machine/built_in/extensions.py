@@ -46,7 +46,8 @@ LEVEL = 3
 - 2: epochs, commands for a part of a part, derived snapshots, details (`oarlock.machine.values.details`) and
   loans (`oarlock.machine.values.loans`).
 - 3: values with tags, and the gate for what commands store in batteries.
-  Commands run in a fixed context, and derived snapshots omit what no command changes.
+  Commands run in a fixed context, and derived snapshots omit what no command changes. Snapshots may end
+  with the checksums of what they omit, and with the decimal context.
   The details of logged arguments go by name.
 """
 RELEASES = {1: "0.2", 2: "0.3", 3: "0.4"}

@@ -4,7 +4,8 @@
 that is stored. `verification` makes the trial restore. `incremental` and `state_capture` freeze large
 batteries for a worker thread, and `state_sums` names the checksums that members compare.
 
-`initial` provides the fresh instance into which a snapshot is loaded. It makes `copies`, resets the caches,
-and keeps their `anchors` in the state. `settings` decides what commands could change: `reach` finds their
-code, `uses` reads it, and `contents` looks into the values.
+`initial` provides the fresh instance into which a snapshot is loaded. It makes `copies`, with `stand_ins` for
+connections, resets the caches, and keeps their `anchors` in the state. `settings` decides what commands could
+change: `reach` finds their code, `uses` reads it, and `contents` looks into the values. `chance` finds what
+`__init__` computes anew each time.
 """

@@ -75,6 +75,15 @@ class Anchors:
             found[path] = value
         return found
 
+    def is_independent(self, cache: Any, machines: list[Any]) -> bool:
+        """Whether a cache refers neither to the state nor to a state machine, of which the root is last."""
+        return not _held(cache, {*self._paths_in(machines[-1]), *map(id, machines)})
+
+    def held_by(self, machine: Any, name: str) -> list[Path]:
+        """Return the places of the objects of the state to which an attribute refers."""
+        paths = self._paths_in(machine)
+        return [paths[each] for each in _held(all_attributes(machine).get(name), paths)]
+
     def holds_other_state(self, machine: Any, cache: Any) -> bool:
         """Whether a cache refers to an object of the state that a snapshot would replace."""
         paths, anchors = self._paths_in(machine), set(map(id, self.of(machine).values()))
@@ -105,7 +114,7 @@ class Anchors:
                 refill(old, new)
                 replacements[id(new)] = old
         if replacements:
-            _replace(machine, replacements)
+            replace_all(machine, replacements)
 
 
 def _steps(value: Any) -> dict[Any, Any]:
@@ -160,7 +169,7 @@ def set_attribute(target: Any, name: str, value: Any) -> None:
         object.__setattr__(target, name, value)
 
 
-def _replace(machine: Any, replacements: dict[int, Any]) -> None:
+def replace_all(machine: Any, replacements: dict[int, Any]) -> None:
     """Replace each reference to some objects, because the loaded state may share them."""
 
     def inside(value: Any) -> list[Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sized
-from itertools import count
+from itertools import accumulate, count
 from types import (
     BuiltinFunctionType,
     FunctionType,
@@ -89,6 +89,12 @@ def is_machine(value: Any) -> bool:
 def outside_machines(value: Any) -> list[Any]:
     """Like `items_of`, but a reference to a state machine is not followed."""
     return [] if is_machine(value) else items_of(value)
+
+
+def is_larger(value: Any, values_max: int) -> bool:
+    """Whether a value holds more than some number of values."""
+    sizes = (1 + len(outside_machines(each)) for each in walk([value], outside_machines))
+    return any(total > values_max for total in accumulate(sizes))
 
 
 def is_stateless(resource: Any) -> bool:

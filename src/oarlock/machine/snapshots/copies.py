@@ -2,42 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import deque
+from collections.abc import Iterable
 from contextlib import suppress
 from copy import deepcopy
+from functools import partial
 from itertools import count
-from types import CellType, FunctionType, MethodType, ModuleType
+from types import BuiltinFunctionType, CellType, FunctionType, MethodType, ModuleType
 from typing import Any
 
+from oarlock.machine.snapshots.anchors import set_attribute
 from oarlock.machine.snapshots.contents import all_attributes, is_machine, items_of, owner_of, walk
+from oarlock.machine.values.graph import OBJECT, layout
 
-
-class StandIn:
-    """Takes the place of a connection or a callback in a trial restore, and ignores all calls."""
-
-    was_used: bool
-
-    def __init__(self) -> None:
-        vars(self)["was_used"] = False
-
-    def _absorb(self, *arguments: Any, **keywords: Any) -> StandIn:
-        vars(self)["was_used"] = True
-        return self
-
-    __call__ = __getattr__ = __getitem__ = __enter__ = __iadd__ = _absorb
-
-    def _ignore(self, *arguments: Any) -> None:
-        self._absorb()
-
-    __setattr__ = __delattr__ = __setitem__ = __delitem__ = __exit__ = _ignore
-
-    def __iter__(self) -> Iterator[Any]:
-        self._absorb()
-        return iter(())
-
-    def is_in(self, twin: Any) -> bool:
-        """Whether the state of a twin holds this object, in the place of something that it has returned."""
-        return any(each is self for each in walk([twin], lambda each: () if each is self else items_of(each)))
+_FUNCTIONS = (FunctionType, BuiltinFunctionType)
 
 
 def count_arguments(counter: Any) -> tuple[int, ...]:
@@ -75,7 +53,54 @@ def copy_of(value: Any, replacements: Iterable[tuple[Any, Any]]) -> Any:
     copy = deepcopy(value, copies)
     for cell, contents in cells:
         cell.cell_contents = deepcopy(contents, copies)
-    return copy
+    # From Python 3.14, `deepcopy` returns a function as it is, without a look at `copies`.
+    for number in found if _ignores_functions() else ():
+        if copies.get(number, found[number]) is not found[number]:
+            _swap_inside(copies[number], copies)
+    for cell, _ in cells:
+        cell.cell_contents = _swapped(cell.cell_contents, copies)
+    return _swapped(copy, copies)
+
+
+def _ignores_functions() -> bool:
+    return deepcopy(len, {id(len): None}) is len
+
+
+def _swapped(value: Any, copies: dict[int, Any]) -> Any:
+    """Return the replacement of a function, or of an immutable container that holds one."""
+    cls = type(value)
+    if cls in _FUNCTIONS:
+        return copies.get(id(value), value)
+    if cls is frozenset or tuple in cls.__mro__:
+        items = [_swapped(each, copies) for each in value]
+        if any(new is not old for new, old in zip(items, value, strict=True)):
+            return tuple.__new__(cls, items) if isinstance(value, tuple) else frozenset(items)
+    return value
+
+
+def _swap_inside(holder: Any, copies: dict[int, Any]) -> None:
+    """Replace the functions that a copied object holds directly."""
+
+    def changed(items: Iterable[tuple[Any, Any]]) -> list[tuple[Any, Any]]:
+        return [(key, new) for key, each in items if (new := _swapped(each, copies)) is not each]
+
+    cls = type(holder)
+    if cls is partial:
+        keywords = holder.keywords | dict(changed(holder.keywords.items()))
+        holder.__setstate__((*_swapped((holder.func, holder.args), copies), keywords, vars(holder)))
+    elif issubclass(cls, dict):
+        holder.update(changed(holder.items()))
+        for old, new in changed(zip(holder, holder, strict=True)):
+            holder[new] = holder.pop(old)
+    elif issubclass(cls, list | deque):
+        for place, new in changed(enumerate(holder)):
+            holder[place] = new
+    elif issubclass(cls, set):
+        for old, new in changed(zip(holder, holder, strict=True)):
+            holder.symmetric_difference_update([old, new])
+    elif layout(cls).kind is OBJECT and not issubclass(cls, tuple):
+        for name, new in changed(all_attributes(holder).items()):
+            set_attribute(holder, name, new)
 
 
 def _with_new_cells(function: FunctionType, copied: set[int], pending: list[tuple[CellType, Any]]) -> Any:

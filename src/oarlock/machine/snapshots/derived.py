@@ -6,7 +6,7 @@ import inspect
 import types
 import typing
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import count
 from typing import Any
@@ -14,15 +14,18 @@ from typing import Any
 import msgspec
 
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.snapshots.chance import drawn_attributes
+from oarlock.machine.snapshots.contents import Program, all_attributes, is_self_contained
 from oarlock.machine.snapshots.copies import count_arguments
 from oarlock.machine.snapshots.initial import InitialState
-from oarlock.machine.snapshots.settings import COMMANDS, Changes, mutable_ids
+from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, mutable_ids
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.generics import hints_of
-from oarlock.machine.values.graph import Comparison, attributes, caches_of, holds
+from oarlock.machine.values.graph import Comparison, Difference, attributes, caches_of, holds
 from oarlock.machine.values.pydantic_models import fields_of
 from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.schema import Schema
+from oarlock.machine.versions import declared_by
 
 _CONTAINERS = (defaultdict, OrderedDict, Counter, deque)
 
@@ -34,16 +37,21 @@ class DerivedPair:
     a *setting*: Oarlock 0.3 has stored those, and so do we unless `without_settings` omits them. Any other is
     a *constant*, which is never stored. The trial restore finds a constant that has changed nevertheless.
 
+    What the bytecode says never decides whether a snapshot can be loaded, because a harmless deployment or
+    another Python may change that verdict. It only decides what is written.
+
     Attributes:
         type: The type of the state: a `TypedDict` of the attributes.
         settings, constants: The names of those attributes.
+        doubt: Why a snapshot might lose state, so that none may be written, or "".
         stored_settings: The settings that stay state, because an earlier snapshot has them.
-        inputs: Those settings and constants that commands name, with their values.
+        checksums: The checksum of each setting, and of each constant that commands could read.
+        inputs: The names of those that commands could read.
         popped_sets: The sets from which commands take an item, in an order that no snapshot stores.
-        level: The feature level from which all members can derive these snapshots.
+        is_new: Whether Oarlock 0.3 derives no snapshots for this class.
 
     Raises:
-        TypeError: The annotations do not cover the state. The message says why.
+        TypeError: The class annotates no attribute.
     """
 
     def __init__(self, machine: StateMachine) -> None:
@@ -52,20 +60,28 @@ class DerivedPair:
         changes = Changes(machine, COMMANDS, _classes_in(hints.values()))
         parts = {name: each for name, each in own.items() if _is_part(each)}
         hints |= {name: hints_of(each.snapshot, each).get("return", Any) for name, each in parts.items()}
-        plain = {name: each for name, each in own.items() if name not in parts}
-        self.constants = _constants_among(plain, hints, changes, mutable_ids(parts.values()))
-        hints = {name: each for name, each in hints.items() if name not in self.constants}
-        self.settings = _settings_among(own, [name for name in plain if name in hints], changes)
+        unstored = _unstored_among({name: own[name] for name in own if name not in parts}, hints)
+        self.constants = frozenset(unstored)
+        hints = {name: each for name, each in hints.items() if name not in unstored}
+        doubtful, shared = _doubtful_among(own, self.constants, changes), _class_values(machine)
+        doubts = [*(unstored[name] for name in doubtful), *_doubts_about(cls, shared, changes)]
+        self.settings = _settings_among(machine, (own.keys() & hints.keys()) - parts.keys(), changes)
         self.stored_settings: frozenset[str] = frozenset()
-        unchanged = sorted(self.settings | self.constants)
-        self.inputs = {name: own[name] for name in unchanged if changes.uses.mentions([name])}
-        self.popped_sets = [
-            name for name in own if type(own[name]) is set and changes.uses.calls(name, "pop")
-        ]
-        _check_caches(machine)
-        self.level = 3 if _class_constants(machine, changes) or self.constants else 2
+        unchanged = self.settings | self.constants.difference(doubtful)
+        self.inputs = sorted(filter(changes.could_read, unchanged))
+        self.checksums = {
+            name: checksum_of(own[name]) or 0 for name in sorted({*self.inputs, *self.settings})
+        }
+        self.popped_sets = _popped_sets(own, changes)
+        self.is_new = bool(shared or self.constants) or _has_state_as_cache(machine)
+        properties = caches_of(cls) - declared_by(cls).caches
+        self._properties = sorted(filter(changes.could_read, properties)) if self.is_new else []
+        """The cached properties that commands may fill. Oarlock 0.3 has kept them, along with the log."""
         self._machine, self._names = machine, list(hints)
-        self.initial = InitialState(machine, self.constants)
+        self.initial = InitialState(machine, self.constants, doubtful)
+        if not self.initial.has_twins:
+            doubts.append("it holds a resource that is not one of its caches")
+        self.doubt = doubts[0] if doubts else ""
         self.type = typing.cast(Any, typing.TypedDict)(cls.__name__, hints, total=False)
 
     def snapshot(self, machine: Any) -> dict[str, Any]:
@@ -84,6 +100,23 @@ class DerivedPair:
 
     def _is_initial(self, name: str, value: Any) -> bool:
         return not Comparison().differences(value, _stored(attributes(self.initial.copy)[name]))
+
+    def changed_settings(self, stored: dict[str, int]) -> list[str]:
+        """Return the attributes whose checksum a snapshot has in place of a value, and that have another."""
+        own = attributes(self._machine)
+        return [
+            name
+            for name, each in stored.items()
+            if name in own and each != (self.checksums.get(name) or checksum_of(own[name]))
+        ]
+
+    def lost_properties(self, twin: Any) -> Iterator[Difference]:
+        """Yield the cached properties whose data a restored twin would not compute again."""
+        own, program = all_attributes(self._machine), Program([type(self._machine)])
+        for name in self._properties:
+            is_data = name in own and is_self_contained(own[name], program)
+            if is_data and Comparison().differences(own[name], getattr(twin, name)):
+                yield Difference(name, "the value of a cached property would change")
 
     def fill(self, twin: Any) -> Any:
         """Prepare a copy for checksums: they cover its class's defaults, but not its constants."""
@@ -138,61 +171,74 @@ def _classes_in(hints: Iterable[Any]) -> list[type]:
     return found
 
 
-def _constants_among(
-    own: dict[str, Any], hints: dict[str, Any], changes: Changes, parts: set[int]
-) -> frozenset[str]:
-    """Return the attributes that neither can nor need be stored. Raises `TypeError` for undeclared state."""
-    unstored = [name for name in own if name not in hints or not _can_store(hints[name], _stored(own[name]))]
-    state = parts | mutable_ids(each for name, each in own.items() if name not in unstored)
-    constants = frozenset(name for name in unstored if changes.is_constant(name, own[name], state))
-    for name in unstored:
-        if name not in constants and name not in hints:
-            raise TypeError(
+def _unstored_among(own: dict[str, Any], hints: dict[str, Any]) -> dict[str, str]:
+    """Return the attributes that cannot be stored, each with the reason why it must not be state."""
+    reasons = {}
+    for name, value in own.items():
+        if name not in hints:
+            reasons[name] = (
                 f"the attribute {name} is neither annotated in its body nor one of its caches, and commands "
                 "could change it: annotate it if it is state, and list it only if it is not"
             )
-    return constants
+        elif error := _error_of_storing(hints[name], _stored(value)):
+            reasons[name] = f"commands could change the attribute {name}, which cannot be stored: {error}"
+    return reasons
 
 
-def _can_store(hint: Any, value: Any) -> bool:
+def _doubtful_among(own: dict[str, Any], constants: frozenset[str], changes: Changes) -> list[str]:
+    """Return the constants that commands could change after all."""
+    state = mutable_ids(each for name, each in own.items() if name not in constants) if constants else set()
+    return [name for name in own if name in constants and not changes.is_constant(name, own[name], state)]
+
+
+def _error_of_storing(hint: Any, value: Any) -> str:
     def fields(each: Any) -> Any:
         return list(each) if type(each) is deque else fields_of(each)
 
     try:
         codec = Codec(hint, pinned=True)
         codec.load(msgspec.msgpack.encode(codec.tagged(value, tags=True), enc_hook=fields))
-    except Exception:
-        return False
-    return True
+    except Exception as error:
+        return f"{type(error).__name__}: {error}"
+    return ""
 
 
-def _settings_among(own: dict[str, Any], names: list[str], changes: Changes) -> frozenset[str]:
+def _settings_among(machine: StateMachine, names: set[str], changes: Changes) -> frozenset[str]:
     """Return the attributes that no command can change, under their own name or through another attribute."""
-    settings = [name for name in names if changes.is_setting(name, own[name])]
-    owners = Counter(each for value in own.values() for each in mutable_ids([value])) if settings else {}
+    own = attributes(machine)
+    if not (settings := {name for name in names if changes.is_setting(name, own[name])}):
+        return frozenset()
+    settings -= drawn_attributes(type(machine))
+    owners = Counter(each for value in own.values() for each in mutable_ids([value]))
     return frozenset(name for name in settings if all(owners[each] == 1 for each in mutable_ids([own[name]])))
 
 
-def _check_caches(machine: StateMachine) -> None:
-    for name in sorted(caches_of(type(machine)) & vars(machine).keys()):
-        if holds(attributes(machine), getattr(vars(machine)[name], "__self__", vars(machine)[name])):
-            raise TypeError(f"the cache {name} refers to a part of the state, which a snapshot replaces")
+def _popped_sets(own: dict[str, Any], changes: Changes) -> list[str]:
+    return [name for name in own if type(own[name]) is set and changes.uses.calls(name, "pop")]
 
 
-def _class_constants(machine: StateMachine, changes: Changes) -> list[str]:
-    """Return the mutable values that the class holds for its instances. Raises `TypeError` for state."""
+def _has_state_as_cache(machine: StateMachine) -> bool:  # compat: 0.3
+    """Whether a cache is an object of the state, or a method of one."""
+    caches = (each for name, each in all_attributes(machine).items() if name in caches_of(type(machine)))
+    return any(holds(attributes(machine), getattr(each, "__self__", each)) for each in caches)
+
+
+def _class_values(machine: StateMachine) -> list[str]:
+    """Return the mutable values that the class holds for its instances."""
     cls, own = type(machine), attributes(machine)
-    names = [
+    return [
         name
         for name in dir(cls)
         if name not in own
         and not (name[:2] == "__" or name.isupper() or name in caches_of(cls))
         and type(inspect.getattr_static(cls, name, None)).__hash__ is None
     ]
+
+
+def _doubts_about(cls: type, names: list[str], changes: Changes) -> Iterator[str]:
     for name in names:
         if not changes.is_setting(name, inspect.getattr_static(cls, name)):
-            raise TypeError(f"the value of {name} belongs to the class: assign it in __init__")
-    return names
+            yield f"the value of {name} belongs to the class: assign it in __init__"
 
 
 def _is_part(value: Any) -> bool:
@@ -232,4 +278,5 @@ class OwnPair:
 
     snapshot = staticmethod(lambda machine: machine.snapshot())
     fill = staticmethod(lambda twin: twin)
+    lost_properties = staticmethod(lambda twin: ())
     restore = staticmethod(lambda machine, state: machine.restore(state))

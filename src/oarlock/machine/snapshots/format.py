@@ -9,6 +9,7 @@ import msgspec
 from oarlock.errors import IncompatibleCode
 from oarlock.machine.built_in.extensions import StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
+from oarlock.machine.context import DecimalSettings
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.schema import Defaults
 from oarlock.machine.versions import NewerVersion, VersionDeclaration
@@ -43,6 +44,10 @@ class SnapshotContent(msgspec.Struct, array_like=True, frozen=True):
     """See `ClassSchema.state`."""
     details: dict[str, list[msgspec.Raw]] = {}
     """From feature level 2: the `Details` of each part's state, or of batches of a battery's items."""
+    settings: dict[str, int] = {}
+    """From feature level 3: the checksum of each setting that a derived snapshot omits."""
+    decimal: DecimalSettings | None = None
+    """From feature level 3: the decimal context, if commands have changed it."""
 
 
 class DecodedSnapshot(msgspec.Struct, frozen=True):
@@ -55,6 +60,8 @@ class DecodedSnapshot(msgspec.Struct, frozen=True):
     extensions: StoredExtensions | None = None
     added: frozenset[str] = frozenset()
     """The names of the parts and fields that this code has, but the writer's did not."""
+    settings: dict[str, int] = {}
+    decimal: DecimalSettings | None = None
 
 
 def check_header(stored: SnapshotContent, name: str, declared: VersionDeclaration) -> None:

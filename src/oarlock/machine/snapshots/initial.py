@@ -17,15 +17,20 @@ from oarlock.machine.snapshots.contents import (
     Program,
     all_attributes,
     is_immutable,
+    is_larger,
     is_machine,
     is_self_contained,
     items_of,
     outside_machines,
     walk,
 )
-from oarlock.machine.snapshots.copies import StandIn, copy_of
+from oarlock.machine.snapshots.copies import copy_of
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, mutable_ids
-from oarlock.machine.values.graph import LEAF, OBJECT, Comparison, Difference, attributes, caches_of, layout
+from oarlock.machine.snapshots.stand_ins import Trial
+from oarlock.machine.values.graph import LEAF, OBJECT, Difference, attributes, caches_of, layout
+
+_COPIED_MAX = 10_000
+"""A cache with more values than this is only copied for code that could change it."""
 
 
 class InitialState:
@@ -33,25 +38,42 @@ class InitialState:
 
     Args:
         constants: The attributes that are neither stored nor caches.
+        doubtful: Those constants that commands could change after all. They are never copied.
         copied: Whether a copy is needed. A plain battery has nothing to verify or to reset.
 
     Attributes:
-        copy: A copy of the state machine, which nothing may change. None if it holds a resource that is not
-            one of its caches.
+        copy: A copy of the state machine, which nothing may change. It shares what cannot be copied.
+        has_twins: Whether the state machine holds no resource other than its caches.
     """
 
-    def __init__(self, machine: Any, constants: Collection[str] = (), *, copied: bool = True) -> None:
+    def __init__(
+        self,
+        machine: Any,
+        constants: Collection[str] = (),
+        doubtful: Collection[str] = (),
+        *,
+        copied: bool = True,
+    ) -> None:
         self._machine, self._constants = machine, constants
         self._caches = caches_of(type(machine))
         self._program = Program([type(machine)])
-        own = all_attributes(machine)
-        caches = {name: each for name, each in own.items() if name in self._caches}
-        self._connections = [each for cache in caches.values() for each in self._connections_in(cache)]
-        """The objects in caches that belong to this process, and are never copied."""
-        self._initial_names = {*own}
-        self.copy = self._copy_machine() if copied else None
         self._anchors = Anchors(machine, {*self._caches, *constants})
         self._live_anchors = self._anchors.of(machine)
+        own = all_attributes(machine)
+        self._initial_names = {*own}
+        caches = {name: each for name, each in own.items() if name in self._caches}
+        self._untouched = self._unchanged_by(["hook"], self._large_among(caches))
+        """The large caches that a twin does not need a copy of."""
+        tables = self._unchanged_by([*COMMANDS, "query"], self._untouched)
+        caches = {name: each for name, each in caches.items() if name not in tables}
+        self._tables = {*tables}
+        """The large caches that nothing changes, such as a catalogue."""
+        self._connections = [each for cache in caches.values() for each in self._connections_in(cache)]
+        """The objects in caches that belong to this process, and are never copied."""
+        self._shared = [*self._connections, *tables.values(), *(own[name] for name in doubtful)]
+        self.copy, self.has_twins = None, False
+        if copied:
+            self._copy_machine(is_whole=not doubtful)
         objects = {name: each for name, each in caches.items() if layout(type(each)).kind is OBJECT}
         self._memos = _memos_among(objects, machine) if objects else set()
 
@@ -59,6 +81,22 @@ class InitialState:
     def anchors(self) -> list[Any]:
         """The objects of the state to which caches and constants refer."""
         return [*self._live_anchors.values()]
+
+    def _large_among(self, caches: dict[str, Any]) -> dict[str, Any]:
+        """Return the large caches that do not lead to the state."""
+        return {
+            name: each
+            for name, each in caches.items()
+            if is_larger(each, _COPIED_MAX) and self._anchors.is_independent(each, machines_in(self._machine))
+        }
+
+    def _unchanged_by(self, kinds: list[str], caches: dict[str, Any]) -> dict[str, Any]:
+        """Return the caches that neither `restore` nor the methods of some kinds could change."""
+        if not caches:
+            return {}
+        methods = [getattr(type(self._machine), name, None) for name in ("snapshot", "restore")]
+        changes = Changes(self._machine, kinds, methods)
+        return {name: each for name, each in caches.items() if changes.leaves_alone(name, each)}
 
     def _connections_in(self, cache: Any) -> Iterator[Any]:
         def is_container(value: Any) -> bool:
@@ -77,12 +115,25 @@ class InitialState:
             return False
         return copy is not value or is_machine(value) or is_immutable(value)
 
-    def _copy_machine(self) -> Any:
+    def _copy_machine(self, *, is_whole: bool) -> None:
+        """Set `copy`. Even without twins, a restore needs it to reset the caches."""
         machine = self._machine
-        if hasattr(type(machine), "__del__") or any(map(self._is_client, attributes(machine).values())):
-            return None
+        if hasattr(type(machine), "__del__"):
+            return
+        own = [each for each in attributes(machine).values() if not self._is_shared(each)]
+        resources = [*filter(self._is_client, own)]
+        if (copy := self._try_copy(machine, resources)) is None:
+            resources += [each for each in own if self._try_copy([each], [*resources, machine]) is None]
+            copy = self._try_copy(machine, resources)
+        self._shared += resources
+        self.copy, self.has_twins = copy, is_whole and copy is not None and not resources
+
+    def _is_shared(self, value: Any) -> bool:
+        return any(value is each for each in self._shared)
+
+    def _try_copy(self, value: Any, kept: list[Any]) -> Any:
         try:
-            return copy_of(machine, [(each, each) for each in self._connections])
+            return copy_of(value, [(each, each) for each in (*self._shared, *kept)])
         except Exception:
             return None
 
@@ -90,35 +141,45 @@ class InitialState:
         """Whether a copy of an attribute could close or use a connection of the original."""
         if hasattr(type(value), "__del__"):
             return True
-        inside = walk(outside_machines(value), outside_machines)
+
+        def unshared(holder: Any) -> list[Any]:
+            return [each for each in outside_machines(holder) if not self._is_shared(each)]
+
+        inside = walk(unshared(value), unshared)
         has_lock = any(type(each).__module__ == "_thread" for each in inside)
         return has_lock and not is_self_contained(value, self._program)
 
     # ---- Trial restores
 
-    def twin(self, stand_in: StandIn | None = None) -> Any:
-        """Return a fresh instance that shares nothing with the state machine, or None without a `copy`."""
-        stand_in = stand_in or StandIn()
+    def twin(self, trial: Trial | None = None) -> Any:
+        """Return a fresh instance whose restore cannot affect the state machine, or None without twins."""
+        if not self.has_twins:
+            return None
+        trial, blank = trial or Trial(), all_attributes(self.copy)
+        stand_ins = [(each, trial.stand_in_for(each)) for each in self._connections]
         try:
-            return (
-                None
-                if self.copy is None
-                else copy_of(self.copy, [(each, stand_in) for each in self._connections])
-            )
+            return copy_of(self.copy, [*((blank[name],) * 2 for name in self._untouched), *stand_ins])
         except Exception:
             return None
 
-    def detached(self) -> Iterator[Difference]:
-        """Yield the caches that a restore would connect to the state, although they no longer are."""
-        for name, path in self._anchors.detached(self._machine, self._live_anchors):
-            place = ".".join(map(str, path))
-            yield Difference(name, f"a reference to the initial {place}, which was replaced, would be lost")
+    def detached(self, twin: Any = None) -> Iterator[Difference]:
+        """Yield the caches that a restore would connect to the state, although they no longer are.
+
+        Args:
+            twin: A restored twin, which shows whether the hooks have rebuilt such a cache.
+        """
+        anchors, machine = self._anchors, self._machine
+        for name, path in anchors.detached(machine, self._live_anchors):
+            if twin is None or anchors.held_by(machine, name) != anchors.held_by(twin, name):
+                place = ".".join(map(str, path))
+                what = f"a reference to the initial {place}, which was replaced, would be lost"
+                yield Difference(name, what)
 
     # ---- Restores
 
     def attributes_for(self, machine: Any) -> dict[str, Any]:
         """Return new initial values for the state of the state machine or of a twin."""
-        kept = [(self.copy, machine), *((each, each) for each in self._connections)]
+        kept = [(self.copy, machine), *((each, each) for each in self._shared)]
         state = {name: each for name, each in attributes(self.copy).items() if name not in self._constants}
         return dict(copy_of(state, kept))
 
@@ -130,7 +191,7 @@ class InitialState:
         self._anchors.attach(self._machine if twin is None else twin, anchors)
 
     def reset_caches(self) -> list[str]:
-        """Reset all that is not state, because it describes a state that is being replaced.
+        """Reset the caches, because they describe a state that is being replaced.
 
         Returns:
             The caches that may be stale, but are kept because they hold connections or callbacks. A class
@@ -142,7 +203,7 @@ class InitialState:
         if self.copy is None:
             return []
         blank = all_attributes(self.copy)
-        blank = {name: blank[name] for name in blank if name in self._caches or name in self._constants}
+        blank = {name: blank[name] for name in blank if name in self._caches - self._tables}
         stale = [name for name in blank if name not in own or self._is_stale(name, own[name], blank[name])]
         kept = [name for name in stale if self._is_connected(own.get(name), blank[name])]
         self._reset({name: blank[name] for name in stale if name not in kept})
@@ -154,8 +215,6 @@ class InitialState:
         return [] if hooks_of(type(machine)) else objects
 
     def _is_stale(self, name: str, value: Any, initial: Any) -> bool:
-        if name in self._constants:
-            return bool(Comparison().differences(value, self._fresh(initial)))
         if layout(type(initial)).kind is not OBJECT or hasattr(type(value), "cache_clear"):
             return True
         return name in self._memos or self._anchors.holds_other_state(self._machine, value)
@@ -191,7 +250,7 @@ class InitialState:
     def _fresh(self, initial: Any, staying: Iterable[tuple[Any, Any]] = ()) -> Any:
         """Copy an initial value, so that it refers to the state machine itself and to its anchors."""
         anchors = [(each, self._live_anchors[path]) for path, each in self._anchors.of(self.copy).items()]
-        kept = [(each, each) for each in self._connections]
+        kept = [(each, each) for each in self._shared]
         return copy_of(initial, [(self.copy, self._machine), *anchors, *kept, *staying])
 
 

@@ -24,11 +24,12 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
+from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.parts import Parts, keeping_parts, parts_of
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots import verification
-from oarlock.machine.snapshots.copies import StandIn
+from oarlock.machine.snapshots.anchors import replace_all
 from oarlock.machine.snapshots.derived import DerivedPair, OwnPair
 from oarlock.machine.snapshots.format import (
     ANY_VALUE,
@@ -42,6 +43,7 @@ from oarlock.machine.snapshots.format import (
 from oarlock.machine.snapshots.incremental import FrozenState, freeze, is_incremental, own_attributes
 from oarlock.machine.snapshots.initial import InitialState, machines_in, run_hooks
 from oarlock.machine.snapshots.part_details import details_of_part
+from oarlock.machine.snapshots.stand_ins import Endless, StandIn, Trial
 from oarlock.machine.snapshots.state_capture import (
     CapturedPart,
     Drop,
@@ -197,14 +199,11 @@ class SnapshotMethods:
     def derive(machine: StateMachine) -> SnapshotMethods:
         """Derive both methods from the annotations in the class body. Raises `UsageError` with the reason."""
         try:
-            methods = SnapshotMethods(machine, derived=DerivedPair(machine))
+            return SnapshotMethods(machine, derived=DerivedPair(machine))
         except NameError as error:
             raise UsageError(f"{error}: import the type outside `if TYPE_CHECKING`") from None
         except Exception as error:  # the class works without snapshots, whatever its annotations are
             raise UsageError(str(error)) from None
-        if methods._initial.copy is None:
-            raise UsageError("it holds a resource that is not one of its caches")
-        return methods
 
     def _leaves(self) -> list[SnapshotMethods]:
         return [each for part in self._parts.values() for each in part._leaves()] if self._parts else [self]
@@ -250,12 +249,14 @@ class SnapshotMethods:
         *,
         whole: bool = False,
         provisional: Sequence[str] = (),
+        decimal: DecimalSettings | None = None,
     ) -> StateCapture:
         """Capture the state for a snapshot, and verify that it can be restored.
 
         Args:
             whole: Whether to fail if a restore would lose anything, instead of listing it in `omissions`.
             provisional: The fields and parts that older code may drop, because the majority lacks them too.
+            decimal: The decimal context, if commands have changed it.
 
         Raises:
             CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
@@ -273,10 +274,20 @@ class SnapshotMethods:
         # A derived snapshot never loses anything, because the class would be right without one.
         inspection = Inspection(level > 1, self._dropping(version, {}), whole or self.is_derived)
         inspection.tags = inspection.omits_settings = level > 2
-        fields = len(head) + 1 + len(tail) + (2 if built_in else 0) + inspection.detailed
+        state = self._pieces(inspection)
+        settings = self._omitted_settings(state[0]) if inspection.omits_settings else {}
+        end = [settings, decimal] if settings or decimal else []
+        fields = len(head) + 1 + len(tail) + (2 if built_in else 0) + inspection.detailed + len(end)
         first = array_header(fields) + b"".join(map(encode_value, head))
-        pieces = [first, *self._pieces(inspection), *map(encode_value, tail), *built_in]
-        return StateCapture(joined(pieces), inspection)
+        pieces = [first, *state, *map(encode_value, tail), *built_in]
+        return StateCapture(joined(pieces), inspection, b"".join(map(encode_value, end)))
+
+    def _omitted_settings(self, state: Piece) -> dict[str, int]:
+        """Return `SnapshotContent.settings`."""
+        if self.derived is None or not isinstance(state, CapturedPart):
+            return {}
+        omitted = {*state.omitted, *self.derived.constants}
+        return {name: each for name, each in self.derived.checksums.items() if name in omitted}
 
     def capture_state(self, level: int) -> StateCapture:
         """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
@@ -326,9 +337,10 @@ class SnapshotMethods:
                 raise self._unreadable(f"{type(error).__name__}: {error}") from error
             found = [Difference(self._path, f"the restore would fail with {type(error).__name__}: {error}")]
         inspection.verified &= twin is not None
-        inspection.uncopyable |= self._initial.copy is None
+        inspection.uncopyable |= not self._initial.has_twins
         self._omit(found, inspection)
-        for initial in (self._initial, *self._nested):
+        self._omit(self._initial.detached(twin), inspection)
+        for initial in self._nested:
             self._omit(initial.detached(), inspection)
         changed = {each.path.removeprefix(self._path).lstrip(".") for each in found}
         local = [
@@ -350,40 +362,68 @@ class SnapshotMethods:
         """Restore a twin, and return it with its differences. Details are added if it needs them."""
         if not inspection.tags and self._codec.tree.has_code:
             self._codec.decode(encoded)  # Oarlock 0.3 could not load a value that a validator rejects.
-        decoded = self._decode_state(encoded, inspection.drop or _ignore)
         detailed = inspection.detailed and (self._needs_details or inspection.drop is None)
-        if detailed and (details := details_of(state, decoded, containers=self._codec.is_extended)):
-            inspection.details[self._path] = [msgspec.Raw(encode_value(details))]
-            decoded = with_details(decoded, details, as_0_3=not inspection.tags)
-        if (twin := self._restored_twin(decoded)) is None:
+
+        def decode() -> Any:
+            decoded = self._decode_state(encoded, inspection.drop or _ignore)
+            if detailed and (details := details_of(state, decoded, containers=self._codec.is_extended)):
+                inspection.details[self._path] = [msgspec.Raw(encode_value(details))]
+                return with_details(decoded, details, as_0_3=not inspection.tags)
+            return decoded
+
+        twin, trial = self._restored_twin(decode, len(encoded))
+        if twin is None:
+            self._decode_state(encoded, inspection.drop or _ignore)  # the only check that is left
             if inspection.strict:
                 raise TypeError("the state machine cannot be copied for a trial restore")
             return None, []
-        comparison = Comparison()
-        try:
-            found = comparison.differences(self._machine, twin, self._path)
-        except Exception as error:  # for example, another thread changes an attribute that is not state
-            found = [Difference(self._path, f"it cannot be compared: {error!r}")]
-        if (found or comparison.unset_differs) and inspection.detailed and not detailed:
+        found, unset_differs = self._differences(twin)
+        if any(StandIn in (each.classes or ()) for each in found):  # `restore` has passed on a connection
+            replace_all(twin, trial.connections)
+            found, unset_differs = self._differences(twin)
+        if (found or unset_differs) and inspection.detailed and not detailed:
             self._needs_details = True  # finding them is slow, and most states have none
             return self._read_back(state, encoded, inspection)
         return twin, found
 
-    def _restored_twin(self, state: Any) -> Any:
-        """Load a state into a fresh instance. Return None if that needs a resource of the state machine."""
-        stand_in = StandIn()
-        if (twin := self._initial.twin(stand_in)) is None:
+    def _differences(self, twin: Any) -> tuple[list[Difference], bool]:
+        """Return how a restored twin differs, and `Comparison.unset_differs`."""
+        comparison = Comparison()
+        try:
+            found = comparison.differences(self._machine, twin, self._path)
+            found += self._pair.lost_properties(twin)
+        except (Exception, Endless) as error:  # for example, another thread changes an attribute
+            found = [Difference(self._path, f"it cannot be compared: {error!r}")]
+        return found, comparison.unset_differs
+
+    def _restored_twin(self, decode: Callable[[], Any], size: int) -> tuple[Any, Trial]:
+        """Load a state into a fresh instance, which is None if there are no twins.
+
+        Raises what `restore` or a hook raises, even if a stand-in may be the cause: nothing else could show
+        that the snapshot can be loaded.
+        """
+        trial = Trial(size)
+        try:
+            return self._try_restore(decode, trial), trial
+        except Exception as error:
+            if not trial.was_asked:
+                raise
+            with suppress(Exception):
+                return self._try_restore(decode, trial := Trial(size, first_answer=False)), trial
+            raise error
+
+    def _try_restore(self, decode: Callable[[], Any], trial: Trial) -> Any:
+        if (twin := self._initial.twin(trial)) is None:
             return None
         try:
             with self._initial.restoring(twin):
-                self._pair.restore(twin, state)
+                self._pair.restore(twin, decode())
             run_hooks(twin)
-        except Exception:
-            if not stand_in.was_used:
-                raise
-            # The failure may be the stand-in's fault. A derived state is complete before the hooks run.
-            return twin if self.is_derived else None
-        return None if stand_in.was_used and stand_in.is_in(twin) else twin
+        except Endless:
+            raise RuntimeError(
+                "the restore waits for a result of a connection, which is only a stand-in in a trial restore"
+            ) from None
+        return twin
 
     def _omit(self, found: Iterable[Difference], inspection: Inspection) -> None:
         for text in map(str, found):
@@ -576,7 +616,8 @@ class SnapshotMethods:
         sessions = Sessions.from_records(stored.now, stored.sessions)
         written = {name for *_, name in names_in(stored.types)} | stored.defaults.keys()
         added = frozenset(name for *_, name in self.names() if stored.types and name not in written)
-        return DecodedSnapshot(sessions, state, stored.version, stored.defaults, stored.extensions, added)
+        more = (stored.extensions, added, stored.settings, stored.decimal)
+        return DecodedSnapshot(sessions, state, stored.version, stored.defaults, *more)
 
     def _would_misread(self, stored: SnapshotContent, state: Any) -> bool:
         """Whether a new `restore` would take the attributes of a derived snapshot for its own data."""
@@ -588,7 +629,7 @@ class SnapshotMethods:
         if not {*self._fields, *self._schema.types[0].names}.isdisjoint(root.names):
             return False  # its own snapshots are dictionaries of attributes, too
         try:
-            twin = self._restored_twin(self._codec.load(stored.state))
+            twin, _ = self._restored_twin(partial(self._codec.load, stored.state), len(stored.state))
             return bool(state) and twin is not None and bool(twin.snapshot() == state)
         except Exception:  # the real restore reports it
             return False
@@ -596,7 +637,7 @@ class SnapshotMethods:
     def _from_attributes(self, snapshot: bytearray) -> Any:
         """Convert a derived snapshot to what the class's own `snapshot` would have returned."""
         try:
-            derived = SnapshotMethods.derive(twin := self._initial.twin())
+            derived = SnapshotMethods.derive(twin := self._initial.twin(Trial(len(snapshot))))
         except UsageError as error:
             raise IncompatibleCode(
                 f"the snapshot has the attributes of {self._name}, but its `restore` expects something else, "
@@ -627,7 +668,7 @@ class SnapshotMethods:
         try:
             stale = self._load(state, used)
             kept = self.snapshot() if given else None
-        except Exception as error:
+        except (Exception, Endless) as error:
             raise StorageError(f"{self._name}.restore failed: {type(error).__name__}: {error}") from error
         # If new keys appeared as well, `restore` has migrated an old state on purpose.
         if isinstance(kept, dict) and kept.keys() < given.keys():
@@ -739,7 +780,8 @@ class SnapshotMethods:
     def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
         """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
         try:
-            if (twin := self._restored_twin(self._codec.load(encoded))) is None:
+            twin, _ = self._restored_twin(partial(self._codec.load, encoded), len(encoded))
+            if twin is None:
                 return set()
             again = encode_value(self._pair.snapshot(twin))
         except Exception:  # the caller reports the field

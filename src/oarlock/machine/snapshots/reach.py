@@ -19,6 +19,9 @@ from oarlock.machine.values.round_trip import ATOMS
 
 _NO_COMMANDS = frozenset({"__init_subclass__", "__class_getitem__", "snapshot", "restore", *CONSTRUCTORS})
 """The methods of a state machine that only run in a command if it calls them by name."""
+_ANNOTATIONS = ("__annotate__", "__annotate_func__")
+"""From Python 3.14, these functions compute a class's annotations. They refer to its whole namespace."""
+_ITEMS_MAX = 1000
 
 
 class Reach:
@@ -28,12 +31,13 @@ class Reach:
         roots: Functions, classes, and objects whose methods may be called.
 
     Attributes:
+        functions: The application's functions that may be called.
         data: The globals, class attributes and variables of closures that the functions name.
     """
 
     def __init__(self, program: Program, roots: Iterable[Any]) -> None:
         self._program = program
-        self._functions: list[FunctionType] = []
+        self.functions: list[FunctionType] = []
         self._names: set[str] = set()
         self._scopes: list[type | ModuleType] = []
         self._seen: dict[int, Any] = {}
@@ -48,7 +52,7 @@ class Reach:
 
     def uses(self) -> Uses:
         machines = [each for each in self._scopes if _is_machine_class(each)]
-        return Uses(self._functions, [vars(each).get(name) for each in machines for name in CONSTRUCTORS])
+        return Uses(self.functions, [vars(each).get(name) for each in machines for name in CONSTRUCTORS])
 
     def _inside(self, value: Any) -> list[Any]:
         cls = type(value)
@@ -58,7 +62,7 @@ class Reach:
             return [value.func, value.args, value.keywords]
         if layout(cls).kind is OBJECT and not self._program.has(cls.__module__):
             return _wrapped_by(value)
-        return [*items_of(value), *_wrapped_by(value), *_factories_of(value)]
+        return [*_samples_of(items_of(value)), *_wrapped_by(value), *_factories_of(value)]
 
     def _visit(self, value: Any) -> None:
         if type(value) in ATOMS or id(value) in self._seen:
@@ -76,7 +80,7 @@ class Reach:
         elif self._program.has(value.__module__):
             self._scopes.append(value)
             self._left += value.__mro__
-            for name, factory in () if _is_machine_class(value) else _default_factories(value):
+            for name, factory in () if _is_machine_class(value) else default_factories(value):
                 self._add(name, factory)
 
     def _visit_function(self, function: FunctionType) -> None:
@@ -84,7 +88,7 @@ class Reach:
         is_generated = function.__code__.co_filename[:1] == "<" and function.__code__.co_qualname[:2] == "__"
         if is_generated or not self._program.has(function.__globals__.get("__name__", function.__module__)):
             return
-        self._functions.append(function)
+        self.functions.append(function)
         names = {name for code in codes_in(function.__code__) for name in names_in(code)}
         self._names |= names - {function.__name__} if function.__name__ in CONSTRUCTORS else names
         for name in sorted(names):
@@ -108,6 +112,8 @@ class Reach:
                 self._add(name, value)
 
     def _may_use(self, scope: type | ModuleType, name: str, value: Any) -> bool:
+        if name in _ANNOTATIONS:
+            return False
         is_dunder = name[:2] == "__" == name[-2:]
         if not (type(original_function(value)) is FunctionType or _wrapped_by(value)):
             return name in self._names and not is_dunder
@@ -122,6 +128,14 @@ class Reach:
         self._left.append(value)
         if not issubclass(type(value), FunctionType | type | ModuleType):
             self.data.append((name, value))
+
+
+def _samples_of(items: list[Any]) -> list[Any]:
+    """Return the items that can lead to code. In a large table, one row stands for all of its class."""
+    if len(items) <= _ITEMS_MAX:
+        return items
+    one_of_each = dict(zip(map(type, items), items, strict=True))
+    return [*items[:_ITEMS_MAX], *one_of_each.values(), *filter(callable, items)]
 
 
 def _is_machine_class(scope: Any) -> bool:
@@ -148,7 +162,7 @@ def _factories_of(value: Any) -> Iterator[Any]:
         yield factory
 
 
-def _default_factories(cls: type) -> Iterator[tuple[str, Any]]:
+def default_factories(cls: type) -> Iterator[tuple[str, Any]]:
     """Yield the default factory of each field of a dataclass, model, struct or attrs class."""
     fields = getattr(cls, "__dataclass_fields__", None) or getattr(cls, "__pydantic_fields__", {})
     found = [(name, each.default_factory) for name, each in fields.items()]

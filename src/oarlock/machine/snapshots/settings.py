@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from itertools import islice
 from types import BuiltinFunctionType, FunctionType
 from typing import Any
 
@@ -13,6 +12,7 @@ from oarlock.machine.snapshots.contents import (
     all_attributes,
     is_fixed,
     is_immutable,
+    is_larger,
     is_machine,
     is_mutable,
     is_self_contained,
@@ -20,8 +20,10 @@ from oarlock.machine.snapshots.contents import (
     owner_of,
     walk,
 )
+from oarlock.machine.snapshots.copies import copy_of
 from oarlock.machine.snapshots.reach import Reach
-from oarlock.machine.values.graph import OBJECT, caches_of, layout
+from oarlock.machine.values.compatibility import checksum
+from oarlock.machine.values.graph import OBJECT, Checksums, caches_of, layout
 
 COMMANDS = ("command", "upgrade")
 _VALUES_MAX = 100_000
@@ -40,15 +42,15 @@ class Changes:
     """What the methods of some kinds could do to the attributes of a state machine in its initial state.
 
     Args:
-        classes: The classes that the state may come to hold.
+        roots: Other functions that count, and the classes that the state may come to hold.
     """
 
-    def __init__(self, machine: Any, kinds: Collection[str], classes: Iterable[type] = ()) -> None:
+    def __init__(self, machine: Any, kinds: Collection[str], roots: Iterable[Any] = ()) -> None:
         self.program = Program([type(machine)])
         own = [*all_attributes(machine).values()]
         machines = [machine, *filter(is_machine, own)]
         methods = [method for each in machines for method in methods_of(each, kinds)]
-        self.uses = Reach(self.program, [*methods, *classes, *own]).uses()
+        self.uses = Reach(self.program, [*methods, *roots, *own]).uses()
 
     def could_change(self, name: str, value: Any, state: Collection[int] = ()) -> bool:
         """Whether the code plainly assigns an attribute, or may change what it holds.
@@ -77,7 +79,7 @@ class Changes:
 
     def is_setting(self, name: str, value: Any) -> bool:
         """Whether no command can change an attribute that would otherwise be stored."""
-        if name in self.uses.assigned or self.uses.mentions(_REFLECTION) or _is_large(value):
+        if name in self.uses.assigned or self.uses.mentions(_REFLECTION) or checksum_of(value) is None:
             return False
         return is_immutable(value) or (
             not self.uses.mentions(_INDIRECTION) and self.uses.only_reads(name, value)
@@ -92,6 +94,8 @@ class Changes:
         )
         if is_machine(value):  # its commands can be submitted, and it has no snapshots
             return False
+        if is_larger(value, _VALUES_MAX) or self.uses.calls(name, "acquire"):  # a lock may stay locked
+            return False
         # The trial restore does not compare what a helper keeps in a cached property.
         helpers = [each for each in walk([value], outside_machines) if not is_machine(each)]
         if any(
@@ -102,14 +106,32 @@ class Changes:
             return False
         return (
             (is_function or is_self_contained(value, self.program))
-            and not _is_large(value)
             and not self.could_change(name, value, state)
+            and checksum_of(value) is not None
         )
 
+    def leaves_alone(self, name: str, value: Any) -> bool:
+        """Like the opposite of `could_change`, but the code must not compute names either."""
+        return not (self.uses.mentions([*_REFLECTION, *_INDIRECTION]) or self.could_change(name, value))
 
-def _is_large(value: Any) -> bool:
-    sizes = (1 + len(outside_machines(each)) for each in walk([value], outside_machines))
-    return sum(islice(sizes, _VALUES_MAX + 1)) > _VALUES_MAX
+    def could_read(self, name: str) -> bool:
+        return self.uses.mentions([name, *_REFLECTION, *_INDIRECTION])
+
+
+def checksum_of(setting: Any) -> int | None:
+    """Return a checksum that is the same in every process, or None if there is none.
+
+    Without one, nobody could tell that a setting has changed, so it counts as state.
+    """
+    if is_larger(setting, _VALUES_MAX):
+        return None
+    try:
+        if machines := [*filter(is_machine, walk([setting], outside_machines))]:
+            setting = copy_of(setting, [(each, object()) for each in machines])
+        (sums := Checksums(2 * _VALUES_MAX)).add([setting])
+        return checksum(sorted(each for each in sums.by_column().items() if "#" not in each[0]))
+    except Exception:
+        return None
 
 
 def mutable_ids(values: Iterable[Any]) -> set[int]:

@@ -68,9 +68,14 @@ Piece = bytes | Iterator[bytes] | CapturedPart
 
 
 class StateCapture:
-    """The state of a `StateMachine` at one log index, used to write a snapshot or to compute checksums."""
+    """The state of a `StateMachine` at one log index, used to write a snapshot or to compute checksums.
 
-    def __init__(self, pieces: Sequence[Piece], inspection: Inspection) -> None:
+    Args:
+        end: The encoded fields that follow the details.
+    """
+
+    def __init__(self, pieces: Sequence[Piece], inspection: Inspection, end: bytes = b"") -> None:
+        self._end = end
         self._pieces: Sequence[Piece] | None = pieces
         self._inspection = inspection
         self._context = copy_context()
@@ -97,6 +102,8 @@ class StateCapture:
             for path, batches in inspection.details.items():
                 yield encode_value(path) + array_header(len(batches))
                 yield from map(bytes, batches)
+        if self._end:
+            yield self._end
 
     def _encoded(self, piece: Piece) -> Iterable[bytes]:
         if isinstance(piece, CapturedPart):

@@ -6,11 +6,13 @@ instruction that a later Python adds makes an answer more cautious.
 
 from __future__ import annotations
 
+import builtins
 import dis
+import enum
 from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from oarlock.machine.snapshots.contents import is_fixed, items_of
@@ -21,7 +23,10 @@ _LOADS = (*_ATTRIBUTE_LOADS, "LOAD_GLOBAL", "LOAD_DEREF")
 _ASSIGNMENTS = ("STORE_ATTR", "DELETE_ATTR")
 _FILLERS = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "KW_NAMES", "TO_BOOL")
 _CALLS = ("PRECALL", "CALL")
-_TESTS = ("CONTAINS_OP", "COMPARE_OP", "IS_OP", "UNARY_NOT", "FORMAT_VALUE", "FORMAT_SIMPLE")
+_TESTS = (
+    *("CONTAINS_OP", "COMPARE_OP", "IS_OP", "UNARY_NOT"),
+    *("CONVERT_VALUE", "FORMAT_VALUE", "FORMAT_SIMPLE", "FORMAT_WITH_SPEC"),
+)
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque, Counter, OrderedDict)
 """The containers that a read never changes, unlike a `defaultdict`."""
 _READING_METHODS = frozenset(["copy", "count", "get", "index", "items", "keys", "values"])
@@ -60,8 +65,21 @@ class _Place(NamedTuple):
 
 
 @lru_cache(maxsize=4096)
-def _steps_of(code: CodeType) -> list[dis.Instruction]:
-    return [each for each in dis.get_instructions(code) if each.opname not in _FILLERS]
+def steps_of(code: CodeType) -> list[dis.Instruction]:
+    """Return the instructions that have an effect."""
+    steps = [each for each in dis.get_instructions(code) if each.opname not in _FILLERS]
+    return [half for each in steps for half in _halves_of(each)]
+
+
+def _halves_of(step: dis.Instruction) -> list[dis.Instruction]:
+    """Split an instruction of Python 3.13 that loads or stores two variables."""
+    if step.opname.count("_FAST") < 2:
+        return [step]
+    kinds = [f"{each}_FAST" for each in step.opname.split("_") if each in ("LOAD", "STORE")]
+    return [
+        step._replace(opname=kind, opcode=dis.opmap[kind], argval=name)
+        for kind, name in zip(kinds, step.argval, strict=True)
+    ]
 
 
 def codes_in(code: CodeType) -> Iterator[CodeType]:
@@ -75,7 +93,7 @@ def codes_in(code: CodeType) -> Iterator[CodeType]:
 def names_in(code: CodeType) -> set[str]:
     """Return the globals and attributes that a function names, also with a literal in `getattr`."""
     names = set(code.co_names) - {"getattr"}
-    for number, step in enumerate(steps := _steps_of(code) if "getattr" in code.co_names else ()):
+    for number, step in enumerate(steps := steps_of(code) if "getattr" in code.co_names else ()):
         if step.argval == "getattr":
             names.add(_literal_of(_Place(steps, number)) or "getattr")
     return names
@@ -112,9 +130,9 @@ class Uses:
         for function in functions:
             builds = function.__name__ in CONSTRUCTORS and function not in own_constructors
             for code in codes_in(function.__code__):
-                self._read(_steps_of(code), builds)
+                self._read(steps_of(code), builds, function.__globals__)
 
-    def _read(self, steps: Sequence[dis.Instruction], builds: bool) -> None:
+    def _read(self, steps: Sequence[dis.Instruction], builds: bool, scope: dict[str, Any]) -> None:
         for number, step in enumerate(steps):
             if step.opname in _LOADS:
                 self._loads.setdefault(step.argval, []).append(_Place(steps, number))
@@ -122,7 +140,7 @@ class Uses:
                 self.assigned.add(step.argval)
             elif step.opname in ("STORE_GLOBAL", "DELETE_GLOBAL"):
                 self.assigned_globals.add(step.argval)
-            elif step.opname == "IS_OP" and steps[number - 1].opname != "LOAD_CONST":
+            elif step.opname == "IS_OP" and not _has_unique_operand(_Place(steps, number), scope):
                 operands = steps[max(number - 4, 0) : number]
                 self.identical.update(each.argval for each in operands if each.opname in _LOADS)
                 self.compares_identity |= operands[-1].opname not in _LOADS
@@ -147,6 +165,34 @@ class Uses:
     def consults(self, name: str) -> bool:
         """Whether the functions may depend on what a value holds, unlike in `self.bus.publish(event)`."""
         return not all(map(_is_discarded, self._loads.get(name, ())))
+
+
+def _has_unique_operand(test: _Place, scope: dict[str, Any]) -> bool:
+    """Whether `is` compares with None, a class or an enum member, of which a snapshot makes no copy."""
+    right = test.moved(-1)
+    is_variable = right.step.opname.startswith("LOAD_FAST")
+    return _is_unique(test.moved(-2) if is_variable else right, scope)
+
+
+def _is_unique(operand: _Place, scope: dict[str, Any]) -> bool:
+    if operand.step.opname == "LOAD_CONST" or operand.step.argval == "__class__":
+        return True
+    if operand.step.opname == "CALL":
+        earlier = (_Place(operand.steps, number) for number in range(operand.number))
+        loads = (each for each in earlier if (each.step.opname, each.step.argval) == ("LOAD_GLOBAL", "type"))
+        return any((call := _end_of_call(each)) and call.number == operand.number for each in loads)
+    return issubclass(type(_global_value(operand, scope)), type | enum.Enum)
+
+
+def _global_value(load: _Place, scope: dict[str, Any]) -> Any:
+    """Return the value of an expression such as `Kind.OPEN` or `kinds.Kind`, or None."""
+    name = load.step.argval
+    if load.step.opname == "LOAD_GLOBAL":
+        return scope.get(name, vars(builtins).get(name))
+    owner = _global_value(load.moved(-1), scope) if load.step.opname == "LOAD_ATTR" else None
+    if issubclass(type(owner), enum.EnumType):
+        return owner.__members__.get(name)  # type: ignore[union-attr]
+    return vars(owner).get(name) if issubclass(type(owner), type | ModuleType) else None
 
 
 def _effect(step: dis.Instruction) -> int:
@@ -194,28 +240,44 @@ def _end_of_call(load: _Place) -> _Place | None:
     return None
 
 
-def _is_read(source: _Place, values: list[Any]) -> bool:
-    """Whether the result of an instruction, which is one of these values, is only read."""
+def _is_read(source: _Place, values: list[Any], variables: frozenset[str] = frozenset()) -> bool:
+    """Whether the result of an instruction, which is one of these values, is only read.
+
+    Args:
+        variables: The local variables through which the value has been followed.
+    """
     if not (values := [each for each in values if not is_fixed(each)]):
         return True
     place, above = _consumer(source)
     step = place.step
     if step.opname in _TESTS or (not above and _is_condition(step)):
         return True
+    if step.opname == "STORE_FAST" and not above:
+        return step.argval not in variables and all(
+            _is_read(load, values, variables | {step.argval}) for load in _loads_of_variable(place)
+        )
     if all(type(each) in _CONTAINERS for each in values):
         items = [item for each in values for item in items_of(each)]
         if above == 1 and _is_subscript(place):
-            return _is_read(place, items)
+            return _is_read(place, items, variables)
         return _copies_items(source, place, above) and all(map(is_fixed, items))
-    return step.opname == "LOAD_ATTR" and _is_field_read(place, values)
+    return step.opname == "LOAD_ATTR" and _is_field_read(place, values, variables)
 
 
-def _is_field_read(load: _Place, owners: list[Any]) -> bool:
+def _loads_of_variable(store: _Place) -> Iterator[_Place]:
+    """Yield the instructions that may load what another has stored in a local variable."""
+    for number, step in enumerate(store.steps):
+        is_load = step.opname.startswith("LOAD_FAST") and step.argval == store.step.argval
+        if is_load or (step.opname == "LOAD_GLOBAL" and step.argval == "locals"):
+            yield _Place(store.steps, number)
+
+
+def _is_field_read(load: _Place, owners: list[Any], variables: frozenset[str]) -> bool:
     """Whether an instruction loads a field, as opposed to a method, whose value is then only read."""
     name = load.step.argval
     if not all(layout(type(each)).kind is OBJECT and name in attributes(each) for each in owners):
         return False
-    return _is_read(load, [attributes(each)[name] for each in owners])
+    return _is_read(load, [attributes(each)[name] for each in owners], variables)
 
 
 def _is_subscript(place: _Place) -> bool:
@@ -230,8 +292,8 @@ def _copies_items(source: _Place, place: _Place, above: int) -> bool:
     if step.opname in _ATTRIBUTE_LOADS:
         return step.argval in _READING_METHODS
     if step.opname in _CALLS and step.arg == 1 and not above:  # as in `len(self.prices)`
-        function, owner = source.moved(-2).step, source.moved(-1).step
-        is_plain = source.step.opname == "LOAD_ATTR" and owner.opname.startswith(("LOAD_FAST", "LOAD_DEREF"))
+        start = source.moved(-1) if source.step.opname == "LOAD_ATTR" else source
+        is_plain, function = start.step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")), start.moved(-1).step
         return is_plain and function.opname == "LOAD_GLOBAL" and function.argval in _READING_FUNCTIONS
     return step.opname in ("GET_ITER", "BINARY_SUBSCR", "BINARY_SLICE")
 

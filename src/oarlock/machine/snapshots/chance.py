@@ -1,0 +1,86 @@
+"""Finds the attributes for which `__init__` visibly draws on chance or on the clock.
+
+Such a value, like a salt or a start time, would differ after each restart. So it is state, although no
+command changes it. In doubt, a value counts as drawn.
+"""
+
+from __future__ import annotations
+
+import dis
+from collections.abc import Iterator, Sequence
+from types import FunctionType
+from typing import Any
+
+from oarlock.machine.snapshots.contents import Program
+from oarlock.machine.snapshots.reach import Reach, default_factories
+from oarlock.machine.snapshots.uses import CONSTRUCTORS, codes_in, steps_of
+
+_MODULES = frozenset(["random", "secrets", "tempfile", "time"])
+_FUNCTIONS = frozenset(
+    [
+        *("generate", "generate_key", "gensalt", "getpid", "getrandom", "urandom"),
+        *("now", "today", "utcnow", "uuid1", "uuid4", "uuid6", "uuid7"),
+    ]
+)
+
+
+def drawn_attributes(cls: type) -> set[str]:
+    """Return the names that depend on chance or the clock, among them those of a class's attributes."""
+    constructors = [vars(base)[name] for base in cls.__mro__ for name in CONSTRUCTORS if name in vars(base)]
+    factories = dict(default_factories(cls))
+    functions = Reach(Program([cls]), [cls, *constructors, *factories.values()]).functions
+    drawn, size = {*_MODULES, *_FUNCTIONS}, 0
+    for function in functions:  # as after `from random import choice`
+        drawn.update(name for name in _names_of(function) if _is_source(function.__globals__.get(name)))
+    while size < (size := len(drawn)):
+        for function in functions:
+            drawn.update([*_drawn_by(function, drawn)])
+    return drawn | {name for name, each in factories.items() if _is_source(each) or _name(each) in drawn}
+
+
+def _name(function: Any) -> str:
+    return str(getattr(function, "__name__", ""))
+
+
+def _is_source(value: Any) -> bool:
+    """Whether a module, a class or a function of a library gives random values or the time."""
+    if type(value).__module__ != "builtins":  # any other object may be a proxy
+        return False
+    modules = (getattr(value, "__module__", None), type(getattr(value, "__self__", None)).__module__)
+    return _name(value) in _MODULES | _FUNCTIONS or not _MODULES.isdisjoint(modules)
+
+
+def _names_of(function: FunctionType) -> set[str]:
+    return {name for code in codes_in(function.__code__) for name in code.co_names}
+
+
+def _drawn_by(function: FunctionType, drawn: set[str]) -> Iterator[str]:
+    """Yield the name by which a function is called, if it draws, and the attributes that this affects."""
+    if drawn.isdisjoint(_names_of(function)):
+        return
+    path = function.__qualname__.split(".")
+    yield path[-2] if path[-1] in CONSTRUCTORS and len(path) > 1 else path[-1]
+    variables: set[str] = set()
+    for statement in _statements(steps_of(function.__code__)):
+        names = {name for step in statement for name in _names_in(step)}
+        if names & (drawn | variables):
+            # A statement such as `random.shuffle(self.deck)` changes what it only loads.
+            variables |= names - {*function.__code__.co_varnames[:1]}
+            yield from (step.argval for step in statement if step.opname in ("LOAD_ATTR", "STORE_ATTR"))
+
+
+def _names_in(step: dis.Instruction) -> list[str]:
+    if hasattr(step.argval, "co_names"):  # a comprehension or a lambda
+        return [name for code in codes_in(step.argval) for name in code.co_names]
+    return [step.argval] if type(step.argval) is str and step.opname != "LOAD_CONST" else []
+
+
+def _statements(steps: Sequence[dis.Instruction]) -> Iterator[Sequence[dis.Instruction]]:
+    """Split instructions after each statement that assigns attributes."""
+    start = 0
+    for end, step in enumerate(steps, 1):
+        has_more_targets = any(each.opname == "STORE_ATTR" for each in steps[end + 1 : end + 2])
+        if step.opname == "STORE_ATTR" and not has_more_targets:
+            yield steps[start:end]
+            start = end
+    yield steps[start:]
