@@ -425,13 +425,12 @@ class Unannotated(Unstorable):
         self.more += 1
 
 
-def test_a_class_whose_snapshots_fail_can_be_changed_and_a_missing_annotation_is_named(
-    tmp_path: Path,
-) -> None:
+def test_a_class_whose_snapshots_fail_or_are_in_doubt_can_be_changed(tmp_path: Path) -> None:
     with Deployment(tmp_path, kill=False) as cluster:
         start_alone(cluster, Unstorable)
         cluster.call("a", "wait_for_leader")
-        refuses(cluster, "a", Unannotated, "the attribute more is neither annotated")
+        cluster.deploy("a", Unannotated)
+        cluster.submit("a", Unannotated.add, 0)
         cluster.deploy("a", Unstorable)
         cluster.submit("a", Unstorable.add, 0.5)
         cluster.deploy("a", Doubling)
