@@ -194,6 +194,9 @@ async def test_a_replay_skips_validators_only_if_its_commands_do_what_they_did(
     async with alone(Clinic(), tmp_path, urls) as replica:
         assert await replica.submit(Clinic.book, Visit(2031), True) == 2
     monkeypatch.setenv("THIS_YEAR", "2032")
-    with pytest.raises(oarlock.errors.IncompatibleCode, match="runs a validator that now rejects"):
-        async with alone(Clinic(), tmp_path, urls):
-            pass
+    # The last entry is replayed during the start only if the member knows that it is committed.
+    with pytest.raises(
+        (oarlock.errors.IncompatibleCode, oarlock.Stopped), match="runs a validator that now rejects"
+    ):
+        async with alone(Clinic(), tmp_path, urls) as replica:
+            await replica.submit(Clinic.book, Visit(2032), False)
