@@ -49,6 +49,8 @@ def test_dumps_are_equal_after_all_members_were_killed_and_one_was_added(tmp_pat
         cluster.stop("abc")
         cluster.start("abc", Database)
         assert cluster.ask_all(Database.select, "select sum(count) from stock") == [[(35,)]] * 3
+        for name in "abc":  # Members take turns to write snapshots, so the leader's may still be due.
+            cluster.call(name, "snapshot")
         cluster.call("a", "add_member", "d", url := f"http://{HOST}:{ports.take()}")
         peers = cluster.options.pop("initial_cluster")
         cluster.options.update(join=peers["a"], peer_url=url)
