@@ -1,19 +1,20 @@
 """Enum members, fields in an array, and omitted defaults keep their meaning when a class changes."""
 
 import enum
-from dataclasses import make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from itertools import product
-from typing import Any, NamedTuple
+from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 import pydantic
 import pytest
 from typing_extensions import TypedDict
 
-from oarlock.errors import IncompatibleCode, WrongVersion
+from oarlock.errors import IncompatibleCode, UsageError, WrongVersion
 from oarlock.library.named.values import Values
 from oarlock.machine.values.compatibility import SILENT, mismatches
+from oarlock.machine.values.other_versions import numbers_differently
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.schema import Schema
 from tests.machine.snapshots.test_snapshot import copied
@@ -276,3 +277,142 @@ def test_a_named_value_has_the_types_of_exactly_its_own_subclasses() -> None:
     assert Values(new).decode(stored, "events", ["why"]) == new_refund(second.DONE)
     with pytest.raises(WrongVersion, match="why"):
         Values(new).check_overwrite(stored, "a", "events", ())
+
+
+def as_named(old: Any, value: Any, new: Any, *retired: str) -> Any:
+    return Values(new).decode(Values(old).encode(value, "values"), "values", retired)
+
+
+def hidden(hint: Any) -> Any:
+    return Annotated[list[hint], pydantic.Field(max_length=9)]
+
+
+def test_enums_of_the_same_name_are_told_apart() -> None:
+    one, other, moved = state("NEW DONE"), state("OPEN FAILED DONE"), state("DONE NEW")
+    old, longer, new = (
+        {"": Schema(hint).types} for hint in (tuple[one, other], tuple[one, other, int], tuple[moved, other])
+    )
+    assert not numbers_differently(old, old)
+    assert not numbers_differently(longer, old)
+    assert numbers_differently(new, old)
+
+
+@pytest.mark.parametrize("label", ["State", "OrderState"])
+def test_a_hidden_enum_is_found_by_its_place(label: str) -> None:
+    first, second, other = state("NEW DONE"), enum.Enum(label, "NEW CANCELLED DONE"), state("OPEN PAID")
+    old, new = (
+        pydantic.create_model("Order", states=(hidden(each), ...), paid=(hidden(other), [other.PAID]))
+        for each in (first, second)
+    )
+    assert reread(old, old(states=[first.NEW]), new) == new(states=[second.NEW])
+    with pytest.raises(IncompatibleCode, match="other values than before"):
+        reread(old, old(states=[first.DONE]), new)
+
+
+def test_a_hidden_enum_is_found_in_a_subclass() -> None:
+    def classes(members: Any) -> tuple[Any, Any]:
+        event = pydantic.create_model("Event")
+        refund = pydantic.create_model("Refund", __base__=event, state=(members, ...))
+        batch = pydantic.create_model("Batch", events=(hidden(event), ...))
+        return batch, batch(events=[refund(state=members.DONE)])
+
+    with pytest.raises(UsageError, match="other values than before"):
+        as_named(*classes(state("NEW DONE")), classes(state("DONE NEW"))[0])
+
+
+def test_a_hidden_enum_may_have_floats() -> None:
+    first, second = state({"LOW": 0.5, "HIGH": 1.5}), state({"HIGH": 0.5, "LOW": 1.5})
+    with pytest.raises(IncompatibleCode, match="other values than before"):
+        reread(*in_model(first, first.LOW), in_model(second, second.LOW)[0])
+
+
+def test_a_number_in_another_field_is_not_taken_for_a_hidden_enum_member() -> None:
+    first, second = state("NEW DONE"), state("NEW CANCELLED DONE")
+    old, new = (
+        pydantic.create_model("Order", state=(each, ...), count=(int, 2), __config__={"extra": "allow"})
+        for each in (first, second)
+    )
+    assert reread(old, old(state=first.NEW), new) == new(state=second.NEW)
+
+
+T = TypeVar("T")
+
+
+@dataclass
+class Box(Generic[T]):
+    item: T
+
+
+@dataclass
+class Crate(Box[T]):
+    pass
+
+
+def test_a_subclass_has_the_type_arguments_of_its_place() -> None:
+    old, new = state("NEW DONE"), state("DONE NEW")
+    found = as_named(tuple[Box[int], Box[old]], (Crate(2), Crate(old.DONE)), tuple[Box[int], Box[new]])
+    assert found == (Crate(2), Crate(new.DONE))
+
+
+def test_a_retired_field_is_not_taken_for_the_new_one_in_its_position() -> None:
+    class Replaced(NamedTuple):
+        width: int
+        weight: int = 0
+
+    assert reread(Size, Size(2, 3), Replaced) == (2, 3)
+    assert reread(Size, Size(2, 3), Replaced, "height") == (2, 0)
+
+
+def test_a_class_can_declare_the_previous_name_of_a_field() -> None:
+    class Undeclared(NamedTuple):
+        width: int
+        length: int
+        depth: int = 0
+
+    class Declared(NamedTuple):
+        width: int
+        length: int
+        depth: int = 0
+        __oarlock_was__ = {"length": "height"}  # noqa: RUF012
+
+    class Moved(msgspec.Struct, array_like=True):
+        length: int
+        width: int
+        __oarlock_was__ = {"length": "height"}
+
+    with pytest.raises(UsageError, match=r"__oarlock_was__ = .'NEW_NAME': 'height'"):
+        as_named(Size, Size(2, 3), Undeclared)
+    assert as_named(Size, Size(2, 3), Declared) == reread(Size, Size(2, 3), Declared) == (2, 3, 0)
+    assert as_named(Declared, Declared(2, 3), Size) == (2, 3)
+    assert as_named(Size, Size(2, 3), Moved) == Moved(3, 2)
+    assert not misread_in_the_log(Size, Size(2, 3), Declared)
+    assert misread_in_the_log(Size, Size(2, 3), Moved)
+    Declared.__oarlock_was__ = {"height": "length"}
+    with pytest.raises(UsageError, match="has to map"):
+        Values(Declared)
+
+
+def test_the_enum_members_inside_an_omitted_default_go_by_name() -> None:
+    first, second = state("NEW DONE"), state("NEW CANCELLED DONE")
+    old = terse(tuple[first, ...], (first.DONE,))
+    for default in second.DONE, second.CANCELLED:
+        new = terse(tuple[second, ...], (default,))
+        assert reread(old, old(1), new).limit == (second.DONE,)
+        assert misread_in_the_log(old, old(1), new) == (default is second.CANCELLED)
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda text: pydantic.create_model("Plan", note=(str, pydantic.Field(text, exclude=True))),
+        lambda text: make_dataclass("Plan", [("note", str, field(default=text, init=False))]),
+    ],
+)
+def test_a_field_that_is_never_stored_gets_its_new_default(make: Any) -> None:
+    old, new = make("basic"), make("pro")
+    assert reread(old, old(), new).note == as_named(old, old(), new).note == "pro"
+
+
+def test_a_logged_call_with_objects_as_keys_is_judged_by_its_values() -> None:
+    old, new = state("NEW DONE"), state("NEW CANCELLED DONE")
+    assert not misread_in_the_log(*in_key(old, old.NEW), in_key(new, new.NEW)[0])

@@ -18,6 +18,7 @@ from oarlock.machine.values.compatibility import Mismatch, Untranslatable
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
 from oarlock.machine.values.placement import placed
+from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.machine.values.schema import Schema
 from oarlock.machine.values.stored_types import StoredTypes
 from oarlock.machine.values.type_tree import tree_of, with_subclasses
@@ -102,6 +103,10 @@ class Values:
         written = self._types.of(passed.encoded)
         return msgspec.msgpack.encode(_Stored(msgspec.Raw(passed.encoded), written, details))
 
+    def has_tags(self, encoded: bytes) -> bool:
+        """Whether an encoded value needs feature level 3, because Oarlock 0.3 would ignore its tags."""
+        return ENCODED_TAG in encoded and self._gate.codec.has_tags(_decode(encoded).value)
+
     def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
         try:
             value, lost = self._decode(encoded, retired)
@@ -129,7 +134,9 @@ class Values:
         # Validators are only overruled for what this type has stored. Any handle can write to a structure.
         codec, is_own = self._gate.codec, stored.types and stored.types == self._types.of(bytes(stored.value))
         value = codec.load(raw) if is_own else codec.decode(raw)
-        value = with_details(value, placed(details, value, raw), trusted=False)
+        if details is not None:
+            is_exact = bool(is_own) and not (self._tree.has_code or self.has_tags(encoded))
+            value = with_details(value, placed(details, value, raw, is_exact=is_exact), trusted=False)
         return value, translation.dropped(raw) if self._classes else []
 
 

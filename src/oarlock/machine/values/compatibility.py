@@ -9,7 +9,9 @@ result before a client returns it.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from itertools import product
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -17,12 +19,24 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.encoded import Encoded
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.tags import OPEN, TAG
 
 
-class Node(msgspec.Struct, omit_defaults=True):
+class Local(NamedTuple):
+    """What only the process that has a class knows about its fields. It is neither stored nor announced."""
+
+    transient: Collection[str] = ()
+    """The fields whose absence stands for no value, like those that a model excludes."""
+    defaults: Mapping[str, bytes] = {}
+    """The encoded defaults that have other values inside them."""
+
+
+class Node(msgspec.Struct, omit_defaults=True, dict=True):
     """One type in a list of `Types`."""
+
+    local = Local()
 
     kind: str
     """"record", "array" (a record that is stored by position), "enum", "flag", "literal", "union", "list",
@@ -48,6 +62,10 @@ class Node(msgspec.Struct, omit_defaults=True):
 
     hidden: list[Node] = []
     """The enums somewhere inside a type whose structure only Pydantic knows."""
+    places: list[str] = []
+    """For a hidden enum, the names of the innermost fields that have it. Without any, it may be anywhere."""
+    was: dict[str, str] = {}
+    """The previous name of each renamed field of an array."""
 
 
 Types = list[Node]
@@ -94,6 +112,7 @@ class Untranslatable(ValueError):
 
 
 ANY = Node("any")
+_ENUMS = ("enum", "flag")
 _COMMON_DEFAULTS = {
     crc32(each): each
     for each in map(encode_value, [None, False, True, 0.0, 1.0, "", b"", [], {}, *range(-1, 1001)])
@@ -121,13 +140,41 @@ def mismatches(
     if reader == writer:
         return
     try:
-        left = [(msgspec.msgpack.decode(encoded), reader[0], writer[0] if writer else ANY)]
+        value = msgspec.msgpack.decode(encoded)
     except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
-        yield from moved_names(reader, writer or [])
+        # Oarlock 0.3 finds no unknown fields in such a value, and a logged command must not fail anew.
+        with suppress(RecursionError, *DECODE_ERRORS):
+            found = _mismatches(_with_object_keys(encoded), reader, writer) if writer else ()
+            yield from (each for each in found if each.problem in SILENT)
         return
-    writer = writer or []
+    yield from _mismatches(value, reader, writer or [])
+
+
+class _Key(dict[Any, Any]):
+    """An object that is the key of a dictionary."""
+
+    def __hash__(self) -> int:  # type: ignore[override]
+        return id(self)
+
+
+def _with_object_keys(encoded: bytes | msgspec.Raw, is_key: bool = False) -> Any:
+    """Decode a value without its type, even if it has objects as keys."""
+    if not Encoded.is_container(encoded):
+        return msgspec.msgpack.decode(encoded)
+    stored = Encoded(encoded)
+    if stored.is_array:
+        return (tuple if is_key else list)(_with_object_keys(each, is_key) for each in stored.items)
+    pairs = zip(stored.items[::2], stored.items[1::2], strict=True)
+    found = {_with_object_keys(key, True): _with_object_keys(each) for key, each in pairs}
+    return _Key(found) if is_key else found
+
+
+def _mismatches(plain: Any, reader: Types, writer: Types) -> Iterator[Mismatch]:
+    left = [(plain, reader[0], writer[0] if writer else ANY)]
     while left:
         value, ours, theirs = left.pop()
+        if type(value) is _Key:
+            value = dict(value)
         if (name := tag_in(value, ours, reader)) is not None:
             if (tagged := tagged_as(name, ours, reader)) is None:
                 yield Mismatch(Problem.REJECTED, f"no class {name!r:.100} is known")
@@ -180,7 +227,11 @@ def tagged_as(name: str, node: Node, types: Types) -> Node | None:
     declared = [types[each] for each in node.inner] if node.kind == "union" else [node]
     for each in (*declared, *(types[place] for base in declared for place in base.subclasses)):
         if each.label == name.removesuffix(OPEN) and each.kind in ("record", "array", "any"):
-            return each if each.kind == "any" else replace(each, kind="record", tag=None)
+            if each.kind == "any":
+                return each
+            record = replace(each, kind="record", tag=None)
+            record.local = each.local
+            return record
     return None
 
 
@@ -266,7 +317,11 @@ def _has_moved(name: Any, position: int, node: Node, meant: Node) -> bool:
         return node.names.index(name) != position
     # The array of a method's parameters has no `values`. Their names are no part of a call.
     is_record = meant.kind == "array" and bool(meant.values) and name in meant.names
-    return is_record and position < len(node.names) and name not in field_names(meant, node)
+    return (
+        is_record
+        and position < len(node.names)
+        and field_names(meant, node).get(name) != node.names[position]
+    )
 
 
 def _check_member(value: Any, node: Node, meant: Node) -> Iterator[Mismatch]:
@@ -296,19 +351,14 @@ def _moved(node: Node, name: str, other: str = "another member") -> Mismatch:
     return Mismatch(Problem.MISREAD, text)
 
 
-def moved_names(reader: Types, writer: Types) -> Iterator[Mismatch]:
-    """Yield what classes of the same name could read differently, whatever the value is."""
-    before = {(each.label, each.kind): each for each in _with_hidden(writer) if each.names}
-    for node in _with_hidden(reader):
-        if (meant := before.get((node.label, node.kind))) is None:
-            continue
-        if node.kind in ("enum", "flag"):
-            found = (each for value in meant.values for each in _check_member(value, node, meant))
-            yield from (each for each in found if each.problem is Problem.MISREAD)
-            continue
-        for position, name in enumerate(meant.names):
-            if node.kind == "array" and _has_moved(name, position, node, meant):
-                yield _moved(node, name)
+def moves_names(meant: Node, node: Node) -> bool:
+    """Whether two versions of an enum or an array store any name differently."""
+    if meant.kind in _ENUMS and node.kind in _ENUMS:
+        found = (each for value in meant.values for each in _check_member(value, node, meant))
+        return any(each.problem is Problem.MISREAD for each in found)
+    return meant.kind == node.kind == "array" and any(
+        _has_moved(name, position, node, meant) for position, name in enumerate(meant.names)
+    )
 
 
 def may_be_silent(reader: Types, writer: Types) -> bool:
@@ -393,24 +443,77 @@ def _flags(value: int, meant: Node, node: Node) -> int:
     return found | unnamed
 
 
-def hidden_enums(meant: Node, node: Node, writer: Types, reader: Types) -> list[tuple[Node, Node]]:
-    """Return the writer's and the reader's version of each enum that a type hides, and that has changed."""
-    if not (labels := [each.label for each in meant.hidden + node.hidden]):
+class Renumbered(NamedTuple):
+    """An enum that has changed."""
+
+    before: Node
+    after: Node
+    place: str
+    """The name of the innermost field that has it, or "" if it may be anywhere."""
+
+
+def hidden_enums(meant: Node, node: Node, writer: Types, reader: Types) -> list[Renumbered]:
+    """Return the enums that have changed, if the writer's or the reader's type hides any."""
+    if not (meant.hidden or node.hidden):
         return []
-    theirs, ours = (
-        {each.label: each for each in _with_hidden(types) if each.kind in ("enum", "flag")}
-        for types in (writer, reader)
-    )
-    pairs = [(theirs[label], ours[label]) for label in labels if label in theirs and label in ours]
-    return [pair for pair in pairs if not keeps_members(*pair)]
+    theirs, ours = _enums_below(meant, writer), _enums_below(node, reader)
+    if meant.kind == "any" and not theirs:  # compat: 0.3 hides enums, but may have them in another place
+        theirs = {place: _namesakes(enums, writer) for place, enums in ours.items()}
+    found = []
+    for place, enums in theirs.items():
+        labels = {each.label for each in enums}
+        elsewhere = [each for others in ours.values() for each in others if each.label in labels]
+        pairs = _paired(enums, ours.get(place, elsewhere))
+        found += [Renumbered(*pair, place) for pair in pairs if not keeps_members(*pair)]
+    return found
+
+
+def _enums_below(node: Node, types: Types) -> dict[str, list[Node]]:
+    """Return the enums that a type reaches, by the name of the innermost field that has them."""
+    found: dict[str, list[Node]] = {}
+    left, seen = [("", node)], set[tuple[str, int]]()
+    while left:
+        place, node = left.pop()
+        for each in [node] if node.kind in _ENUMS else node.hidden:
+            for name in each.places or [""]:
+                found.setdefault(name or place, []).append(each)
+        names = node.names if node.kind == "record" else [place] * len(node.inner)
+        inner = [*zip(names, node.inner, strict=False), *((place, each) for each in node.subclasses)]
+        left += [(name, types[each]) for name, each in reversed(inner) if (name, each) not in seen]
+        seen.update(inner)
+    return found
+
+
+def _namesakes(enums: list[Node], types: Types) -> list[Node]:
+    """Return the enums among some types that have the name of one of these, unless that one is among them."""
+    found = []
+    for own in enums:
+        same = [each for each in types if each.kind in _ENUMS and each.label == own.label]
+        found += [] if any(keeps_members(each, own) for each in same) else same
+    return found
+
+
+def _paired(theirs: list[Node], ours: list[Node]) -> list[tuple[Node, Node]]:
+    """Pair the enums of one place by their names, and the rest by their order, or else in every way."""
+    pairs: list[tuple[Node, Node]] = []
+    for label in dict.fromkeys(each.label for each in theirs):
+        before, after = ([each for each in side if each.label == label] for side in (theirs, ours))
+        if not after:  # The class may have been renamed.
+            before, after = (
+                [each for each in side if all(each.label != known.label for known in other)]
+                for side, other in ((theirs, ours), (ours, theirs))
+            )
+        pairs += zip(before, after, strict=True) if len(before) == len(after) else product(before, after)
+    return pairs
 
 
 def hidden_renumbering(value: Any, meant: Node, node: Node, writer: Types, reader: Types) -> str:
     """Describe a hidden enum member that a plain value may contain, and that the reader would misread."""
-    for before, after in hidden_enums(meant, node, writer, reader):
-        for each in _scalars(value):
+    for before, after, place in hidden_enums(meant, node, writer, reader):
+        kinds = {str, *map(type, before.values)}
+        for each in _scalars(value, place):
             try:
-                if member_value(each, before, after) == each:
+                if type(each) not in kinds or member_value(each, before, after) == each:
                     continue
             except Untranslatable as error:
                 return str(error)
@@ -421,17 +524,18 @@ def hidden_renumbering(value: Any, meant: Node, node: Node, writer: Types, reade
     return ""
 
 
-def _with_hidden(types: Types) -> Types:
-    return [each for node in types for each in (node, *node.hidden)]
-
-
-def _scalars(value: Any) -> Iterator[int | str]:
-    left = [value]
+def _scalars(value: Any, place: str) -> Iterator[Any]:
+    """Yield the scalars below each key with this name, or all of them if the name is ""."""
+    left = [(value, not place)]
     while left:
-        if type(each := left.pop()) in (int, str):
+        each, is_inside = left.pop()
+        if type(each) is dict:
+            left += [(key, is_inside) for key in each]
+            left += [(item, is_inside or key == place) for key, item in each.items()]
+        elif type(each) in (list, tuple):
+            left += [(item, is_inside) for item in each]
+        elif is_inside:
             yield each
-        elif type(each) in (list, tuple, dict):
-            left += [*each, *each.values()] if type(each) is dict else each
 
 
 def _members(node: Node) -> dict[str, Any]:
@@ -449,15 +553,23 @@ def _contains(value: Any, member: Any, meant: Node) -> bool:
     )
 
 
-def field_names(meant: Node, node: Node) -> dict[str, str]:
+def field_names(meant: Node, node: Node, retired: Collection[str] = ()) -> dict[str, str]:
     """Return the reader's name for each of the writer's fields that it has.
 
-    Fields that are stored by position count as renamed only if nothing but names has changed.
+    Fields that are stored by position count as renamed if a class says so, or if nothing but names has
+    changed. A retired field has not been renamed if the one in its place has a default.
     """
     common = {name: name for name in meant.names if name in node.names}
+    for name, own in (*meant.was.items(), *((old, new) for new, old in node.was.items())):
+        if name in meant.names and own in node.names and name not in common and own not in common.values():
+            common[name] = own
     if meant.kind == node.kind == "array" and len(meant.names) == len(node.names):
         renamed = dict(zip(meant.names, node.names, strict=True))
-        if common.items() <= renamed.items():
+        is_replaced = any(
+            name in retired and name not in common and own not in node.required
+            for name, own in renamed.items()
+        )
+        if common.items() <= renamed.items() and not is_replaced:
             return renamed
     return common
 
@@ -479,6 +591,8 @@ def changed_default(name: str, meant: Node, node: Node, writer: Types, reader: T
     if (
         own is None
         or not (meant.values and node.values)
+        or name in meant.local.transient
+        or own in node.local.transient
         or _is_same_default(name, own, meant, node, writer, reader)
     ):
         return ""
@@ -493,18 +607,45 @@ def _is_same_default(name: str, own: str, meant: Node, node: Node, writer: Types
     theirs, ours = _members(meant)[name], _members(node)[own]
     if not theirs:
         return True  # the field had no default, so its absence stands for no value
+    before, after = (_field_type(name, meant, writer), writer), (_field_type(own, node, reader), reader)
     if (default := known_default(name, meant, writer)) is not None:
-        enums = _enums_in(name, meant, writer), _enums_in(own, node, reader)
-        value = msgspec.msgpack.decode(default)
-        try:
-            for before, after in zip(*enums, strict=False):
-                value = member_value(value, before, after)
-        except Untranslatable:
-            return False
-        return checksum(value) in ours
+        return _checksum_as(default, before, after) in ours
     if own in node.unordered:  # Oarlock 0.3 has stored no checksum that could be compared
         return meant.unordered.get(name, node.unordered[own]) == node.unordered[own]
+    if name in meant.local.defaults:
+        return _checksum_as(meant.local.defaults[name], before, after) in ours
+    if own in node.local.defaults:
+        return _checksum_as(node.local.defaults[own], after, before) in theirs
     return not {*theirs}.isdisjoint(ours)
+
+
+def _checksum_as(default: bytes, source: tuple[Node, Types], target: tuple[Node, Types]) -> int | None:
+    """Return the checksum that a default has with another version's enums, or None if they lack a member."""
+    plain = _with_object_keys(default)
+    try:
+        renumbered = _renumbered(plain, source[0], target[0], source[1], target[1])
+    except Untranslatable:
+        return None
+    return crc32(default) if renumbered == plain else checksum(renumbered)
+
+
+def _renumbered(value: Any, meant: Node, node: Node, writer: Types, reader: Types) -> Any:
+    """Return a small plain value with the reader's values for its enum members."""
+    meant = alternative(value, meant, writer) or ANY
+    options = _inner(node, reader) if node.kind == "union" else [node]
+    if meant.kind in _ENUMS:
+        return next((member_value(value, meant, each) for each in options if each.kind in _ENUMS), value)
+    node = alternative(value, node, reader) or ANY
+    if meant.kind == node.kind == "record":
+        theirs, ours = _fields(meant, writer), _fields(node, reader)
+        return {
+            key: _renumbered(each, theirs.get(key, ANY), ours.get(key, ANY), writer, reader)
+            for key, each in value.items()
+        }
+    if type(value) is list:
+        items = _item_values(value, _inner(meant, writer), _inner(node, reader))
+        return [_renumbered(*each, writer, reader) for each in items]
+    return value
 
 
 def known_default(name: str, node: Node, types: Types) -> bytes | None:
@@ -535,8 +676,12 @@ def _blank(record: Node, types: Types) -> bytes:
 
 def _types_of(name: str, node: Node, types: Types) -> list[Node]:
     """Return the type of a field, or the alternatives if it is a union."""
-    field = types[node.inner[node.names.index(name)]]
+    field = _field_type(name, node, types)
     return [types[each] for each in field.inner] if field.kind == "union" else [field]
+
+
+def _field_type(name: str, node: Node, types: Types) -> Node:
+    return types[node.inner[node.names.index(name)]]
 
 
 def _enums_in(name: str, node: Node, types: Types) -> list[Node]:

@@ -18,9 +18,9 @@ from oarlock.machine.values.compatibility import (
     checksum,
     may_be_silent,
     mismatches,
-    moved_names,
 )
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.translation import Translation
 
 
 def translated_shape(parameters: Types) -> int:
@@ -33,7 +33,7 @@ def translated_shape(parameters: Types) -> int:
 
 def numbers_differently(ours: Mapping[str, Types], theirs: Mapping[str, Types]) -> bool:
     """Whether two versions encode equal results or states differently, so that checksums differ, too."""
-    return any(next(moved_names(own, theirs.get(name, [])), None) for name, own in ours.items())
+    return any(Translation(own, theirs.get(name, [])).moves_names for name, own in ours.items())
 
 
 class OtherVersions:

@@ -34,18 +34,21 @@ from oarlock.machine.values.unordered_checksum import unordered
 _SEQUENCES = (list, tuple, deque)
 
 
-def placed(details: Details | None, decoded: Any, encoded: bytes | Raw) -> Details | None:
+def placed(
+    details: Details | None, decoded: Any, encoded: bytes | Raw, *, is_exact: bool = False
+) -> Details | None:
     """Return the details as `with_details` needs them for `decoded`, without those of dropped fields.
 
     Args:
         encoded: What `decoded` was decoded from, which is the result of a `Translation` if there is one.
+        is_exact: Whether the reader has the writer's types, and no code that could change the value.
 
     Raises:
         Untranslatable: It is not certain which value a detail belongs to.
     """
     if details is None or not (details.inner or details.order):
         return details
-    if _fits(details, decoded) and _encoding_of(decoded) == memoryview(encoded):
+    if _fits(details, decoded) and (is_exact or _encoding_of(decoded) == memoryview(encoded)):
         return details  # the usual case, in which the class has not changed
     found = replace(details)
     left = [_Level(found, decoded, encoded, False)]

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from copy import deepcopy
+from dataclasses import is_dataclass
 from decimal import Decimal
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, get_args, get_origin
@@ -12,9 +14,10 @@ from zlib import crc32
 
 import msgspec
 from msgspec import inspect as types
+from msgspec.structs import replace
 
-from oarlock.machine.values.compatibility import Node, Problem, Types, checksum, mismatches
-from oarlock.machine.values.pydantic_models import is_model, is_serialized
+from oarlock.machine.values.compatibility import Local, Node, Problem, Types, checksum, mismatches
+from oarlock.machine.values.pydantic_models import encode_value, is_model, is_serialized
 from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.type_info import info_of
 from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
@@ -80,14 +83,15 @@ class Schema:
         self.ordered = True
         self.types: Types = []
         self._records: dict[Any, int] = {}
+        self._subclasses = subclasses
         tree = tree_of(annotation)
         self.shape = crc32(self._visit(info_of(tree), Node("")).encode())
         self.has_details |= tree.native is None
         self.own_defaults = deepcopy(self.defaults) if subclasses else self.defaults
         if subclasses:
-            self._add_subclasses(tree, None if isinstance(subclasses, bool) else subclasses)
+            self._add_subclasses(tree)
 
-    def _add_subclasses(self, tree: Tree, only: Collection[type] | None) -> None:
+    def _add_subclasses(self, tree: Tree) -> None:
         """Describe the subclasses. They do not change checksums, because each process may load others."""
         kept = deepcopy(self.optional), self.converts, self.has_decimals, self.ordered
         known = len(self._records)
@@ -95,15 +99,45 @@ class Schema:
         classes: dict[int, Any] = {}
         for place, node in enumerate(self.types):  # The list grows, so the subclasses get their turn, too.
             if len(classes) != len(self._records):
-                classes = {at: get_origin(each) or each for each, at in self._records.items()}
-            cls: Any = classes.get(place)
-            for each in subclass_trees(records[cls]) if cls in records else ():
-                if only is None or each.cls in only:
-                    self._visit(info_of(each), holder := Node(""))
-                    node.subclasses += holder.inner
+                classes = {at: each for each, at in self._records.items()}
+            if (cls := classes.get(place)) is None:
+                continue
+            # The subclasses of a generic class depend on its type arguments.
+            record = records[cls] if get_origin(cls) is None and cls in records else tree_of(cls)
+            for each in self._subclasses_of(record):
+                self._visit(info_of(each), holder := Node(""))
+                node.subclasses += holder.inner
         self.optional, self.converts, self.has_decimals, self.ordered = kept
         if len(self._records) > known:
             self.defaults = {name: [*dict.fromkeys(sums)] for name, sums in self.defaults.items()}
+
+    def _subclasses_of(self, tree: Tree) -> list[Tree]:
+        """Return the subclasses of a record that this schema describes."""
+        wanted = self._subclasses
+        found = subclass_trees(tree) if wanted and tree.kind is Kind.RECORD else []
+        return [each for each in found if isinstance(wanted, bool) or each.cls in wanted]
+
+    def _hidden_enums(self, fields: list[tuple[str, Tree]]) -> list[Node]:
+        """Return the enums in some types, each of which comes with the name of its field, or ""."""
+        places: dict[type, dict[str, None]] = {}
+        left, seen = fields[::-1], set[tuple[str, Any]]()
+        while left:
+            place, tree = left.pop()
+            if tree.kind is Kind.LEAF:
+                for cls in (tree.cls, *map(type, get_args(tree.annotation))):
+                    if isinstance(cls, type) and issubclass(cls, enum.Enum):
+                        places.setdefault(cls, {})[place] = None
+            elif tree.kind is not Kind.RECORD:
+                left += [(place, each) for each in reversed(tree.inner)]
+            elif (key := (place, (tree.cls, repr(tree.annotation)))) not in seen:
+                seen.add(key)
+                left += [(place, each) for each in self._subclasses_of(tree)]
+                left += reversed(_fields_with_places(tree, place))
+        found = [
+            replace(_node(types.EnumType(cls)), places=[] if [*names] == [""] else [*names])
+            for cls, names in places.items()
+        ]
+        return [each for each in found if each.names]
 
     @property
     def has_fields(self) -> bool:
@@ -140,20 +174,29 @@ class Schema:
         if isinstance(info, _RECORDS):
             return self._visit_record(info, node, info.fields)
         if isinstance(info, types.CustomType) and is_model(cls) and _has_plain_fields(cls):
-            node.closed = cls.model_config.get("extra") == "forbid"
-            shape = self._visit_record(info, node, _model_fields(cls))
-            for name, place in zip(node.names, node.inner, strict=True):
-                if self.types[place].kind in ("any", "literal"):
-                    self.types[place].hidden = _hidden_enums(cls, [name])
-            return shape
+            return self._visit_model(info, node)
         if is_model(cls):
-            node.hidden = _hidden_enums(cls, cls.model_fields)
+            subclasses = [
+                pair for each in self._subclasses_of(tree_of(cls)) for pair in _plain_fields(each.cls)
+            ]
+            node.hidden = self._hidden_enums([*_plain_fields(cls), *subclasses])
         inner = [getattr(info, name, None) for name in ("key_type", "value_type", "item_type")]
         inner += [*getattr(info, "item_types", ()), *getattr(info, "types", ())]
         shapes = [self._visit(each, node) for each in inner if each is not None]
         return f"{type(info).__name__}[{','.join(shapes)}]"
 
-    def _visit_record(self, info: Any, node: Node, fields: Iterable[types.Field]) -> str:
+    def _visit_model(self, info: Any, node: Node) -> str:
+        cls = info.cls
+        node.closed = cls.model_config.get("extra") == "forbid"
+        shape = self._visit_record(info, node, _model_fields(cls))
+        for name, place in zip(node.names, node.inner, strict=True):
+            if self.types[place].kind in ("any", "literal") and not is_serialized(cls, name):
+                self.types[place].hidden = self._hidden_enums(
+                    [("", tree_of(cls.model_fields[name].annotation))]
+                )
+        return shape
+
+    def _visit_record(self, info: Any, node: Node, fields: Collection[types.Field]) -> str:
         self._records[info.cls] = len(self.types) - 1
         is_tuple = isinstance(info, types.NamedTupleType)
         node.kind = "array" if is_tuple or getattr(info, "array_like", False) else "record"
@@ -177,6 +220,10 @@ class Schema:
             if isinstance(info, types.DataclassType) and factory is msgspec.NODEFAULT:
                 self.optional.setdefault(name, []).append(sums[0])
                 self.converts, self.ordered = True, False
+        cls = get_origin(info.cls) or info.cls
+        node.local = _local(cls, fields)
+        if node.kind == "array":
+            node.was = _previous_names(cls, node.names)
         return f"{{{','.join(shapes)}}}"
 
 
@@ -198,18 +245,44 @@ def _node(info: Any) -> Node:
     return Node("map" if kind == "dict" else kind, label=label)
 
 
-def _hidden_enums(model: Any, names: Iterable[str]) -> list[Node]:
-    """Return the enums in some fields of a model, except in those that the application encodes itself."""
-    found: dict[type, Node] = {}
-    for name in names:
-        if is_serialized(model, "") or is_serialized(model, name):
-            continue
-        tree = tree_of(model.model_fields[name].annotation)
-        leaves = [each for each in tree.walk() if each.kind is Kind.LEAF]
-        for cls in [cls for each in leaves for cls in (each.cls, *map(type, get_args(each.annotation)))]:
-            if isinstance(cls, type) and issubclass(cls, enum.Enum):
-                found[cls] = _node(types.EnumType(cls))
-    return [each for each in found.values() if each.names]
+def _fields_with_places(tree: Tree, place: str) -> list[tuple[str, Tree]]:
+    """Return the type of each field of a record, with the name of the innermost key above its values."""
+    cls, fields = tree.cls, [(key, inner) for key, (_, inner) in tree.fields.items()]
+    is_keyless = tree.is_model and (cls.__pydantic_root_model__ or is_serialized(cls, ""))
+    return [(place, inner) for _, inner in fields] if is_keyless or tree.record.by_position else fields
+
+
+def _plain_fields(model: Any) -> list[tuple[str, Tree]]:
+    """Like `_fields_with_places`, without the fields that the application encodes itself."""
+    names = (
+        []
+        if is_serialized(model, "")
+        else [each for each in model.model_fields if not is_serialized(model, each)]
+    )
+    is_root = model.__pydantic_root_model__
+    return [("" if is_root else name, tree_of(model.model_fields[name].annotation)) for name in names]
+
+
+def _local(cls: Any, fields: Iterable[types.Field]) -> Local:
+    transient = [name for name, each in getattr(cls, "__dataclass_fields__", {}).items() if not each.init]
+    if is_model(cls):
+        transient += [name for name, each in cls.model_fields.items() if each.exclude]
+    defaults = {}
+    for each in fields:
+        if isinstance(each.default, tuple | frozenset | msgspec.Struct) or is_dataclass(each.default):
+            with suppress(Exception):  # The default cannot be stored.
+                defaults[each.encode_name] = encode_value(each.default)
+    return Local(transient, defaults)
+
+
+def _previous_names(cls: Any, names: Collection[str]) -> dict[str, str]:
+    """Return what a class declares about its renamed fields. Raises `TypeError`."""
+    was = getattr(cls, "__oarlock_was__", {})
+    if not isinstance(was, dict) or not all(new in names and type(old) is str for new, old in was.items()):
+        raise TypeError(
+            f"{cls.__name__}.__oarlock_was__ has to map the names of fields to their previous ones"
+        )
+    return dict(was)
 
 
 def _is_open(cls: Any) -> bool:

@@ -47,7 +47,8 @@ class StoredTypes:
 
     def _encode(self, subclasses: frozenset[type]) -> bytes:
         types = Schema(self._annotation, subclasses=subclasses).types
-        return msgspec.msgpack.encode(types) if any(each.names for each in types) else b""
+        has_names = any(each.names or (subclasses and each.hidden) for each in types)
+        return msgspec.msgpack.encode(types) if has_names else b""
 
     def _translate(self, subclasses: frozenset[type], written: bytes) -> Translation:
         types = Schema(self._annotation, subclasses=subclasses).types

@@ -8,7 +8,9 @@ the form in which the reader would have stored it, and the reader then decodes i
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from functools import cached_property
 from typing import Any, NamedTuple
+from zlib import crc32
 
 import msgspec
 from msgspec import Raw
@@ -32,6 +34,7 @@ from oarlock.machine.values.compatibility import (
     known_default,
     member_value,
     mismatches,
+    moves_names,
 )
 from oarlock.machine.values.details import Details
 from oarlock.machine.values.encoded import Encoded, Step, header, tag_of
@@ -79,6 +82,13 @@ class Translation:
         """Whether any value could be changed or refused."""
         return bool(self._affected)
 
+    @property
+    def moves_names(self) -> bool:
+        """Whether the two versions store an enum member or a field of an array differently."""
+        hidden = (each for pair in self._affected for each in hidden_enums(*pair, self._writer, self._reader))
+        pairs = [*self._affected, *((each.before, each.after) for each in hidden)]
+        return any(moves_names(*pair) for pair in pairs)
+
     def rewrite(
         self, encoded: bytes | Raw, details: Details | None = None, retired: Collection[str] = ()
     ) -> tuple[bytes | Raw, Details | None]:
@@ -90,7 +100,7 @@ class Translation:
         Raises:
             Untranslatable: The reader has no name for a part of the value.
         """
-        if not self._affected:
+        if not self._affected or self._is_unchanged(encoded, self._writer[0], self._reader[0]):
             return encoded, details
         details = None if details is None else replace(details)
         output = bytearray()
@@ -143,6 +153,20 @@ class Translation:
             return True
         return any(changed_default(name, meant, node, self._writer, self._reader) for name in meant.names)
 
+    @cached_property
+    def _full_headers(self) -> dict[tuple[Node, Node], bytes]:
+        """For the records in which only defaults differ, the start of an encoding that omits no field."""
+        return {
+            (meant, node): header(
+                len(meant.names) * (1 + (meant.kind == "record")), is_map=meant.kind == "record"
+            )
+            for meant, node in self._affected
+            if meant.kind in _RECORDS and (meant.kind, meant.names) == (node.kind, node.names)
+            if all(
+                each == (meant, node) or each not in self._affected for each in self._inner_pairs(meant, node)
+            )
+        }
+
     def _tagged_pairs(self, meant: Node, node: Node) -> dict[str, tuple[Node, Node]]:
         """Return the writer's and the reader's type of each class that a tag can name in both."""
         theirs, ours = _classes(meant, self._writer), _classes(node, self._reader)
@@ -186,10 +210,17 @@ class Translation:
 
     # ---- Values
 
+    def _is_unchanged(self, raw: bytes | Raw, meant: Node, node: Node) -> bool:
+        """Whether a value certainly needs no translation."""
+        if (meant, node) not in self._affected:
+            return True
+        start = self._full_headers.get((meant, node))
+        return start is not None and memoryview(raw)[: len(start)] == start and not tag_of(raw)
+
     def _pieces(self, value: _Value, retired: Collection[str]) -> list[_Value | bytes | Raw]:
         """Translate one level of a value, and return the pieces of its new encoding."""
         raw, meant, node, details = value
-        if (meant, node) not in self._affected:
+        if self._is_unchanged(raw, meant, node):
             return [raw]
         if (tag := tag_of(raw)) and (pair := self._tagged_pairs(meant, node).get(tag.removesuffix(OPEN))):
             return self._record(_Value(raw, *pair, details), Encoded(raw, tagged=True), retired, tag)
@@ -218,14 +249,21 @@ class Translation:
             details.inner = {position: each for position, (_, each) in below.items()}
         pieces: list[_Value | bytes | Raw] = [header(len(stored.items), is_map=stored.is_map)]
         names = {position: name for name, position in stored.names.items()}
+        is_uniform = meant.kind == node.kind and meant.kind in ("list", "map")
+        alternating = [self._item_types(meant, node, position) for position in (0, 1)]
         for position, item in enumerate(stored.items):
-            if "record" not in (meant.kind, node.kind):
+            if is_uniform:
+                types = alternating[position % 2]
+            elif "record" not in (meant.kind, node.kind):
                 types = self._item_types(meant, node, position)
             elif (name := names.get(position)) is not None:
                 types = _field(meant, name, self._writer), _field(node, name, self._reader)
             else:
                 types = _ANY, _ANY
-            pieces.append(_Value(item, *types, below[position][1] if position in below else None))
+            if self._is_unchanged(item, *types):
+                pieces.append(item)
+            else:
+                pieces.append(_Value(item, *types, below[position][1] if position in below else None))
         return pieces
 
     def _record(
@@ -235,7 +273,7 @@ class Translation:
         positions = (
             stored.names if stored.is_map else dict(zip(meant.names, range(len(stored.items)), strict=False))
         )
-        names, below = field_names(meant, node), _details_by_position(details, stored, meant)
+        names, below = field_names(meant, node, retired), _details_by_position(details, stored, meant)
         by_position = node.kind == "array" and not tag  # with a tag, every record is a map
         fields: dict[str, _Value] = {}
         unknown: dict[str, _Value] = {}
@@ -261,7 +299,7 @@ class Translation:
 
     def _complete(self, fields: dict[str, _Value], meant: Node, node: Node, retired: Collection[str]) -> None:
         """Add the fields that a record lacks, and for which the reader's default would be wrong."""
-        names = field_names(meant, node)
+        names = field_names(meant, node, retired)
         for name, own in names.items():
             if own not in fields and name not in retired:
                 fields |= self._omitted(name, own, meant, node)
@@ -273,7 +311,8 @@ class Translation:
         """Return a field that the writer has omitted as its default, unless that is the reader's, too."""
         if not (problem := changed_default(name, meant, node, self._writer, self._reader)):
             return {}
-        if (default := known_default(name, meant, self._writer)) is None:
+        default = known_default(name, meant, self._writer) or node.local.defaults.get(own)
+        if default is None or crc32(default) not in meant.values[meant.names.index(name)]:
             raise Untranslatable(problem)
         return {own: _Value(default, _field(meant, name, self._writer), _field(node, own, self._reader))}
 
@@ -295,7 +334,10 @@ class Translation:
 
 
 def _distinct(types: Types) -> Types:
-    return [_Type(**asdict(each)) for each in types]
+    copies: Types = [_Type(**asdict(each)) for each in types]
+    for copy, each in zip(copies, types, strict=True):
+        copy.local = each.local
+    return copies
 
 
 def _alternatives(node: Node, types: Types) -> list[Node]:
@@ -357,8 +399,8 @@ def _unknown_tail(
         if name not in retired and checksum(Raw(each.raw)) not in defaults.get(name, ()):
             raise Untranslatable(
                 f"{node.label} has no field {name!r:.100}: keep the field, or declare it as retired to "
-                "delete its values. To rename a field that is stored by position, change no other in that "
-                "deployment"
+                "delete its values. If you have renamed it, give the class the attribute "
+                f"__oarlock_was__ = {{'NEW_NAME': {name!r:.100}}}"
             )
     return []
 
