@@ -9,6 +9,7 @@ import subprocess
 import sys
 import urllib.request
 from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,16 @@ from tests.remote import depot
 
 MEMBERS, CLIENTS = ("a", "b", "c"), ("old client", "new client")
 NEW: dict[str, str] = {}
+
+
+@dataclass
+class Event:
+    pass
+
+
+@dataclass
+class Refund(Event):
+    amount: int
 
 
 class Cluster:
@@ -127,6 +138,22 @@ class ReadyCluster(Cluster):
             before = (await client.structures())[0].bytes
             assert await self.run_upgrade() == ""
             assert (await client.structures())[0].bytes < 0.8 * before
+            await client.dict("events", Event).set("a", Refund(1))
+            assert await client.dict("events", Event).get("a") == Refund(1)
+
+    async def refuses_subclasses(self, reason, count=None):
+        async with oarlock.connect(self.directory / "client.toml", request_timeout=PATIENCE) as client:
+            events, refund = client.dict("events", Event), Refund(1)
+            for write in (
+                lambda: events.set("a", refund),
+                lambda: events.setdefault("a", refund),
+                lambda: events.replace("a", None, refund),
+                lambda: events.update({"a": Event(), "b": refund}),
+                lambda: client.queue("refunds", Event).put(refund),
+            )[:count]:
+                with pytest.raises(oarlock.WrongVersion, match=reason):
+                    await write()
+            assert await events.size() == 0
 
     async def run_upgrade(self):
         """Run the command, and return its warnings."""
@@ -150,10 +177,13 @@ async def test_a_rolling_upgrade_from_0_3_under_load_from_clients_of_both_releas
                 await cluster.start(name, old)
             await cluster.start("new client", NEW)
             await cluster.check()
+            if kind is ReadyCluster:
+                await cluster.refuses_subclasses("upgrade all members")
             await cluster.deploy(MEMBERS, NEW)
             await cluster.deploy("c", old)
             if kind is ReadyCluster:
                 assert "are not enabled: these members are down or run 0.3: " in await cluster.run_upgrade()
+                await cluster.refuses_subclasses("0.3 would lose", 1)
             await cluster.deploy("c", NEW)
             await cluster.upgrade()
             await cluster.check()

@@ -34,6 +34,7 @@ from oarlock.library.remote.messages import (
     frame,
 )
 from oarlock.library.security import ServeSettings, secret_of
+from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.machine.built_in.sessions import OPEN
 from oarlock.machine.values.calls import Call
 from oarlock.node.history import logged_id
@@ -339,6 +340,7 @@ class RemoteService(Service):
                 epoch.origin,
                 self._urls.get(runtime.leader_id, ""),
                 self.frontend.machine.schema_checksum,
+                LEVEL,
             ),
         )
 

@@ -17,6 +17,7 @@ from oarlock.library.named.values import values_of
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.watch import Watch
 from oarlock.library.requests import Requests
+from oarlock.machine.values.calls import decode_call, encode_decoded, spec_of_command
 from oarlock.machine.values.results import UnreadableResult
 
 P = ParamSpec("P")
@@ -111,6 +112,18 @@ class Named:
     def _submit(self, method: str, *args: Any) -> Awaitable[Any]:
         return self._requests.submit(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
 
+    def _store(self, values: Iterable[bytes], method: str, *args: Any) -> Awaitable[Any]:
+        """Submit a command that stores values. Members cannot see the tags in them, so the call says so."""
+        if not any(map(self._values.has_tags, values)):
+            return self._submit(method, *args)
+        requests = self._requests
+        if requests._fail_fast:
+            requests._check_outage()
+        spec = spec_of_command(getattr(Structures, f"{self._kind}_{method}"), requests.machine)
+        call = decode_call(spec.encode(requests._prefix, (self.name, *args), {}))
+        data = encode_decoded(msgspec.structs.replace(call, tagged=True))
+        return requests._access.submit(data, spec.results.decode, requests.timeout)
+
     def _query(self, method: str, *args: Any) -> Awaitable[Any]:
         return self._requests.query(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
 
@@ -138,18 +151,19 @@ class DictCalls(Named, Generic[V]):
         encoded = self._encode(value)
         if self._values.is_outdated:
             await self._check_overwrite(key, value)
-        await self._submit("set", key, encoded, in_seconds(ttl))
+        await self._store([encoded], "set", key, encoded, in_seconds(ttl))
 
     @_Either
     async def setdefault(self, key: str, value: V, ttl: Duration | None = None) -> V:
         """Return the value of a key. If the key is missing, first set it with this TTL."""
-        return self._read(await self._submit("setdefault", key, self._encode(value), in_seconds(ttl)), value)
+        encoded = self._encode(value)
+        return self._read(await self._store([encoded], "setdefault", key, encoded, in_seconds(ttl)), value)
 
     @_Either
     async def replace(self, key: str, expected: V | None, value: V | None) -> bool:
         """Store `value` if the key's value equals `expected`, and return whether it did. None: no key."""
         stored = None if expected is None else self._values.encode(expected, self.name)
-        while not await self._submit("replace", key, stored, None if value is None else self._encode(value)):
+        while not await self._replace(key, stored, value):
             # Members compare bytes, but an equal value may have another encoding. The read cannot be stale.
             stored = await self._query("get", key, None)
             if (found := self._read(stored)) != expected:
@@ -168,7 +182,7 @@ class DictCalls(Named, Generic[V]):
         encoded = {key: self._encode(value) for key, value in items.items()}
         for key, value in dict(items).items() if self._values.is_outdated else ():
             await self._check_overwrite(key, value)
-        await self._submit("update", encoded)
+        await self._store(encoded.values(), "update", encoded)
 
     @_Either
     async def pop(self, key: str, default: V | None = None) -> V | None:
@@ -193,6 +207,10 @@ class DictCalls(Named, Generic[V]):
     async def items(self) -> list[tuple[str, V]]:
         """Return all items as pairs."""
         return list(self._read_all(await self._query("copy")).items())
+
+    def _replace(self, key: str, stored: bytes | None, value: V | None) -> Awaitable[Any]:
+        encoded = None if value is None else self._encode(value)
+        return self._store([encoded] if encoded else [], "replace", key, stored, encoded)
 
     async def _check_overwrite(self, key: str, value: V) -> None:
         """Raise `WrongVersion` if a value would replace one that has fields which the type lacks.
@@ -283,7 +301,8 @@ class QueueCalls(Named, Generic[V]):
     async def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0) -> None:
         """Add an item, which becomes available after `delay`. The lowest `priority` is handed out first."""
         later = (in_seconds(delay),) if delay else ()
-        await self._submit("put", self._encode(item), priority, *later)
+        encoded = self._encode(item)
+        await self._store([encoded], "put", encoded, priority, *later)
 
     @_Either
     async def waiting(self) -> int:

@@ -48,7 +48,7 @@ from oarlock.library.remote.messages import (
     frame,
 )
 from oarlock.library.remote.read_cache import ReadCache
-from oarlock.library.remote.schema_guard import SchemaGuard
+from oarlock.library.remote.schema_guard import SchemaGuard, refuse_tags
 from oarlock.library.session import Session
 from oarlock.machine import Refused, encode_close, encode_open
 from oarlock.machine.values.compatibility import ClassSchema
@@ -109,7 +109,7 @@ class Channel(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self.closed: asyncio.Future[Exception | None] = self._loop.create_future()
         self.received_at = self._loop.time()
-        self.schema_checksum = 0
+        self.schema_checksum = self.level = 0
         self.schema: ClassSchema | None = None
         """The schema of the member's class, if it differs from the client's."""
         self._greeting = greeting
@@ -140,6 +140,7 @@ class Channel(asyncio.Protocol):
                 return
             if number == 0:
                 self.schema_checksum = getattr(message, "schema", self.schema_checksum)
+                self.level = getattr(message, "level", self.level)
                 self._on_notice(self, message)
             elif (future := self._pending.get(number)) is not None and not future.done():
                 future.set_result(message)
@@ -360,6 +361,8 @@ class Link(ABC):
             del error  # Its traceback refers to this frame, which would close a cycle.
 
     def _exchange(self, channel: Channel, request: Request, seconds: float) -> Awaitable[object]:
+        if channel.level < 3 and type(request) is Submit:  # compat: 0.3
+            refuse_tags(request.call)
         if channel.schema_checksum not in (0, self.seen.guard.checksum) and isinstance(
             request, Submit | Query | Wait
         ):

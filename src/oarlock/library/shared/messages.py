@@ -76,6 +76,8 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     """None until the member has one."""
     schema: int = 0
     """See `Heartbeat.schema`."""
+    level: int = 0
+    """See `Heartbeat.level`."""
 
 
 decode_response: Callable[[bytes], object] = msgpack_decoder(Result | Failure | StatusUpdate).decode  # type: ignore[arg-type]

@@ -19,6 +19,7 @@ from oarlock.library.member.service import Connection, Service
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, frame
 from oarlock.library.shared.messages import Hello, StatusUpdate, decode_greeting
 from oarlock.library.source_code import code_of
+from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.wire.framing import FRAME_BYTES_MAX
 
 _log = logging.getLogger("oarlock.library")
@@ -151,6 +152,7 @@ class SharedService(Service):
             VERSION,
             self._epoch,
             self.frontend.machine.schema_checksum,
+            LEVEL,
         )
         self._update, self._updated_at = update, self._loop.time()
         self.broadcast(frame(0, update))
