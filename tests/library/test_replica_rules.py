@@ -122,9 +122,27 @@ def test_a_part_without_a_common_checksum_clears_nobody() -> None:
     assert judge({"|a": 1, "jobs:new": 5}, others, others).verdict is Verdict.UNCONFIRMED
 
 
-def test_only_columns_and_extensions_go_by_name() -> None:
-    kept = {"|a": 1, "oarlock/locks": 2}
-    assert rules.by_name(parse_sums(kept | {":1f": 3, "jobs:2e": 4})) == parse_sums(kept)
+def test_only_columns_and_extensions_of_a_renumbered_member_are_compared() -> None:
+    by_name, large = {"|a": 1, "oarlock/locks": 2}, {"jobs:2e": 4}
+    sums = parse_sums(by_name | large | {"|#bytes": 5, ":1f": 3})
+    found = rules.comparable_sums({1: sums, 2: sums}, renumbered=[2])
+    assert found == {1: parse_sums(by_name | large), 2: parse_sums(by_name)}
+    assert parse_key("|a") not in rules.comparable_sums({1: sums, 2: sums}, renumbered=[])[1]
+
+
+@pytest.mark.parametrize(
+    ("usable", "running", "sources"),
+    [
+        ([2, 3], [2, 3], [2]),
+        ([3, 4, 5], [3, 4, 5], [3, 4, 5]),
+        ([3, 4], [3, 4, 5], []),
+        ([3, 4, 5], [3, 4], []),
+    ],
+)
+def test_only_a_quorum_stands_in_for_the_sources_of_a_verdict(
+    usable: list[int], running: list[int], sources: list[int]
+) -> None:
+    assert rules.repair_sources(Configuration(voters=(1, 2, 3, 4, 5)), [2], usable, running) == sources
 
 
 def test_checksums_with_caches_count_only_while_a_difference_is_open() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import product
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -10,6 +11,8 @@ from msgspec.structs import replace
 from oarlock.errors import UsageError
 from oarlock.library.consistency import replica_rules
 from oarlock.library.consistency.extension_checksums import extension_sums
+from oarlock.library.consistency.replica_check import ReplicaCheck
+from oarlock.library.member.components import Components
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.sim.campaigns.pool import CampaignStats, plans_of
 from oarlock.sim.campaigns.worker import run_plan
@@ -93,6 +96,22 @@ def test_a_divergence_that_does_not_suit_the_workload_is_refused() -> None:
             "extra_key",
             "n1 was repaired, although its state was right",
         ),
+        (
+            Mutation(
+                "repaired_twice",
+                "",
+                ReplicaCheck._get_repaired,
+                "await self._repair.replace_state(self._latest_mismatch, sources)",
+                "for _ in range(2): await self._repair.replace_state(self._latest_mismatch, sources)",
+            ),
+            "extra_key",
+            "was repaired, although its state was right",
+        ),
+        (
+            Mutation("right_members_accused", "", ReplicaCheck._report, "default(value,", "default(member,"),
+            "extra_key",
+            "raises a false alarm",
+        ),
     ],
     ids=lambda each: getattr(each, "name", ""),
 )
@@ -109,3 +128,17 @@ def test_the_clients_notice_if_a_diverged_member_answers_them(
     monkeypatch.setattr(diverging_member, "_CHANGES_RESULTS", ())
     plans = (replace(plan_with(kind, on_leader=True), seed=seed) for seed in range(20))
     assert any(symptom in failure_of(plan) for plan in plans)
+
+
+@pytest.mark.mutations
+@pytest.mark.parametrize(
+    ("function", "guard", "symptom"),
+    [
+        (ReplicaCheck._distrust, "self.trusted.clear()", "still answers queries"),
+        (ReplicaCheck._distrust, "self._runtime.set_unverified(True)", "still captures snapshots"),
+        (Components._is_suspect, "self._runtime.raft.unverified", "still captures snapshots"),
+    ],
+)
+def test_a_member_that_exposes_its_suspect_state_is_caught(function: Any, guard: str, symptom: str) -> None:
+    with broken(Mutation("suspect_state_exposed", "", function, guard, "False")):
+        assert symptom in failure_of(plan_with("extra_lock"))

@@ -43,4 +43,8 @@ class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
     """Whether the sender has run a command that its latest deployment has changed."""
 
 
-Message = ResultChecksums | ChecksumRequest | StateChecksums
+class Suspect(msgspec.Struct, frozen=True, tag="suspect"):
+    """An out-of-band message that a member repeats while its own state is suspect or wrong."""
+
+
+Message = ResultChecksums | ChecksumRequest | StateChecksums | Suspect

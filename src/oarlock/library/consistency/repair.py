@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from itertools import cycle
+from itertools import count
 from pathlib import Path
 
 import msgspec
@@ -71,16 +71,15 @@ class Repair:
             return ()
         return tuple(sorted(map(str, self._directory.glob("*.backup"))))
 
-    async def replace_state(self, why: str, sources: Sequence[NodeId]) -> None:
-        """Stop applying entries, and replace the state with a snapshot from a member in `sources`."""
+    async def replace_state(self, why: str, sources: Callable[[], Sequence[NodeId]]) -> None:
+        """Stop applying entries, and replace the state with a snapshot from one of the current `sources`."""
         runtime = self._runtime
         why = f"this member's state differs from the majority's: {why}"
         if not self._machine.snapshots_enabled:
             advice = "Without snapshots, it cannot be repaired: correct the code on all members"
             runtime.halt(OarlockError(f"{why}. {advice}"))
             return
-        runtime.halt(OarlockError(f"{why}. Fetching the majority's state"))
-        runtime.raft.set_unverified(True)
+        runtime.halt(fetching := OarlockError(f"{why}. Fetching the majority's state"))
         self._offers.clear()
         while runtime.halted is not None:
             try:
@@ -89,11 +88,15 @@ class Repair:
             except (OarlockError, OSError) as error:
                 runtime.halt(OarlockError(f"{why}. Waiting, because quarantine failed: {error}"))
                 await asyncio.sleep(_RETRY_SECONDS)
-        for source in cycle(sources):
+        if runtime.halted is not None:
+            runtime.halt(fetching)  # The status may still say that the quarantine has failed.
+        for attempt in count():
             if runtime.halted is None:
                 break
-            await self.fetch_from(source, runtime.applied_index)
-        runtime.raft.set_unverified(False)
+            if members := sources():
+                await self.fetch_from(members[attempt % len(members)], runtime.applied_index)
+            else:
+                await asyncio.sleep(_POLL_SECONDS)
 
     async def follow(self, source: NodeId) -> None:
         """Take the state of a member that has run the new code longer, or else keep the own one."""
@@ -140,14 +143,18 @@ class Repair:
             await self._requested.wait()
             self._requested.clear()
             wanted, self._wanted = self._wanted, {}
-            if not wanted or runtime.raft.unverified or runtime.halted is not None:
+            if not wanted or not self._may_provide():
                 continue
             after, stored = max(wanted.values()), runtime.raft.snapshots.intact
             with suppress(OarlockError):  # the requester retries
                 if stored is None or stored.snapshot.index <= after:
                     await runtime.submit(encode_close(0))  # changes nothing but the index
                     stored = await runtime.write_snapshot()
-                send(runtime, SnapshotOffer(stored), wanted)
+                if self._may_provide():  # A verdict may have come while the snapshot was written.
+                    send(runtime, SnapshotOffer(stored), wanted)
+
+    def _may_provide(self) -> bool:
+        return self._runtime.halted is None and not self._runtime.raft.unverified
 
     def _receive(self, sender: NodeId, message: SnapshotRequest | SnapshotOffer) -> None:
         if isinstance(message, SnapshotOffer):

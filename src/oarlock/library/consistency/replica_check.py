@@ -21,9 +21,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -36,7 +38,9 @@ from oarlock.library.consistency.checksum_messages import (
     Message,
     ResultChecksums,
     StateChecksums,
+    Suspect,
 )
+from oarlock.library.consistency.code_rules import Obstacle
 from oarlock.library.consistency.extension_checksums import extension_sums, mark_disabled
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
@@ -50,7 +54,6 @@ from oarlock.machine.snapshots.state_sums import (
     ParsedSums,
     StateSums,
     SumKey,
-    comparable,
     parse_sums,
     paths_of,
 )
@@ -75,6 +78,8 @@ _SMALL_SECONDS = 0.05
 """A state is small if its checksums take no more CPU time than this."""
 _DISPUTE_INTERVALS = 4
 """Number of check intervals for which a member waits for missing checksums after a result mismatch."""
+_SUSPECT_INTERVALS = 4
+"""Number of check intervals for which a peer counts as suspect after it has said so."""
 _KEPT = 8
 """How many recent checksums are kept: messages per member for results, and log indexes for the state."""
 _REPORTS_MAX = 20
@@ -147,6 +152,8 @@ class ReplicaCheck:
         self._urgent = False
         """Whether results have differed since the state was last compared."""
         self._suspicion: _Suspicion | None = None
+        self._suspect_until: dict[NodeId, float] = {}
+        """The time until which each peer counts as suspect."""
         self._sources: list[NodeId] = []
         """The members whose state is to replace this member's. Empty unless that has been decided."""
         self._follows = False
@@ -161,6 +168,7 @@ class ReplicaCheck:
         """Compare checksums with peers, and repair this member if it diverges. Runs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._sum_states())
+            tasks.create_task(self._announce_suspicion())
             while True:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(INTERVAL):
@@ -171,11 +179,37 @@ class ReplicaCheck:
                 self._send_results()
                 self._compare_results()
                 if self._suspicion is not None and self._clock() > self._suspicion.deadline:
-                    self._sources, self._follows = self._suspicion.majority, False
+                    self._conclude(self._suspicion)
                 if self._sources:
                     await self._get_repaired()
                 else:
                     self._request_if_due()
+
+    async def _announce_suspicion(self) -> None:
+        while True:
+            await asyncio.sleep(INTERVAL)
+            if not self.trusted.is_set():
+                self._send(Suspect())
+
+    def _is_suspect(self, peer: NodeId) -> bool:
+        return self._clock() < self._suspect_until.get(peer, -math.inf)
+
+    def _conclude(self, suspicion: _Suspicion) -> None:
+        """End a suspicion that no comparison of the state has cleared in time."""
+        if not all(map(self._is_suspect, suspicion.majority)):
+            self._sources, self._follows = suspicion.majority, False
+        elif not self._sources:
+            # Each member was outvoted in some result. If all halted, they would wait for each other.
+            self._trust()
+            self._mark(wrong=False)
+
+    def _current_sources(self, chosen: Sequence[NodeId]) -> list[NodeId]:
+        runtime = self._runtime
+        usable = [
+            each for each in runtime.others if runtime.is_connected(each) and not self._is_suspect(each)
+        ]
+        running = self._peers.state_sources(Obstacle.REPLAY)
+        return rules.repair_sources(runtime.configuration, chosen, usable, running)
 
     async def _get_repaired(self) -> None:
         self._mark(wrong=True)
@@ -186,7 +220,8 @@ class ReplicaCheck:
                     await self._repair.follow(source)
             self._end_rollout()  # There is only one attempt, because the member does not serve meanwhile.
         else:
-            await self._repair.replace_state(self._latest_mismatch, self._sources)
+            sources = partial(self._current_sources, self._sources)
+            await self._repair.replace_state(self._latest_mismatch, sources)
         self._sources, self._follows = [], False
         self._states.clear()
         self._trust()
@@ -201,6 +236,8 @@ class ReplicaCheck:
             self._capture_at(message.index)
         elif isinstance(message, StateChecksums):
             self._add_state(sender, message)
+        elif isinstance(message, Suspect):
+            self._suspect_until[sender] = self._clock() + _SUSPECT_INTERVALS * INTERVAL
         elif len(message.sums) <= SUM_BYTES * REMEMBERED:
             self._results.setdefault(sender, deque(maxlen=_KEPT)).append(message)
 
@@ -245,8 +282,7 @@ class ReplicaCheck:
         else:
             seconds = -1  # Nothing can clear a member whose state has no checksums.
         self._suspicion = _Suspicion(index, self._clock() + seconds, majority)
-        self._mark(wrong=True)
-        self.trusted.clear()
+        self._distrust()
 
     # ---- State
 
@@ -362,8 +398,6 @@ class ReplicaCheck:
         is_repeated = member in self._states.get(index, ())
         self._latest_of[member] = state
         sums = parse_sums(state.sums)
-        if self._peers.is_renumbered(member):
-            sums = rules.by_name(sums)
         stated = self._states[index] = {**self._states.get(index, {}), member: sums}
         self._states = dict(sorted(self._states.items())[-_KEPT:])
         if runtime.node_id not in stated or index < self._machine.replaced_at or runtime.halted is not None:
@@ -371,7 +405,8 @@ class ReplicaCheck:
         if rules.may_judge(self._states.get(index, {}).values(), runtime.difference):
             # A voter that is still silent when the request is repeated is not about to respond.
             expects_more = self._awaits_others(stated) and not is_repeated
-            self._judge_state(index, comparable(mark_disabled(stated), ordered=False), expects_more)
+            renumbered = [each for each in stated if self._peers.is_renumbered(each)]
+            self._judge_state(index, rules.comparable_sums(mark_disabled(stated), renumbered), expects_more)
 
     def _judge_state(self, index: int, stated: Mapping[NodeId, ParsedSums], expects_more: bool) -> None:
         """Act on the verdict about this member's state at an index."""
@@ -417,8 +452,7 @@ class ReplicaCheck:
     def _replace_from(self, sources: list[NodeId], *, follows: bool) -> None:
         """Hold queries back, and have `run` replace this member's state."""
         self._sources, self._follows = sources, follows
-        self._mark(wrong=True)
-        self.trusted.clear()
+        self._distrust()
         self._awake.set()
 
     def _commands_since_equal(self, index: int) -> str:
@@ -434,9 +468,16 @@ class ReplicaCheck:
         voters = self._runtime.configuration.voters
         return any(each not in values and self._runtime.is_connected(each) for each in voters)
 
+    def _distrust(self) -> None:
+        """Keep this member's state from queries, from snapshots and from other members."""
+        self._mark(wrong=True)
+        self.trusted.clear()
+        self._runtime.set_unverified(True)
+
     def _trust(self) -> None:
         self._suspicion = None
         self.trusted.set()
+        self._runtime.set_unverified(False)
 
     def _mark(self, **fields: bool) -> None:
         """Change the difference that the status shows, if there is one."""

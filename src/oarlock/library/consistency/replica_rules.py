@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from oarlock.library.consistency.checksum_messages import ResultChecksums, StateChecksums
+from oarlock.library.consistency.code_rules import is_quorum
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.fingerprints import Fingerprints, conflict, first_conflict
-from oarlock.machine.snapshots.state_sums import LIVE, ParsedSums, SumKey, parse_key
+from oarlock.machine.snapshots.state_sums import BYTES, LIVE, ParsedSums, SumKey, comparable, parse_key
 from oarlock.raft.types import Configuration, NodeId
 from oarlock.runtime.divergence import Verdict, agreed_value, judge
 from oarlock.runtime.status import Difference
@@ -86,11 +87,30 @@ class StateVerdict(NamedTuple):
     """The values of the first differing checksum, unless it is too early to report them."""
 
 
-def by_name(sums: ParsedSums) -> ParsedSums:
-    """Return the checksums that do not depend on how a class numbers its enum members and fields."""
-    return {
-        key: each for key, each in sums.items() if key.column is not None or key.part.startswith(BUILT_IN)
+def comparable_sums(
+    stated: Mapping[NodeId, ParsedSums], renumbered: Collection[NodeId]
+) -> dict[NodeId, ParsedSums]:
+    """Reduce the members' checksums to those in which a difference means that the states differ.
+
+    Args:
+        renumbered: The members in `stated` that number enum members or fields differently. With one of them,
+            equal bytes do not mean equal states, and different bytes do not mean different states.
+    """
+
+    def counts(member: NodeId, key: SumKey) -> bool:
+        if not renumbered or key.part.startswith(BUILT_IN):
+            return True
+        if key.column is not None:
+            return key.column != BYTES
+        # The other members still compare a part as a whole if one of them has no columns for it.
+        has_columns = all(SumKey(key.part, BYTES) in sums for sums in stated.values())
+        return member not in renumbered and not has_columns
+
+    kept = {
+        member: {key: each for key, each in sums.items() if counts(member, key)}
+        for member, sums in stated.items()
     }
+    return comparable(kept, ordered=False)
 
 
 def may_judge(stated: Iterable[ParsedSums], difference: Difference | None) -> bool:
@@ -165,6 +185,28 @@ def _is_covered(configuration: Configuration, member: NodeId, stated: Mapping[No
         return common_parts == {key.part for key in own if key in sums}
 
     return bool(agreed_value(configuration, {each: covers(sums) for each, sums in stated.items()}))
+
+
+# ---- Repairs
+
+
+def repair_sources(
+    configuration: Configuration,
+    chosen: Sequence[NodeId],
+    usable: Collection[NodeId],
+    running: Sequence[NodeId],
+) -> list[NodeId]:
+    """Return the members that an outvoted member asks for their state now; none if it has to wait.
+
+    Args:
+        chosen: The sources that the verdict has named. They may have been replaced since.
+        usable: The other members that are connected, and not suspect.
+        running: The other members that are not halted, and whose state this member can read.
+    """
+    if remaining := [each for each in chosen if each in usable]:
+        return remaining
+    others = [each for each in running if each in usable]
+    return others if is_quorum(configuration, others) else []
 
 
 # ---- Deployments

@@ -67,7 +67,11 @@ class Divergences:
             await asyncio.sleep(_POLL_SECONDS)
             if waiting and waiting[0].at <= self._client.now and (member := self._victim(waiting[0])):
                 self._workload.diverge(member, waiting.pop(0).kind)
-                await self._await_repair(member, self._workload.processes[member.name])
+                await self._await_repair(member, process := self._workload.processes[member.name])
+                if process.exposure:
+                    raise AssertionError(
+                        f"{member.name} knows of its divergence, but still {process.exposure}"
+                    )
         self._is_over = True
 
     def _victim(self, divergence: Divergence) -> SimMember | None:

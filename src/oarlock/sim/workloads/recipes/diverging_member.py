@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, cast
 
+from oarlock.errors import OarlockError
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Capture, CaptureFailed, MachineAdapter
 from oarlock.machine.built_in.lock_table import Grant, Semaphore
@@ -23,7 +25,9 @@ class DivergingMember(LibraryMember):
 
     Attributes:
         divergence: What is wrong with the state, until a snapshot replaces it.
-        has_diverged: Whether the state of this process has ever been wrong.
+        may_be_repaired: Whether the state has diverged since the last repair. A verdict can come after a
+            lagging member's snapshot has already removed the damage.
+        exposure: How the member has let its state out after it had noticed a divergence, if it has.
     """
 
     def __init__(
@@ -31,7 +35,29 @@ class DivergingMember(LibraryMember):
     ) -> None:
         super().__init__(adapter, on_install, serving=serving)
         self.divergence: DivergenceKind | None = None
-        self.has_diverged = False
+        self.may_be_repaired = False
+        self.exposure: str | None = None
+
+    @property
+    def _has_noticed(self) -> bool:
+        """Whether the member's status says that its own state is wrong."""
+        difference = None if self.runtime is None else self.runtime.difference
+        return difference is not None and difference.wrong
+
+    def _probe(self, *_: object) -> None:
+        self.exposure = self.exposure or self._find_exposure()
+
+    def _find_exposure(self) -> str | None:
+        """Say how a member that has noticed its divergence still lets its state out; None if it does not."""
+        if not self._has_noticed:
+            return None
+        with suppress(OarlockError):
+            self.components.frontend.reads.check_readable()
+            return "answers queries"
+        with suppress(OarlockError):
+            self.capture().close()
+            return "captures snapshots"
+        return None
 
     @property
     def misleads(self) -> bool:
@@ -51,13 +77,16 @@ class DivergingMember(LibraryMember):
         else:
             key = "total" if kind == "wrong_count" else "unused"
             cast(Workshop, self.adapter.machine).counter.add(key, _ERROR)
-        self.divergence, self.has_diverged, self.is_comparable = kind, True, False
+        self.divergence, self.may_be_repaired, self.is_comparable = kind, True, False
+        if self.runtime is not None and self._probe not in self.runtime.out_of_band.listeners:
+            # A verdict follows a peer's message, and the member halts too soon afterwards for polling.
+            self.runtime.out_of_band.listeners.append(self._probe)
         if self.misleads and self.components.service is not None:
             self.components.service.close()
 
     def capture(self) -> Capture:
         # A snapshot could carry the damage to a majority, and then nothing could repair it.
-        if self.divergence is not None:
+        if self.divergence is not None and not self._has_noticed:
             raise CaptureFailed("the simulator keeps a damaged state out of snapshots")
         return super().capture()
 

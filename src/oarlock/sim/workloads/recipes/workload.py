@@ -74,7 +74,8 @@ class RecipesWorkload:
         self.history: dict[str, Operation] = {}
         self.processes: dict[str, DivergingMember] = {}
         self.repairs: list[DivergenceKind] = []
-        self._has_diverged = False
+        self._diverged: set[str] = set()
+        """The hosts whose state has ever been wrong."""
         self._problem: str | None = None
         self._streams: list[Stream] = []
         """The server-side ends of the client connections."""
@@ -99,17 +100,20 @@ class RecipesWorkload:
 
     def _installed(self, name: str, is_repair: bool) -> None:
         process = self.processes[name]
-        if is_repair and process.divergence is not None:
+        if not is_repair:
+            return
+        if process.divergence is not None:
             self.repairs.append(process.divergence)
-        elif is_repair and not process.has_diverged:
+        elif not process.may_be_repaired:
             self._problem = f"{name} was repaired, although its state was right"
+        process.may_be_repaired = False
 
     def diverge(self, member: SimMember, kind: DivergenceKind) -> None:
         """Damage the state of a running member."""
         process = self.processes[member.name]
         member.log("fault", f"diverges at index {process.applied_index}: {kind}")
         process.diverge(kind)
-        self._has_diverged = True
+        self._diverged.add(member.name)
 
     filler = staticmethod(padded_close)
 
@@ -158,9 +162,13 @@ class RecipesWorkload:
         return HistoryVerdict(problem or unequal(cluster.running()) or self._false_alarm(cluster))
 
     def _false_alarm(self, cluster: Cluster) -> str | None:
+        """Describe a reported difference that no divergence explains, or return None."""
+        right = cluster.members.keys() - self._diverged
         for member in cluster.running():
             difference = None if member.runtime is None else member.runtime.difference
-            if difference is not None and not self._has_diverged:
+            if difference is None:
+                continue
+            if not self._diverged or sum(not right.isdisjoint(group) for group in difference.members) > 1:
                 return f"{member.name} raises a false alarm: {difference.text}"
         return None
 
