@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from oarlock.errors import Busy, OarlockError
+from oarlock.errors import Busy, IncompatibleCode, OarlockError
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.machine import CaptureFailed, Machine, MachineAdapter, StateMachine, command, encode_call
@@ -33,6 +33,19 @@ class Biased(Ledger):
     @command
     def is_on(self, host: str) -> bool:
         return running_host() == host
+
+
+class Derived(StateMachine):
+    """Its snapshots are derived, which needs a feature level."""
+
+    total: int
+
+    def __init__(self) -> None:
+        self.total = 0
+
+    @command
+    def pay(self, amount: int, drift: bool) -> None:
+        self.total += amount
 
 
 class Scene(SafeguardsWorkload):
@@ -178,6 +191,17 @@ def test_a_member_is_repaired_after_its_sources_were_replaced(monkeypatch: pytes
         assert any("Fetching" in each for each in messages)
 
     Scene(script).play()
+
+
+def test_a_member_that_halts_before_snapshots_were_enabled_takes_a_peers_state() -> None:
+    async def script(scene: Scene) -> None:
+        # As in the log of a cluster that began on an earlier release, the level is too low at this index.
+        scene.members["n3"].adapter.extensions.level = 1
+        assert [scene.members[host].adapter.snapshots_enabled for host in HOSTS] == [True, True, False]
+        scene.runtime("n3").halt(IncompatibleCode("an old entry"))
+        await until(lambda: scene.runtime("n3").halted is None)
+
+    Scene(script, Derived).play()
 
 
 def test_equal_bytes_do_not_hide_a_difference_from_a_renumbered_member() -> None:

@@ -90,8 +90,8 @@ def test_a_field_is_provisional_while_a_quorum_lacks_it() -> None:
 def test_only_some_halts_can_be_skipped(
     halted: Exception | None, with_snapshots: Obstacle | None, without: Obstacle | None
 ) -> None:
-    assert rules.obstacle_of(halted, snapshots_enabled=True) is with_snapshots
-    assert rules.obstacle_of(halted, snapshots_enabled=False) is without
+    assert rules.obstacle_of(halted, can_snapshot=True) is with_snapshots
+    assert rules.obstacle_of(halted, can_snapshot=False) is without
 
 
 @pytest.mark.parametrize(

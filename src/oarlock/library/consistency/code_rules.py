@@ -108,11 +108,11 @@ class MemberCode(NamedTuple):
     """Its `Code.whole`; None for Oarlock 0.2, which does not announce that."""
 
 
-def obstacle_of(halted: BaseException | None, *, snapshots_enabled: bool) -> Obstacle | None:
+def obstacle_of(halted: BaseException | None, *, can_snapshot: bool) -> Obstacle | None:
     """Classify the error that has halted a member. None: it is not halted, or no peer's state would help."""
     if isinstance(halted, UnreadableSnapshot):
         return Obstacle.SNAPSHOT
-    if not snapshots_enabled or not isinstance(halted, IncompatibleCode):
+    if not can_snapshot or not isinstance(halted, IncompatibleCode):
         return None
     if isinstance(halted, NewerVersion):
         return None  # Every later snapshot has the newer version, too.

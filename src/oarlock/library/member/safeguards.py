@@ -133,7 +133,8 @@ class Safeguards:
             await asyncio.sleep(_POLL_SECONDS)
 
     def _obstacle(self) -> Obstacle | None:
-        return obstacle_of(self._runtime.halted, snapshots_enabled=self._machine.adapter.snapshots_enabled)
+        # The peers may have enabled snapshots at a later index than this member has reached.
+        return obstacle_of(self._runtime.halted, can_snapshot=self._machine.can_snapshot)
 
     def _state_sources(self) -> list[NodeId]:
         """Return the members whose state this member takes now; none unless its code has halted it."""
