@@ -3,6 +3,7 @@
 import enum
 from contextlib import closing
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
@@ -11,6 +12,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict
+from oarlock.library.consistency.peer_code import CodeReport, PeerCode
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import connect
 from tests.deployments.processes import Deployment
@@ -114,3 +116,37 @@ def test_a_client_with_another_class_calls_and_reads_by_name(tmp_path: Path) -> 
             cluster.submit("a", Dict.set, 2, Turned(LIMA, OSLO, New.State.CANCELLED))
             with pytest.raises(oarlock.UsageError, match="no member CANCELLED, which would be read as DONE"):
                 client.query(Dict.get, 2)
+
+
+def noting_halts(file: Path) -> Dict[int, Old.State]:
+    """Make a member create a file when it hears that another one has halted."""
+    receive = PeerCode._receive
+
+    def note(peers: PeerCode, sender: int, report: CodeReport) -> None:
+        receive(peers, sender, report)
+        if report.halted:
+            file.touch()
+
+    pytest.MonkeyPatch().setattr(PeerCode, "_receive", note)
+    return Dict[int, Old.State]()
+
+
+def without_recovery() -> Dict[int, New.State]:
+    pytest.MonkeyPatch().setattr(PeerCode, "state_sources", lambda *_: [])
+    return Dict[int, New.State]()
+
+
+def test_a_halted_member_holds_back_the_calls_that_it_would_misread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Deployment(tmp_path, kill=False) as cluster:
+        cluster.start("abc", Dict[int, Old.State])
+        cluster.deploy("a", partial(noting_halts, tmp_path / "heard"))
+        cluster.submit("c", Dict.set, 1, Old.State.NEW)
+        cluster.stop("c")
+        cluster.submit("a", Dict.set, 2, Old.State.DONE)
+        monkeypatch.setattr(cluster, "until_started", lambda: None)
+        cluster.start("c", without_recovery)
+        cluster.until("a", lambda _: (tmp_path / "heard").exists())
+        rejects(cluster, "a", "c .*DONE would be read as CANCELLED", Dict.set, 3, Old.State.DONE)
+        cluster.submit("a", Dict.set, 3, Old.State.NEW)

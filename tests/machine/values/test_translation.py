@@ -13,7 +13,7 @@ from typing_extensions import TypedDict
 
 from oarlock.errors import IncompatibleCode, UsageError, WrongVersion
 from oarlock.library.named.values import Values
-from oarlock.machine.values.compatibility import SILENT, mismatches
+from oarlock.machine.values.compatibility import SILENT, ClassSchema, mismatches, names_in, with_names_of
 from oarlock.machine.values.other_versions import numbers_differently
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.schema import Schema
@@ -416,3 +416,14 @@ def test_a_field_that_is_never_stored_gets_its_new_default(make: Any) -> None:
 def test_a_logged_call_with_objects_as_keys_is_judged_by_its_values() -> None:
     old, new = state("NEW DONE"), state("NEW CANCELLED DONE")
     assert not misread_in_the_log(*in_key(old, old.NEW), in_key(new, new.NEW)[0])
+
+
+def test_a_class_that_occurs_twice_has_its_names_under_both_paths() -> None:
+    def schema(*fields: str) -> ClassSchema:
+        types = {"": Schema(make_dataclass("Plan", [(each, list[Size]) for each in fields])).types}
+        return ClassSchema(state=types, names=sorted(names_in(types)))
+
+    one, two, other = schema("rooms"), schema("rooms", "halls"), schema("halls")
+    assert {*one.names} - {*two.names}
+    assert not {*one.names} - {*with_names_of(one, two).names}
+    assert {*one.names} - {*with_names_of(one, other).names} == {*one.names}

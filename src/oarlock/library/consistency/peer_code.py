@@ -14,7 +14,14 @@ from oarlock.library.consistency.code_identity import Code
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import Call
-from oarlock.machine.values.compatibility import ClassSchema, Problem, checksum, mismatches
+from oarlock.machine.values.compatibility import (
+    SILENT,
+    ClassSchema,
+    Problem,
+    checksum,
+    mismatches,
+    with_names_of,
+)
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
@@ -130,7 +137,8 @@ class PeerCode:
         self.unsure = rules.commands_to_probe(own, edited)
         self.known |= self._is_quorum(self._schemas) and self._ticks_with_quorum >= self._ticks_to_wait()
         self.uniform = self.known and not (self._differing or self.unsure)
-        self._machine.backend.provisional = rules.provisional_names(configuration, own, self._schemas)
+        named = {member: with_names_of(own, schema) for member, schema in self._schemas.items()}
+        self._machine.backend.provisional = rules.provisional_names(configuration, own, named)
 
     def _follow_membership(self) -> None:
         """Forget the members that were removed, and fill in the schemas that nobody announces."""
@@ -192,12 +200,27 @@ class PeerCode:
 
     def _judge(self, call: Call, objections: Mapping[NodeId, str], silent: Iterable[NodeId] = ()) -> None:
         enough = self._is_quorum(self._schemas.keys() - objections.keys() - {*silent})
-        if members := [each for each in objections if not enough or self._is_running(each)]:
+        if members := [each for each in objections if not enough or self._can_object(each, call)]:
             names = ", ".join(sorted(member_name(self._runtime.raft, each) for each in members))
             raise WrongVersion(
                 f"this call of {call.name} was not executed, because the code of {names} cannot apply it: "
                 f"{objections[members[0]]}. Complete the deployment, or roll it back"
             )
+
+    def _can_object(self, member: NodeId, call: Call) -> bool:
+        """Whether a member's objection to a call counts, although a majority could apply it.
+
+        A member that has halted at an entry that it would misread can read a snapshot, which goes by name.
+        But it would never catch up if more such entries kept following.
+        """
+        if self._is_running(member):
+            return True
+        if member not in self._schemas or not self._runtime.is_connected(member):
+            return False
+        if (theirs := self._schemas[member].parameters.get(call.name)) is None:
+            return False
+        found = mismatches(encode_value(call.arguments), theirs, self._machine.schema.parameters[call.name])
+        return any(each.problem in SILENT for each in found)
 
     def _objection(self, call: Call, schema: ClassSchema) -> str:
         machine, defaults = self._machine, call.defaults or {}
