@@ -153,8 +153,7 @@ def mismatches(
 class _Key(dict[Any, Any]):
     """An object that is the key of a dictionary."""
 
-    def __hash__(self) -> int:  # type: ignore[override]
-        return id(self)
+    __hash__ = object.__hash__  # type: ignore[assignment]
 
 
 def _with_object_keys(encoded: bytes | msgspec.Raw, is_key: bool = False) -> Any:
