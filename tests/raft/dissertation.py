@@ -485,7 +485,7 @@ CHAPTER_5 = (
     Rule(
         "5.1",
         "client sessions are part of the snapshot",
-        "machine.sessions machine.snapshot",
+        "machine.built_in.sessions machine.snapshots.methods",
         ("machine/snapshots/test_snapshot.py::test_a_snapshot_contains_the_sessions_and_the_clock",),
     ),
     Rule(
@@ -623,19 +623,19 @@ CHAPTER_6 = (
     Rule(
         "6.3",
         "a session is opened through the log; its ID is the entry's index",
-        "machine.sessions",
+        "machine.built_in.sessions",
         ("machine/built_in/test_sessions.py::test_the_id_of_a_session_is_the_index_at_which_it_was_opened",),
     ),
     Rule(
         "6.3",
         "a command has a number; sent twice, it is executed once and answered twice",
-        "machine.sessions",
+        "machine.built_in.sessions",
         ("machine/built_in/test_sessions.py::test_a_repeated_command_is_answered_again_but_not_executed",),
     ),
     Rule(
         "6.3",
         "a client may have several commands in flight, and acknowledges the answers it received",
-        "machine.sessions",
+        "machine.built_in.sessions",
         (
             "machine/built_in/test_sessions.py::test_commands_of_one_session_may_arrive_in_any_order",
             "machine/built_in/test_sessions.py::test_an_acknowledged_command_is_forgotten_but_never_executed_again",
@@ -657,7 +657,7 @@ CHAPTER_6 = (
     Rule(
         "6.3",
         "a running client keeps its session alive",
-        "machine.sessions",
+        "machine.built_in.sessions",
         ("machine/built_in/test_sessions.py::test_a_keep_alive_command_prevents_expiry",),
     ),
     Rule(
