@@ -248,6 +248,16 @@ def test_a_follower_asks_for_a_permit_if_it_has_no_suitable_snapshot() -> None:
     assert sent(raft) == [SnapshotPermit(2, 1, 2, True, stored(5))]
 
 
+def test_a_follower_that_cannot_write_a_snapshot_does_not_keep_the_leader_waiting() -> None:
+    raft = follower()
+    raft.snapshots.backing_off = True
+    raft.step(SnapshotPermitReply(2, 2, 1, False, 5), 0.0)
+    assert sent(raft) == []
+    raft.snapshots.backing_off = False
+    raft.step(SnapshotPermitReply(2, 2, 1, False, 5), 0.0)
+    assert sent(raft) == [SnapshotPermit(2, 1, 2)]
+
+
 def test_a_follower_does_not_report_a_damaged_snapshot() -> None:
     raft = follower()
     raft.snapshots.taken(stored(4), 0.0)

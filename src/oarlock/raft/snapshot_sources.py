@@ -144,5 +144,6 @@ def provide(raft: Raft, needed: Index) -> None:
     newest = raft.snapshots.intact
     if raft.unverified or (newest is not None and newest.snapshot.index >= needed):
         snapshot_permits.request(raft, done=True)  # reports which snapshot this member can serve
-    elif raft.applied_index >= needed and not raft.snapshots.describing:
+    elif raft.applied_index >= needed and not (raft.snapshots.describing or raft.snapshots.backing_off):
+        # The leader waits for a member that keeps asking for a permit, so one that cannot write must not ask.
         snapshot_permits.request(raft, done=False)

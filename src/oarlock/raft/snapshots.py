@@ -54,6 +54,8 @@ class SnapshotState:
         """Index of the last snapshot that was found to be corrupt."""
         self.describing: Index = 0
         """Index of the snapshot that is being written, or 0."""
+        self.backing_off = False
+        """Whether the state machine has failed to write a snapshot, and the driver waits to try again."""
         self.fetching: InstallSnapshot | None = None
         """The InstallSnapshot request for the snapshot that the driver is downloading."""
         self.fetched_bytes = 0

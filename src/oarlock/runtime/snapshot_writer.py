@@ -188,7 +188,7 @@ class SnapshotWriter:
 
     def _on_timer(self) -> None:
         self._timer = None
-        self._failed = False
+        self._failed = self.raft.snapshots.backing_off = False
         if self._writing is None:
             self._request_if_due()
             self.host.wake()
@@ -298,6 +298,7 @@ class SnapshotWriter:
             delay /= 5  # nothing is broken: the store aborted the capture in favor of a write
         elif not isinstance(error, DiskFull):
             self._delay = delay = max(delay, min(2 * self._delay, _RETRY_SECONDS_MAX))
+            self.raft.snapshots.backing_off = True
         _log.warning(
             "cannot write a snapshot, so the log keeps growing: %s; next attempt in %.3g s",
             error if isinstance(error, OarlockError) else f"{type(error).__name__}: {error}",

@@ -87,7 +87,8 @@ class DivergingMember(LibraryMember):
     def capture(self) -> Capture:
         # A snapshot could carry the damage to a majority, and then nothing could repair it.
         if self.divergence is not None and not self._has_noticed:
-            raise CaptureFailed("the simulator keeps a damaged state out of snapshots")
+            # With a cause, the failure is a lasting one, for which the leader does not wait.
+            raise CaptureFailed("the simulator keeps a damaged state out of snapshots") from ValueError()
         return super().capture()
 
     def install(self, prepared: Any, applied_index: int) -> None:
