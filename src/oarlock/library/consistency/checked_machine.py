@@ -47,6 +47,7 @@ class CheckedMachine:
     Args:
         data_dir: The data directory, which is read when the first entry is applied. None: nothing is stored.
         halted: Returns why the member has halted, or None. A halted member's state goes into no snapshot.
+        is_suspect: Returns whether the state may be wrong. A snapshot could then carry it to a majority.
 
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
@@ -62,10 +63,12 @@ class CheckedMachine:
         adapter: MachineAdapter,
         data_dir: Path | None,
         halted: Callable[[], OarlockError | None] = lambda: None,
+        is_suspect: Callable[[], bool] = lambda: False,
     ) -> None:
         self.adapter = adapter
         self.files: ChecksumFiles | None = None
         self.halted = halted
+        self._is_suspect = is_suspect
         self.closing = False
         self.new_logic: list[str] = []
         self.snapshot_problem = ""
@@ -175,6 +178,8 @@ class CheckedMachine:
     def capture(self) -> Capture:
         if (error := self.halted()) is not None:
             raise OarlockError(f"this member applies nothing: {error}")
+        if self._is_suspect():
+            raise CaptureFailed("this member's state is being verified")
         if self.applied_index < self.replay.last:
             # The snapshot would replace the log, from which the previous code can still rebuild the state.
             raise OarlockError(f"the replay is only verified at index {self.replay.last}")

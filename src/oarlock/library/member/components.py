@@ -17,28 +17,9 @@ from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
 from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.security import ServeSettings
-from oarlock.machine import Capture, CaptureFailed, MachineAdapter
+from oarlock.machine import MachineAdapter
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
-
-
-class _GuardedMachine(CheckedMachine):
-    """Keeps a suspect state out of snapshots, from which it could reach a majority."""
-
-    def __init__(
-        self,
-        adapter: MachineAdapter,
-        data_dir: Path | None,
-        halted: Callable[[], OarlockError | None],
-        is_suspect: Callable[[], bool],
-    ) -> None:
-        super().__init__(adapter, data_dir, halted)
-        self._is_suspect = is_suspect
-
-    def capture(self) -> Capture:
-        if self._is_suspect() and self.halted() is None:
-            raise CaptureFailed("this member's state is being verified")
-        return super().capture()
 
 
 class Components:
@@ -76,7 +57,7 @@ class Components:
         self._serving = serving
         self._cpu_time = cpu_time
         self._runtime: Runtime | None = None
-        self.machine = _GuardedMachine(adapter, data_dir, halted=self._halted, is_suspect=self._is_suspect)
+        self.machine = CheckedMachine(adapter, data_dir, halted=self._halted, is_suspect=self._is_suspect)
         self.service: RemoteService | None = None
 
     def _is_suspect(self) -> bool:

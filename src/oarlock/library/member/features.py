@@ -77,10 +77,8 @@ class Features:
             return
         await runtime.barrier()
         if (restored := self._restored) is None:
-            is_new = not (self._had_data or machine.replaced_at) and machine.last_run.keys() <= {
-                ENABLE,
-                SWITCH,
-            }
+            has_run_commands = not machine.last_run.keys() <= {ENABLE, SWITCH}
+            is_new = not (self._had_data or machine.replaced_at or has_run_commands)
             level = machine.commands.lowest_level
             if is_new and extensions.level < 2 and (common := await self._common_level()) > 1:
                 level = common
