@@ -46,7 +46,8 @@ if TYPE_CHECKING:
     from oarlock.library.changes import StateChange
     from oarlock.library.consistency.replay import replay
     from oarlock.library.members import MemberInfo
-    from oarlock.library.named.handles import NamedCounter, NamedDict, NamedQueue, NamedSet
+    from oarlock.library.named.handles import NamedCounter, NamedDict, NamedSet
+    from oarlock.library.named.queue_handles import NamedQueue
     from oarlock.library.recipes.job import Job
     from oarlock.library.recipes.leadership import ReplicaLeadership
     from oarlock.library.recipes.lock import Lock, ReplicaLock
@@ -139,7 +140,7 @@ _HOMES = {
     "MemberInfo": "oarlock.library.members",
     "NamedCounter": "oarlock.library.named.handles",
     "NamedDict": "oarlock.library.named.handles",
-    "NamedQueue": "oarlock.library.named.handles",
+    "NamedQueue": "oarlock.library.named.queue_handles",
     "NamedSet": "oarlock.library.named.handles",
     "QueryWatch": "oarlock.library.recipes.watch",
     "RemoteClient": "oarlock.library.remote.client",

@@ -18,7 +18,7 @@ from oarlock import Busy, CommandFailed, RequestTimeout, UsageError
 from oarlock.batteries import Dict, Locks, Parts, Queue
 from oarlock.batteries import locks as lock_battery
 from oarlock.library.member import listener, service, waits
-from oarlock.library.named import structures
+from oarlock.library.named import registry
 from oarlock.library.named.structures import Structures
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, VERSION, Connect, frame
 from oarlock.machine import encode_call
@@ -248,7 +248,7 @@ async def named_structures(cluster: Cluster) -> Provoke:
         await cluster.leader.submit(Structures.limit, LARGE)
 
     await cluster.start(Structures)
-    cluster.patch.setattr(structures, "NAMES_MAX", 1)
+    cluster.patch.setattr(registry, "NAMES_MAX", 1)
     await cluster.leader.submit(Structures.queue_put, "first", b"x")
     return provoke
 

@@ -24,8 +24,10 @@ import oarlock
 from oarlock import sync
 from oarlock.batteries import Full, List
 from oarlock.library.member import waits
-from oarlock.library.named import structures
-from oarlock.library.named.structures import ITEM_BYTES, STAMP, Structures
+from oarlock.library.named import kinds, registry
+from oarlock.library.named.kinds import ITEM_BYTES
+from oarlock.library.named.queue_kind import STAMP
+from oarlock.library.named.structures import Structures
 from oarlock.library.named.values import Values
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.built_in.extensions import LEVEL
@@ -172,7 +174,7 @@ def test_a_value_keeps_its_zone_and_a_renumbered_enum_is_not_misread(oarlock_mem
 
 
 def test_at_a_limit_only_writes_fail(oarlock_member, monkeypatch):
-    monkeypatch.setattr(structures, "NAMES_MAX", 2)
+    monkeypatch.setattr(registry, "NAMES_MAX", 2)
     mail, flags = cluster.queue("mail", str), cluster.dict("flags", bool)
     mail.put("x" * 1000)
     flags.set("a", True)
@@ -297,8 +299,8 @@ def test_overlapping_snapshots_are_unaffected_by_commands_between_their_rows(see
 
 
 def test_a_capture_freezes_only_the_structures_that_change(monkeypatch):
-    adapter, frozen, rows = MachineAdapter(Structures()), [], structures._Structure.rows
-    monkeypatch.setattr(structures._Structure, "rows", lambda *all_: frozen.append(all_[1]) or rows(*all_))
+    adapter, frozen, rows = MachineAdapter(Structures()), [], kinds.Structure.rows
+    monkeypatch.setattr(kinds.Structure, "rows", lambda *all_: frozen.append(all_[1]) or rows(*all_))
     calls = [encode_call(Structures.set_add, (name, "x"), {}) for name in "abcbb"]
     commands = [Command(index, 1, call, True, 0) for index, call in enumerate(calls, 1)]
     adapter.apply(commands[:3], 3)

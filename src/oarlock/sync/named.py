@@ -6,8 +6,10 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Any, TypeVar, overload
 
 from oarlock.library.durations import Duration
-from oarlock.library.named.handles import Blocking, CounterCalls, DictCalls, Named, QueueCalls, SetCalls
-from oarlock.library.named.structures import StructureInfo, Structures
+from oarlock.library.named.handles import Blocking, CounterCalls, DictCalls, Named, SetCalls
+from oarlock.library.named.kinds import StructureInfo
+from oarlock.library.named.queue_handles import QueueCalls
+from oarlock.library.named.structures import Structures
 from oarlock.sync.background import drive, wait
 from oarlock.sync.handle import Requests
 from oarlock.sync.held import OnLost

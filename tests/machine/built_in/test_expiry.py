@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from oarlock.batteries import intake
-from oarlock.library.named import structures
+from oarlock.library.named import queue_kind
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in import timeline
 from oarlock.machine.built_in.deadlines import Unexpired
@@ -43,7 +43,7 @@ def eager(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Any]]:
 def test_results_checksums_and_snapshots_are_those_of_an_eager_release(kind, eager, monkeypatch):
     monkeypatch.setattr(timeline, "RUN_MAX", 8)
     monkeypatch.setattr(intake, "PIECE", 2)
-    monkeypatch.setattr(structures, "_SEARCHED_MAX", SEARCHED_MAX)
+    monkeypatch.setattr(queue_kind, "_SEARCHED_MAX", SEARCHED_MAX)
     views, create = [], Unexpired.__init__
     monkeypatch.setattr(Unexpired, "__init__", lambda *all_: views.append(1) or create(*all_))
     for seed, expected in zip(SEEDS, eager[kind], strict=True):

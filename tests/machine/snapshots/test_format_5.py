@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from oarlock.library.named.structures import STAMP, Structures
+from oarlock.library.named.queue_kind import STAMP
+from oarlock.library.named.structures import Structures
 from oarlock.library.named.values import Values
 from oarlock.machine import Command, MachineAdapter
 from tests.machine.snapshots.format_5 import ADD, EVENT, JOURNAL, NAMED, Event, Journal, call

@@ -1,6 +1,7 @@
 """Structures by name, for programs without a class of their own.
 
-`structures` is the state machine of a ready member: batteries of opaque bytes, whose `schemas` are stored
-once. `handles` has the calls of a client, which `values` encodes and validates. `unknown_fields` keeps track
-of the values that a client with older classes has read.
+`structures` is the state machine of a ready member, with `queue_commands`, on top of the `registry`. That
+holds batteries of opaque bytes (`kinds`, `queue_kind`), whose `schemas` are stored once. `by_name`, `handles`
+and `queue_handles` have the calls of a client, which `values` encodes and validates. `unknown_fields` keeps
+track of the values that a client with older classes has read.
 """

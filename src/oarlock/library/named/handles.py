@@ -1,4 +1,4 @@
-"""The calls of named structures, written once for clients with and without asyncio."""
+"""The calls of named dictionaries, counters and sets, written once for clients with and without asyncio."""
 
 from __future__ import annotations
 
@@ -9,12 +9,11 @@ from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 import msgspec
 
-from oarlock.batteries.queue import Queue, Task
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
-from oarlock.library.named.structures import STAMP, StructureInfo, Structures, check_name
+from oarlock.library.named.registry import check_name
+from oarlock.library.named.structures import Structures
 from oarlock.library.named.values import values_of
-from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.watch import Watch
 from oarlock.library.requests import Requests
 from oarlock.machine.values.calls import decode_call, encode_decoded, spec_of_command
@@ -32,7 +31,7 @@ class Blocking:
         raise NotImplementedError
 
 
-class _Either(Generic[P, R]):
+class Either(Generic[P, R]):
     """A coroutine method that blocks if its object is `Blocking`."""
 
     def __init__(self, method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> None:
@@ -83,17 +82,17 @@ class Named:
         """Allow reads with bounded staleness: see `Replica.stale`."""
         return self._with(self._requests.stale(max_staleness))
 
-    @_Either
+    @Either
     async def size(self) -> int:
         """Return the number of items. A queue also counts delayed items, those in progress and dead ones."""
         return int(await self._query("size"))
 
-    @_Either
+    @Either
     async def clear(self) -> None:
         """Remove all items."""
         await self._submit("clear")
 
-    @_Either
+    @Either
     async def limit(self, maxsize: int) -> None:
         """Limit the number of items, which is initially unlimited."""
         await self._submit("limit", maxsize)
@@ -140,12 +139,12 @@ class DictCalls(Named, Generic[V]):
 
     _kind = "dict"
 
-    @_Either
+    @Either
     async def get(self, key: str, default: V | None = None) -> V | None:
         """Return the value of a key, or `default`."""
         return self._read(await self._query("get", key, None), default)
 
-    @_Either
+    @Either
     async def set(self, key: str, value: V, ttl: Duration | None = None) -> None:
         """Set the value of a key, which expires after `ttl`, or never."""
         encoded = self._encode(value)
@@ -153,13 +152,13 @@ class DictCalls(Named, Generic[V]):
             await self._check_overwrite(key, value)
         await self._store([encoded], "set", key, encoded, in_seconds(ttl))
 
-    @_Either
+    @Either
     async def setdefault(self, key: str, value: V, ttl: Duration | None = None) -> V:
         """Return the value of a key. If the key is missing, first set it with this TTL."""
         encoded = self._encode(value)
         return self._read(await self._store([encoded], "setdefault", key, encoded, in_seconds(ttl)), value)
 
-    @_Either
+    @Either
     async def replace(self, key: str, expected: V | None, value: V | None) -> bool:
         """Store `value` if the key's value equals `expected`, and return whether it did. None: no key."""
         stored = None if expected is None else self._values.encode(expected, self.name)
@@ -176,7 +175,7 @@ class DictCalls(Named, Generic[V]):
             self._values.check_overwrite(stored, key, self.name, self._retired)
         return True
 
-    @_Either
+    @Either
     async def update(self, items: Mapping[str, V]) -> None:
         """Set several values atomically."""
         encoded = {key: self._encode(value) for key, value in items.items()}
@@ -184,7 +183,7 @@ class DictCalls(Named, Generic[V]):
             await self._check_overwrite(key, value)
         await self._store(encoded.values(), "update", encoded)
 
-    @_Either
+    @Either
     async def pop(self, key: str, default: V | None = None) -> V | None:
         """Delete a key, and return its value, or `default`."""
         encoded = await self._submit("pop", key, None)
@@ -193,17 +192,17 @@ class DictCalls(Named, Generic[V]):
         except UsageError as error:
             raise UnreadableResult(f"{key!r:.100} was deleted, but {error}", encoded) from None
 
-    @_Either
+    @Either
     async def keys(self) -> list[str]:
         """Return all keys, in the order of their insertion."""
         return list(await self._query("keys"))
 
-    @_Either
+    @Either
     async def copy(self) -> dict[str, V]:
         """Return all items."""
         return self._read_all(await self._query("copy"))
 
-    @_Either
+    @Either
     async def items(self) -> list[tuple[str, V]]:
         """Return all items as pairs."""
         return list(self._read_all(await self._query("copy")).items())
@@ -235,27 +234,27 @@ class CounterCalls(Named):
 
     _kind = "counter"
 
-    @_Either
+    @Either
     async def add(self, key: str, amount: int = 1, ttl: Duration | None = None) -> int:
         """Change the count of a key, and return the new one. `ttl` only applies if the key has none."""
         return int(await self._submit("add", key, amount, in_seconds(ttl)))
 
-    @_Either
+    @Either
     async def get(self, key: str) -> int:
         """Return the count of a key, which is initially 0."""
         return int(await self._query("get", key))
 
-    @_Either
+    @Either
     async def pop(self, key: str) -> int:
         """Reset the count of a key to 0, and return the previous one."""
         return int(await self._submit("pop", key))
 
-    @_Either
+    @Either
     async def copy(self) -> dict[str, int]:
         """Return all nonzero counts."""
         return dict(await self._query("copy"))
 
-    @_Either
+    @Either
     async def most_common(self, count: int) -> list[tuple[str, int]]:
         """Return the keys with the highest counts, in descending order."""
         return list(await self._query("most_common", count))
@@ -266,103 +265,30 @@ class SetCalls(Named):
 
     _kind = "set"
 
-    @_Either
+    @Either
     async def add(self, item: str) -> bool:
         """Add an item, and return whether it is new."""
         return bool(await self._submit("add", item))
 
-    @_Either
+    @Either
     async def update(self, items: Iterable[str]) -> None:
         """Add several items atomically."""
         await self._submit("update", items if isinstance(items, str) else list(items))
 
-    @_Either
+    @Either
     async def discard(self, item: str) -> bool:
         """Remove an item, and return whether it was in the set."""
         return bool(await self._submit("discard", item))
 
-    @_Either
+    @Either
     async def contains(self, item: str) -> bool:
         """Return whether an item is in the set."""
         return bool(await self._query("contains", item))
 
-    @_Either
+    @Either
     async def copy(self) -> set[str]:
         """Return all items."""
         return set(await self._query("copy"))
-
-
-class QueueCalls(Named, Generic[V]):
-    """The calls of `oarlock.batteries.PriorityQueue`. Workers use `take`."""
-
-    _kind = "queue"
-
-    @_Either
-    async def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0) -> None:
-        """Add an item, which becomes available after `delay`. The lowest `priority` is handed out first."""
-        later = (in_seconds(delay),) if delay else ()
-        encoded = self._encode(item)
-        await self._store([encoded], "put", encoded, priority, *later)
-
-    @_Either
-    async def waiting(self) -> int:
-        """Return the number of available items."""
-        return int(await self._query("waiting"))
-
-    @_Either
-    async def dead_letters(self, count: int = 100) -> list[V]:
-        """Return the oldest dead letters."""
-        return list(map(self._item, await self._query("dead_letters", count)))
-
-    @_Either
-    async def retry_dead(self) -> int:
-        """Append all dead letters to the queue, and return their number."""
-        return int(await self._submit("retry_dead"))
-
-    @_Either
-    async def clear_dead(self) -> int:
-        """Delete all dead letters, and return their number."""
-        return int(await self._submit("clear_dead"))
-
-    def _item(self, stored: bytes) -> Any:
-        return self._values.decode(stored[STAMP.size :], self.name, self._retired)
-
-    def _take(
-        self, ttl: Duration, timeout: Duration | None, attempts: int | None, retry_delay: Duration
-    ) -> Job[V]:
-        return Job(_AsBattery(self._linearizable()), ttl, timeout, attempts, retry_delay)
-
-
-class _AsBattery:
-    """Lets a `Job` call a named queue with the methods of `Queue`."""
-
-    machine: Any = Queue[Any]()
-
-    def __init__(self, queue: QueueCalls[Any]) -> None:
-        self._queue = queue
-        self.timeout = queue._requests.timeout
-
-    @property
-    def epoch(self) -> int:
-        return self._queue._requests.epoch
-
-    def within(self, seconds: float) -> _AsBattery:
-        return _AsBattery(self._queue.within(seconds))
-
-    async def submit(self, command: Any, /, *args: Any) -> Any:
-        result = await self._queue._submit(command.__name__, *args)
-        if not isinstance(result, Task):
-            return result
-        try:
-            return Task(result.token, self._queue._item(result.item), result.attempt)
-        except UsageError as error:
-            raise UnreadableResult(str(error), msgspec.msgpack.encode(result)) from None
-
-    async def query(self, query: Any, /, *args: Any) -> Any:
-        return await self._queue._query(query.__name__, *args)
-
-    def watch(self, query: Any, /, *args: Any) -> Watch[Any]:
-        return self._queue._watch(query.__name__, *args)
 
 
 class NamedDict(DictCalls[V]):
@@ -391,62 +317,3 @@ class NamedSet(SetCalls):
     def watch(self, item: str) -> Watch[bool]:
         """Iterate over whether an item is in the set: first now, then after each change."""
         return self._watch("contains", item)
-
-
-class NamedQueue(QueueCalls[V]):
-    """A replicated work queue, returned by `Cluster.queue`."""
-
-    def take(
-        self,
-        *,
-        ttl: Duration = 60.0,
-        timeout: Duration | None = None,
-        attempts: int | None = 5,
-        retry_delay: Duration = 1.0,
-    ) -> Job[V]:
-        """Take one item in a block, or all items with `run`: see `oarlock.Replica.take`."""
-        return self._take(ttl, timeout, attempts, retry_delay)
-
-    def watch(self) -> Watch[int]:
-        """Iterate over the number of available items."""
-        return self._watch("waiting")
-
-
-class ByName(Requests[Structures]):
-    """The calls of a `Cluster` for named structures."""
-
-    @overload
-    def dict(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedDict[V]: ...
-
-    @overload
-    def dict(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedDict[Any]: ...
-
-    def dict(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedDict[Any]:
-        """Return the dictionary with this name. `retired` lists the fields that `type` has given up."""
-        return NamedDict(self, name, type, retired)
-
-    @overload
-    def queue(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedQueue[V]: ...
-
-    @overload
-    def queue(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedQueue[Any]: ...
-
-    def queue(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedQueue[Any]:
-        """Return the queue with this name, for items of a `type`. For `retired`, see `dict`."""
-        return NamedQueue(self, name, type, retired)
-
-    def counter(self, name: str) -> NamedCounter:
-        """Return the counter with this name."""
-        return NamedCounter(self, name)
-
-    def set(self, name: str) -> NamedSet:
-        """Return the set with this name."""
-        return NamedSet(self, name)
-
-    async def structures(self) -> list[StructureInfo]:
-        """Describe all structures, with the backlog of each queue."""
-        return await self.query(Structures.structures)
-
-    async def delete(self, name: str) -> bool:
-        """Delete a structure with its contents, and return whether it existed."""
-        return await self.submit(Structures.delete, name)

@@ -13,7 +13,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
-from oarlock.library.named.handles import ByName
+from oarlock.library.named.by_name import ByName
 from oarlock.library.named.structures import Structures
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.failover import Endpoints, FailoverLink

@@ -1,0 +1,56 @@
+"""`ByName`: the calls with which a `Cluster` returns and lists named structures."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, TypeVar, overload
+
+from oarlock.library.named.handles import NamedCounter, NamedDict, NamedSet
+from oarlock.library.named.kinds import (
+    StructureInfo,
+)
+from oarlock.library.named.queue_handles import NamedQueue
+from oarlock.library.named.structures import Structures
+from oarlock.library.requests import Requests
+
+V = TypeVar("V")
+
+
+class ByName(Requests[Structures]):
+    """The calls of a `Cluster` for named structures."""
+
+    @overload
+    def dict(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedDict[V]: ...
+
+    @overload
+    def dict(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedDict[Any]: ...
+
+    def dict(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedDict[Any]:
+        """Return the dictionary with this name. `retired` lists the fields that `type` has given up."""
+        return NamedDict(self, name, type, retired)
+
+    @overload
+    def queue(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedQueue[V]: ...
+
+    @overload
+    def queue(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedQueue[Any]: ...
+
+    def queue(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedQueue[Any]:
+        """Return the queue with this name, for items of a `type`. For `retired`, see `dict`."""
+        return NamedQueue(self, name, type, retired)
+
+    def counter(self, name: str) -> NamedCounter:
+        """Return the counter with this name."""
+        return NamedCounter(self, name)
+
+    def set(self, name: str) -> NamedSet:
+        """Return the set with this name."""
+        return NamedSet(self, name)
+
+    async def structures(self) -> list[StructureInfo]:
+        """Describe all structures, with the backlog of each queue."""
+        return await self.query(Structures.structures)
+
+    async def delete(self, name: str) -> bool:
+        """Delete a structure with its contents, and return whether it existed."""
+        return await self.submit(Structures.delete, name)

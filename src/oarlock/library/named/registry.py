@@ -1,0 +1,242 @@
+"""`Registry`: keeps the named structures, accounts for their size, and writes their snapshots."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain
+from typing import Any
+
+import msgspec
+
+from oarlock.batteries import Full
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import UsageError
+from oarlock.library.named.kinds import (
+    CounterKind,
+    DictKind,
+    Header,
+    SetKind,
+    Structure,
+)
+from oarlock.library.named.queue_kind import QueueKind
+from oarlock.machine import StateMachine, now
+from oarlock.machine.built_in.cleanup import running_cleanup
+from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
+from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, freeze
+from oarlock.machine.topics import topics
+
+NAMES_MAX = 20_000
+"""Limit on the structures, each of which a snapshot has to visit on the event loop."""
+NAME_MAX = 200
+BYTES_MAX = 512 << 20
+"""The initial limit on the total size, which approximates the memory that the structures take."""
+_encode = msgspec.msgpack.Encoder().encode
+_decode_header = msgpack_decoder(Header).decode
+_KINDS: dict[str, Callable[[], Structure]] = {
+    each.kind: each for each in (DictKind, CounterKind, SetKind, QueueKind)
+}
+
+
+class Stored(msgspec.Struct, array_like=True, frozen=True):
+    """All structures, as a snapshot stores them. A field that is added later needs a default."""
+
+    bytes_max: int
+    last_token: int
+    rows: list[bytes]
+    """For each structure: its `Header`, its schemas, items and deadlines, each encoded separately."""
+
+
+# The topics of a call, whose first argument is the name of a structure, and whose second one may be a key.
+
+
+def changes_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    return [(arguments[0], (arguments[1],)), (arguments[0], "any key")]
+
+
+def changes_all(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    return [(arguments[0], "any key"), (arguments[0], "all keys")]
+
+
+def reads_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    return [(arguments[0], (arguments[1],)), (arguments[0], "all keys")]
+
+
+def reads_all(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    return [(arguments[0], "any key")]
+
+
+class Registry(StateMachine, CopyOnWriteMachine):
+    """The state of `Structures`, without its commands and queries."""
+
+    def __init__(self) -> None:
+        self._structures: dict[str, Structure] = {}
+        self._bytes, self._bytes_max = 0, BYTES_MAX
+        self._last_token = 0
+        """The highest token of a deleted queue, which a worker may still hold."""
+        self._captures: list[_Rows] = []
+        self._shared = False
+        """Whether sizes and snapshots have each schema once, as they do from feature level 3."""
+
+    # ---- Running the methods of batteries
+
+    def _find(self, kind: str, name: str) -> Structure | None:
+        found = self._structures.get(name)
+        if found is not None and found.kind != kind:
+            raise UsageError(f"{name!r} is a {found.kind}, not a {kind}: choose another name, or delete it")
+        return found
+
+    def _read(self, kind: str, name: str, method: str, *arguments: Any) -> Any:
+        """Run a query of a battery. A structure that does not exist is empty."""
+        return getattr((self._find(kind, name) or _KINDS[kind]()).battery, method)(*arguments)
+
+    def _run(self, kind: str, name: str, method: str, *arguments: Any, grows: bool = False) -> Any:
+        """Run a command of a battery. One that `grows` creates the structure, and fails at a limit."""
+        found = self._find(kind, name)
+        if grows and self._bytes >= self._bytes_max and not (method == "replace" and arguments[2] is None):
+            raise Full(
+                f"the structures have {self._bytes:,} bytes, and their limit is {self._bytes_max:,}: remove "
+                "items, or raise the limit with `oarlock replica call limit BYTES`"
+            )
+        creates = found is None and (grows or method == "limit")
+        if creates and len(self._structures) >= NAMES_MAX:
+            raise Full(f"there are {NAMES_MAX:,} structures, which is the limit: delete some, or use keys")
+        if found is None:
+            check_name(name)
+            found = _KINDS[kind]()
+            if kind == "queue":
+                found.battery._last_token = self._last_token
+        before = self._before_change(name, found)
+        result = found.run(method, arguments)
+        if creates:
+            self._structures[name] = found
+        self._settle(name, found, before)
+        return result
+
+    def _before_change(self, name: str, found: Structure) -> int:
+        """Preserve a structure for the snapshots in progress, and return its size."""
+        if self._captures:
+            self._captures = [each for each in self._captures if each.reading]
+            for each in self._captures:
+                each.preserve(name, found)
+        return found.size(self._shared)
+
+    def _settle(self, name: str, found: Structure, before: int) -> None:
+        """Account for a change, and have the structure visited when its next key expires."""
+        self._bytes += found.size(self._shared) - before
+        if (due := found.deadlines.earliest) < deadlines_of(self).until(name):
+            schedule: Callable[..., None] = prepare_expiry(self, due - now() + 1)
+            schedule(name, until=due)
+
+    @topics(changes_all)
+    def __oarlock_expire__(self, key: str) -> None:
+        found = self._structures[key]
+        before, cleanup = self._before_change(key, found), running_cleanup()
+        if found.expire(cleanup) and cleanup is not None:
+            cleanup.add_sweep(found, partial(self._sweep, key, found))
+        self._settle(key, found, before)
+
+    def _sweep(self, name: str, found: Structure, limit: int) -> int:
+        self._before_change(name, found)
+        return found.deadlines.sweep(limit)
+
+    def __oarlock_release__(self) -> None:
+        for name, each in self._structures.items():
+            if each.kind == "queue":
+                self._before_change(name, each)
+                each.battery.__oarlock_release__()
+
+    def __oarlock_level__(self, level: int) -> None:
+        self._shared = level >= 3
+        self._add_up()
+
+    def _add_up(self) -> None:
+        self._bytes = sum(each.size(self._shared) for each in self._structures.values())
+
+    def __oarlock_named__(self, name: str) -> Any:
+        """Return the battery that a call's first argument selects, or None."""
+        return self._structures[name].battery if name in self._structures else None
+
+    # ---- Snapshots
+
+    def snapshot(self) -> Stored:
+        frozen, reading = freeze(self)
+        rows = list(frozen.items)
+        reading.clear()
+        return Stored(self._bytes_max, self._last_token, rows)
+
+    def _freeze(self) -> FrozenState:
+        size = sum(1 + len(each.battery) + len(each.deadlines) for each in self._structures.values())
+        if self._shared:
+            size += sum(len(each.schemas.table) for each in self._structures.values())
+        rows = _Rows(self._structures.copy(), self._readers[-1], self._shared)
+        self._captures = [*(each for each in self._captures if each.reading), rows]
+        return FrozenState((self._bytes_max, self._last_token), size, rows)
+
+    def restore(self, state: Stored) -> None:
+        self._structures, rows = {}, iter(state.rows)
+        for header in map(_decode_header, rows):
+            self._structures[header.name] = found = _KINDS[header.kind]()
+            found.load(header, rows)
+            self._shared = header.schemas is not None
+        self._add_up()
+        self._bytes_max, self._last_token = state.bytes_max, state.last_token
+
+
+class _Rows:
+    """The rows of a snapshot, which are encoded when a worker thread reads them.
+
+    Freezing thousands of structures at once would block the event loop. So a structure is frozen just before
+    its first change, and until then the thread reads the structure itself.
+    """
+
+    def __init__(self, structures: dict[str, Structure], reading: list[bool], shared: bool) -> None:
+        self._structures, self.reading, self._shared = structures, reading, shared
+        self._preserved: dict[str, Iterable[Iterable[Any]]] = {}
+
+    def preserve(self, name: str, found: Structure) -> None:
+        if name not in self._preserved and self._structures.get(name) is found:
+            self._preserved[name] = found.rows(name, found.battery, self.reading, self._shared)
+
+    def __iter__(self) -> Iterator[bytes]:
+        preserved = self._preserved
+        for name, each in self._structures.items():
+            done = 0
+            for row in self._until_changed(name, each):
+                yield row
+                done += 1
+            for place, item in enumerate(chain.from_iterable(preserved.get(name, ()))):
+                if place >= done:  # unlike `islice`, this lets other threads run
+                    yield _encode(item)
+
+    def _until_changed(self, name: str, found: Structure) -> Iterator[bytes]:
+        """Yield rows of the structure itself, for as long as no command has begun to change it."""
+        if name in self._preserved:
+            return
+        try:
+            # Freezing changes a battery, which this thread must not do.
+            live = found.rows(name, _twin(found.battery), self.reading, self._shared)
+            for row in map(_encode, chain.from_iterable(live)):
+                if (
+                    name in self._preserved
+                ):  # checked after encoding, because a change may have begun meanwhile
+                    return
+                yield row
+        except Exception:
+            if name not in self._preserved:  # Otherwise, a value that was read last is gone, or is new.
+                raise
+
+
+def _twin(battery: Any) -> Any:
+    """Return a shallow copy of a battery for a snapshot. After `copy`, it could hide no more keys."""
+    twin = object.__new__(type(battery))
+    vars(twin).update(vars(battery).copy())
+    return twin
+
+
+def check_name(name: object) -> None:
+    """Raise `UsageError` unless this is a valid name for a structure."""
+    if not (isinstance(name, str) and 0 < len(name) <= NAME_MAX):
+        raise UsageError(
+            f"the name of a structure is a string of 1 to {NAME_MAX} characters, not {name!r:.50}"
+        )
