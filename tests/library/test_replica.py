@@ -731,8 +731,8 @@ async def test_a_session_repeats_a_command_whose_answer_was_lost(
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a")
     async with await member.session() as session:
-        proposer = member._access.frontend.proposer
-        submit = proposer.submit
+        frontend = member._access.frontend
+        submit = frontend.send
         lost: list[type[Exception]] = [oarlock.OutcomeUnknown, oarlock.Busy]
 
         async def lose(*arguments: Any, **named: Any) -> Any:
@@ -741,7 +741,7 @@ async def test_a_session_repeats_a_command_whose_answer_was_lost(
                 raise lost.pop()
             return result
 
-        monkeypatch.setattr(proposer, "submit", lose)
+        monkeypatch.setattr(frontend, "send", lose)
         assert await session.submit(Counter.add, 5) == 5
         assert not lost
         assert member.peek(Counter.read) == 5

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -41,15 +42,18 @@ def is_in_reserve(connection: asyncio.BaseTransport) -> bool:
     The kernel always allocates the lowest free descriptor, so the highest numbers can be reserved without
     counting open files.
     """
-    socket = connection.get_extra_info("socket")
-    if socket is None:
-        return False
+    socket, limit = connection.get_extra_info("socket"), open_files_max()
+    return socket is not None and bool(socket.fileno() >= limit - min(RESERVE, limit // 4))
+
+
+def open_files_max() -> int:
+    """Return the limit on this process's descriptors, or a huge number if there is none."""
     try:
         import resource
     except ImportError:  # Windows
-        return False
+        return sys.maxsize
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return limit != resource.RLIM_INFINITY and bool(socket.fileno() >= limit - min(RESERVE, limit // 4))
+    return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
 
 def with_descriptor(call: Callable[[], Result]) -> Result:

@@ -191,6 +191,10 @@ class MachineAdapter:
         """The cluster time of the last applied command, in seconds."""
         return self._sessions.now / 1000
 
+    @property
+    def session_count(self) -> int:
+        return len(self._sessions)
+
     def has_session(self, id_: int) -> bool:
         return id_ in self._sessions
 

@@ -171,7 +171,8 @@ class MemberInstance:
             refuse_when_full=settings.refuse_when_full,
             backlog_seconds=settings.backlog_seconds,
         )
-        runtime.cluster_id = cluster_id
+        runtime.cluster_id, runtime.parent_history_id = cluster_id, history.parent[1]
+        runtime.is_contested = lambda: bool(self.history.conflicts())
         self.admission.has_writes = lambda: runtime.has_requests or not is_new
         self.admission.pause = runtime.pause
         parts.push_async_callback(runtime.close)

@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from types import MethodType
 from typing import Any
 
@@ -16,6 +17,7 @@ from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.member.features import Features
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
+from oarlock.library.member.replies import Reply, outcome_of
 from oarlock.library.member.retries import Retries
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter
@@ -129,13 +131,12 @@ class Frontend:
             peers.check(decode_call(data))
         if self.waits.workers:
             self.waits.anticipate(decode_call(data))
-        if (
-            proposer.batch or not proposer.is_open
-        ):  # a deferred `put` precedes the `get` of the worker it woke
-            return proposer.propose(data, True, timeout, 0.0)
         # `Runtime.submit` would add a coroutine and a `partial`: four objects for the garbage collector.
         future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
-        self.runtime.propose(data, MethodType(settle, future), True, timeout)
+        if proposer.batch or not proposer.is_open:  # A deferred `put` precedes the `get` of its worker.
+            proposer.propose(data, MethodType(settle, future), True, timeout)
+        else:
+            self.runtime.propose(data, MethodType(settle, future), True, timeout)
         return future
 
     async def _submit_later(self, data: bytes, decode: Decode, timeout: float) -> Any:
@@ -143,6 +144,28 @@ class Frontend:
 
     async def send(self, call: Call, data: bytes, timeout: float) -> bytes:
         """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
+        return await outcome_of(self.start, call, data, timeout)
+
+    def start(self, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
+        """Do the same as `send` without a task, unless the command has to wait. Raises if it is refused."""
+        if self._peers.uniform and not self._probing:
+            try:
+                admitted, entry = self._admit(call, data)
+            except WrongVersion:
+                pass  # The cluster may be about to switch.
+            else:
+                return self._retries.start(admitted, entry, timeout, reply)
+        reply.finish_with(partial(self._send_when_admitted, call, data, timeout))
+
+    def _admit(self, call: Call, data: bytes) -> tuple[Call, bytes]:
+        """Check a command against this member's class, and return its log entry, decoded and encoded."""
+        entry = self.machine.commands.admit_decoded(call, data, self.machine.version)
+        if not call.shape and call.defaults == {}:
+            self._note_older_caller(call)
+        return call if entry is data else decode_call(entry), entry
+
+    async def _send_when_admitted(self, call: Call, data: bytes, timeout: float) -> bytes:
+        """Wait for what a command needs: the other members' classes, a feature level, or a version."""
         deadline = self._loop.time() + timeout
         peers = self._peers
         if not peers.known:
@@ -150,7 +173,7 @@ class Frontend:
             timeout = max(deadline - self._loop.time(), 0.001)
         while True:
             try:
-                entry = self.machine.commands.admit_decoded(call, data, self.machine.version)
+                call, entry = self._admit(call, data)
             except NotEnabled as rejection:
                 if not self._prepared.is_set():
                     await self.wait_for_leader(timeout)
@@ -161,15 +184,12 @@ class Frontend:
                     raise
                 await self._await_version(rejection, timeout)
             else:
-                if call.defaults == {} and not call.shape:
-                    self._note_older_caller(call)
-                call = call if entry is data else decode_call(entry)
                 if self._probing or not peers.uniform:
                     peers.check(call)
                     if call.name in peers.unsure or self._probing:
                         await self._probe_in_turn(peers, call, entry, timeout)
                         timeout = max(deadline - self._loop.time(), 0.001)
-                return await self._retries.submit(call, entry, timeout)
+                return await outcome_of(self._retries.start, call, entry, timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
 
     async def _probe_in_turn(self, peers: PeerCode, call: Call, entry: bytes, timeout: float) -> None:

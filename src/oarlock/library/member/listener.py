@@ -7,19 +7,22 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, Busy, RequestError, RequestTimeout, UsageError
 from oarlock.host import keep_from_children
-from oarlock.host.descriptors import is_in_reserve, raise_limit
+from oarlock.host.descriptors import is_in_reserve, open_files_max, raise_limit
 from oarlock.library.access import Access
 from oarlock.library.backups import read_backup
 from oarlock.library.config_files import ConfigPath
 from oarlock.library.consistency.replay import newest_snapshot
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.frontend import Frontend
+from oarlock.library.member.replies import Reply
 from oarlock.library.member.service import Connection, Service
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.library.remote.failures import Failure
@@ -35,7 +38,7 @@ from oarlock.library.remote.messages import (
 )
 from oarlock.library.security import ServeSettings, secret_of
 from oarlock.machine.built_in.extensions import LEVEL
-from oarlock.machine.built_in.sessions import OPEN
+from oarlock.machine.built_in.sessions import OPEN, SESSIONS_MAX
 from oarlock.machine.values.calls import Call
 from oarlock.node.history import logged_id
 from oarlock.raft import NodeId
@@ -48,6 +51,9 @@ _log = logging.getLogger("oarlock.library")
 CONNECTIONS_MAX, CONNECTIONS_PER_HOST_MAX = 10_000, 2_000
 SESSIONS_PER_HOST_MAX, SESSIONS_PER_CONNECTION_MAX = 2_000, 64
 """Limits on the open sessions that were opened through this member. The cluster-wide limit is 10,000."""
+OPTIONAL_SESSIONS_BELOW = SESSIONS_MAX // 4
+"""An optional connection opens a session only while the cluster has fewer. Optional connections and their
+sessions are also counted apart against the limits above, so that they take nothing from ordinary ones."""
 GREETINGS_MAX = 1_000
 """Limit on unauthenticated connections. Above the limit, the oldest such connection is closed."""
 GREETING_SECONDS = 10.0
@@ -63,6 +69,17 @@ class Serving(msgspec.Struct, frozen=True, tag="serving"):
     """An out-of-band message with the URL at which a member accepts remote clients."""
 
     url: str
+
+
+class _Host(NamedTuple):
+    """What the limits per host apply to: its ordinary connections, or its optional ones."""
+
+    address: str
+    optional: bool
+
+
+def _host_of(connection: Connection) -> _Host:
+    return _Host(connection.host, connection.optional)
 
 
 class _Sessions:
@@ -106,8 +123,10 @@ class RemoteService(Service):
         self._greeting: dict[Connection, asyncio.TimerHandle] = {}
         self._tokens: dict[Connection, tuple[bytes, bool]] = {}
         """The token of each client, and whether it gave admin rights."""
-        self._per_host: Counter[str] = Counter()
-        self._sessions: dict[Connection | str, _Sessions] = {}
+        self._per_host: Counter[_Host] = Counter()
+        self._optional: dict[Connection, None] = {}
+        self._sessions: dict[Connection | _Host, _Sessions] = {}
+        self._opening = 0
         self._complained_at = -_COMPLAINT_SECONDS
         subscribe(frontend.runtime, Serving, self._learn)
 
@@ -144,7 +163,7 @@ class RemoteService(Service):
                 self.broadcast(self._heartbeat())
                 exists = self.frontend.machine.has_session
                 for host in [each for each in self._sessions if each not in self._per_host]:
-                    if isinstance(host, str) and not self._sessions[host].prune(exists):
+                    if isinstance(host, _Host) and not self._sessions[host].prune(exists):
                         del self._sessions[host]
                 await asyncio.sleep(HEARTBEAT_SECONDS)
 
@@ -173,24 +192,40 @@ class RemoteService(Service):
         except UsageError as error:
             self._complain(connection, error)
             raise Busy("it cannot read its token file") from None
-        full = len(self.connections) >= CONNECTIONS_MAX or is_in_reserve(connection.transport)
-        if full or self._per_host[connection.host] >= CONNECTIONS_PER_HOST_MAX:
-            raise Busy(f"it has too many connections{'' if full else ' from this host'}")
+        connection.optional = hello.optional
+        self._check_room(connection)
         self._greeting.pop(connection).cancel()
         self.connections[connection] = None
-        self._per_host[connection.host] += 1
+        self._per_host[_host_of(connection)] += 1
+        if connection.optional:
+            self._optional[connection] = None
         if isinstance(self._settings.token_file, ConfigPath):  # 0.2 promised that plain files revoke nothing
             self._tokens[connection] = secret_of(hello.token), is_admin
         connection.admin = self._admin if is_admin else None
         connection.notify(self._heartbeat())
 
+    def _check_room(self, connection: Connection) -> None:
+        """Raise `Busy` if a connection would exceed a limit."""
+        if connection.optional:
+            is_full = len(self.connections) >= min(CONNECTIONS_MAX, open_files_max()) // 2
+        else:
+            is_full = len(self.connections) - len(self._optional) >= CONNECTIONS_MAX
+        if is_in_reserve(connection.transport):
+            is_full = True
+            for each in list(self._optional):  # The client's next attempt gets one of their descriptors.
+                each.abort()
+        if is_full or self._per_host[_host_of(connection)] >= CONNECTIONS_PER_HOST_MAX:
+            raise Busy(f"it has too many connections{'' if is_full else ' from this host'}")
+
     def closed(self, connection: Connection) -> None:
         if (timer := self._greeting.pop(connection, None)) is not None:
             timer.cancel()
         if connection in self.connections:
-            self._per_host[connection.host] -= 1
-            if not self._per_host[connection.host]:
-                del self._per_host[connection.host]
+            host = _host_of(connection)
+            self._per_host[host] -= 1
+            if not self._per_host[host]:
+                del self._per_host[host]
+        self._optional.pop(connection, None)
         self._sessions.pop(connection, None)
         self._backups.pop(connection, None)
         self._tokens.pop(connection, None)
@@ -237,12 +272,21 @@ class RemoteService(Service):
         self._backups[connection] = piece + 1, chunks
         return data
 
-    async def submit(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
-        if call.name != OPEN:
-            return await self.frontend.send(call, data, timeout)
+    def submit(self, connection: Connection, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
+        if call.name == OPEN:
+            reply.finish_with(partial(self._open_session, connection, call, data, timeout))
+        else:
+            self.frontend.start(call, data, timeout, reply)
+
+    async def _open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
+        sessions = self.frontend.machine.session_count + self._opening
+        if connection.optional and sessions >= OPTIONAL_SESSIONS_BELOW:
+            raise Busy(
+                f"the cluster has {sessions} open sessions, and keeps the rest for ordinary connections"
+            )
         quotas = (
             self._sessions.setdefault(connection, _Sessions(SESSIONS_PER_CONNECTION_MAX)),
-            self._sessions.setdefault(connection.host, _Sessions(SESSIONS_PER_HOST_MAX)),
+            self._sessions.setdefault(_host_of(connection), _Sessions(SESSIONS_PER_HOST_MAX)),
         )
         for quota, who in zip(quotas, ("client", "host"), strict=True):
             full = len(quota.ids) + quota.opening >= quota.limit
@@ -252,10 +296,12 @@ class RemoteService(Service):
                 )
         # A separate task, so that the session is counted even if the client cancels or disconnects.
         opening = self._loop.create_task(self.frontend.send(call, data, max(timeout, GREETING_SECONDS)))
+        self._opening += 1
         for quota in quotas:
             quota.opening += 1
 
         def count(_: object) -> None:
+            self._opening -= 1
             for quota in quotas:
                 quota.opening -= 1
                 if not opening.cancelled() and opening.exception() is None:
@@ -268,10 +314,10 @@ class RemoteService(Service):
 
     async def _check_quorum(self) -> None:
         """Periodically run a read barrier, which fails if this member is partitioned, lagging or halted."""
-        frontend = self.frontend
+        frontend, runtime = self.frontend, self.frontend.runtime
         # Clients stay through an ordinary election, instead of all reconnecting at once.
         timeout = max(HEARTBEAT_SECONDS, 3 * frontend.runtime.raft.config.election_timeout)
-        history_id = leader_id = 0
+        announced: tuple[object, ...] = ()
         while True:
             try:
                 await self._reach_quorum(timeout)
@@ -279,12 +325,9 @@ class RemoteService(Service):
                 problem = "its link to the leader is too slow" if frontend.runtime.forwards_slowly else ""
             except RequestError as error:
                 problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)
-            if (found := (problem, logged_id(frontend.runtime.raft), frontend.runtime.leader_id)) != (
-                self._problem,
-                history_id,
-                leader_id,
-            ):
-                self._problem, history_id, leader_id = found
+            history_id = logged_id(runtime.raft)
+            if (news := (problem, history_id, runtime.leader_id, runtime.is_contested())) != announced:
+                self._problem, announced = problem, news
                 self._has_served |= not problem
                 self._announce()
                 self.broadcast(self._heartbeat())
@@ -341,6 +384,8 @@ class RemoteService(Service):
                 self._urls.get(runtime.leader_id, ""),
                 self.frontend.machine.schema_checksum,
                 LEVEL,
+                runtime.parent_history_id,
+                runtime.is_contested(),
             ),
         )
 

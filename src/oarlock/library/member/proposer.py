@@ -16,12 +16,13 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from itertools import count
 
 import msgspec
 
 from oarlock.errors import Busy, RequestError, RequestTimeout, Stopped
 from oarlock.library.long_polls import ZERO
+from oarlock.library.member.replies import Reply
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter, encode_query
 from oarlock.machine.built_in.extensions import LOCKS
@@ -29,7 +30,7 @@ from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.built_in.sessions import KEEP_ALIVE
 from oarlock.machine.values.calls import Call
 from oarlock.runtime import Runtime
-from oarlock.runtime.proposals import settle
+from oarlock.runtime.proposals import OnDone
 
 _ACQUIRE = f"{LOCKS}acquire"
 _NO_TOKEN = msgspec.msgpack.encode(None)
@@ -50,99 +51,108 @@ class Proposer:
         self._table = machine.extensions.locks
         self._decode_acquire = machine.commands.find(_ACQUIRE).spec.arguments_of
         self._loop = asyncio.get_running_loop()
-        self.batch: list[tuple[bytes, object, asyncio.Future[Any], float]] = []
-        """The deferred commands, each with its `Command.request`, its future and its timeout."""
+        self.batch: list[tuple[bytes, OnDone, object, float]] = []
+        """The deferred commands, each with its callback, its `Command.request` and its timeout."""
         self.is_open = False
-        self._held: dict[asyncio.Future[Any], tuple[bytes, object, float, asyncio.TimerHandle]] = {}
+        self._held: dict[int, tuple[bytes, OnDone, object, float, asyncio.TimerHandle]] = {}
         """The commands that wait for `open`, with their deadlines."""
+        self._numbers = count()
         self._held_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
+        self._flushers: dict[str, asyncio.Task[None]] = {}
+        """A task for each lock that has a deferred `acquire`."""
 
-    async def submit(self, call: Call, command: bytes, timeout: float) -> bytes:
-        """Replicate a command, given decoded and encoded, and return the encoded result."""
+    def start(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
+        """Replicate a command, given decoded and encoded. Raises `Busy`."""
         if call.name == _ACQUIRE:
-            return await self._acquire(command, call, timeout)
+            return self._acquire(command, call, timeout, reply)
         if call.name == KEEP_ALIVE:
             delay = _KEEP_ALIVE_SECONDS
         else:
             delay = _PUT_SECONDS if self._waits.anticipate(call) else 0.0
-        return await self.propose(command, call, timeout, min(delay, _SHARE * timeout))
+        self.propose(command, reply.finish, call, timeout, delay and min(delay, _SHARE * timeout))
 
-    async def _acquire(self, command: bytes, call: Call, timeout: float) -> bytes:
-        """Replicate `LockTable.acquire`. If the lock is granted shortly afterwards, return the new token."""
+    def _acquire(self, command: bytes, call: Call, timeout: float, reply: Reply) -> None:
+        """Replicate `LockTable.acquire`. If the lock is granted shortly afterwards, reply with the token."""
         name, owner, ttl, queues, _ = self._decode_acquire(call)
-        table, longest = self._table, _SHARE * min(ttl, timeout)
+        longest = _SHARE * min(ttl, timeout)
         if not (queues and longest > 0 and self.is_open):
-            return await self.propose(command, call, timeout, 0.0)
-        batch, delay = self.batch, min(_ACQUIRE_SECONDS, longest) if table.has_waiters(name) else 0.0
-        result = self.propose(command, call, timeout, delay)
-        try:
-            if delay:
-                with suppress(Stopped):  # the result says whether the command was sent
-                    await self._runtime.until(lambda: batch is not self.batch or not table.has_waiters(name))
-                if batch is self.batch:
-                    self.flush()
-            token = await result
-        finally:
-            if not result.cancel() and not result.cancelled():
-                result.exception()  # so that asyncio does not complain if the caller was cancelled
-            del result  # The traceback of its exception refers to this frame, which would close a cycle.
-            batch = []  # The batch holds the future, too.
-        if token == _NO_TOKEN:
-            query = encode_query(table, LockTable.turn, (name, owner), {}, prefix=LOCKS)
-            with suppress(RequestError):  # the command has succeeded, and the client waits again
-                if turn := await self._waits.wait(query, ZERO, False, min(_GRANT_SECONDS, longest)):
-                    return turn
-        return token
+            return self.propose(command, reply.finish, call, timeout)
 
-    def propose(self, command: bytes, request: object, timeout: float, delay: float) -> asyncio.Future[bytes]:
-        """Propose a command after at most `delay` seconds."""
-        result: asyncio.Future[Any] = self._loop.create_future()
+        def on_done(token: bytes | None, error: BaseException | None) -> None:
+            if token == _NO_TOKEN:
+                reply.finish_with(partial(self._await_grant, name, owner, min(_GRANT_SECONDS, longest)))
+            else:
+                reply.finish(token, error)
+
+        delay = min(_ACQUIRE_SECONDS, longest) if self._table.has_waiters(name) else 0.0
+        self.propose(command, on_done, call, timeout, delay)
+        if delay and name not in self._flushers:
+            self._flushers[name] = self._loop.create_task(self._flush_when_next(name))
+
+    async def _flush_when_next(self, name: str) -> None:
+        """Propose the deferred commands as soon as one of them would be the next in line for a lock."""
+        with suppress(Stopped):  # The outcome of each command says whether it was sent.
+            await self._runtime.until(lambda: not self._table.has_waiters(name))
+        self.flush()
+
+    async def _await_grant(self, name: str, owner: str, seconds: float) -> bytes:
+        query = encode_query(self._table, LockTable.turn, (name, owner), {}, prefix=LOCKS)
+        with suppress(RequestError):  # the command has succeeded, and the client waits again
+            if turn := await self._waits.wait(query, ZERO, False, seconds):
+                return turn
+        return _NO_TOKEN
+
+    def propose(
+        self, command: bytes, on_done: OnDone, request: object, timeout: float, delay: float = 0.0
+    ) -> None:
+        """Propose a command after at most `delay` seconds: see `Runtime.propose`. Raises `Busy`."""
         if not self.is_open:
-            self._hold(command, request, result, timeout)
-            return result
-        self.batch.append((command, request, result, timeout))
+            return self._hold(command, on_done, request, timeout)
+        self.batch.append((command, on_done, request, timeout))
         if not delay:
             self.flush()
         elif self._timer is None or self._loop.time() + delay < self._timer.when():
             if self._timer is not None:
                 self._timer.cancel()
             self._timer = self._loop.call_later(delay, self.flush)
-        return result
 
     def flush(self) -> None:
         """Propose the deferred commands."""
         if self._timer is not None:
             self._timer.cancel()
+        while self._flushers:
+            self._flushers.popitem()[1].cancel()
         batch, self.batch, self._timer = self.batch, [], None
-        for command, request, result, timeout in batch:
-            self._runtime.propose(command, partial(settle, result), request, timeout)
+        for command, on_done, request, timeout in batch:
+            self._runtime.propose(command, on_done, request, timeout)
 
     def open(self) -> None:
         """Propose the commands that were held back, and hold back no others."""
         self.is_open, held, self._held, self._held_bytes = True, self._held, {}, 0
-        for result, (command, request, deadline, timer) in held.items():
+        for command, on_done, request, deadline, timer in held.values():
             timer.cancel()
-            self.batch.append((command, request, result, max(deadline - self._loop.time(), 0.001)))
+            self.batch.append((command, on_done, request, max(deadline - self._loop.time(), 0.001)))
         self.flush()
 
     def reject(self, error: RequestError) -> None:
         """Fail the commands that are held back."""
-        for result in list(self._held):
-            self._fail(result, error)
+        for number in list(self._held):
+            self._fail(number, error)
 
-    def _hold(self, command: bytes, request: object, result: asyncio.Future[Any], timeout: float) -> None:
+    def _hold(self, command: bytes, on_done: OnDone, request: object, timeout: float) -> None:
         limits = self._runtime.limits
         if len(self._held) >= limits.proposals_max or self._held_bytes >= limits.proposal_bytes_max:
             raise Busy(
                 f"{len(self._held)} commands with {self._held_bytes} bytes are already pending: retry later"
             )
-        timer = self._loop.call_later(timeout, self._fail, result, RequestTimeout(timeout, False))
-        self._held[result] = command, request, self._loop.time() + timeout, timer
+        number = next(self._numbers)
+        timer = self._loop.call_later(timeout, self._fail, number, RequestTimeout(timeout, False))
+        self._held[number] = command, on_done, request, self._loop.time() + timeout, timer
         self._held_bytes += len(command)
 
-    def _fail(self, result: asyncio.Future[Any], error: RequestError) -> None:
-        command, _, _, timer = self._held.pop(result)
+    def _fail(self, number: int, error: RequestError) -> None:
+        command, on_done, _, _, timer = self._held.pop(number)
         self._held_bytes -= len(command)
         timer.cancel()
-        settle(result, None, error)
+        on_done(None, error)

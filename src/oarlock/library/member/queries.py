@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
@@ -26,6 +27,26 @@ class Queries:
         self._turn = asyncio.Lock()
         self._queued: dict[bytes, int] = {}
         """How many callers have their turn or wait for it, by their call."""
+        self._long: set[str] = set()
+        """The queries whose latest result was long, which `result_now` would only run in vain."""
+
+    def result_now(self, query: PreparedQuery, max_staleness: float, with_age: bool) -> Result | None:
+        """Do the same as `result_of`, but return None if that would have to wait."""
+        reads = self._reads
+        if self._long and query.prefix + query.name in self._long:
+            return None
+        draft, due = reads.read_until(query.run, max_staleness)
+        if type(draft) is not bytes:
+            self._note_long(query, draft)
+            return None
+        if due != math.inf and due <= reads.time:
+            return None
+        return Result(draft, *self._position(with_age))
+
+    def _note_long(self, query: PreparedQuery, draft: object) -> None:
+        if isinstance(draft, TooLarge):
+            raise _refusal(query)
+        self._long.add(query.prefix + query.name)
 
     async def result_of(
         self,
@@ -44,10 +65,10 @@ class Queries:
         reads, run, draft = self._reads, query.run, None
         if not self._queued or query.call not in self._queued:  # Hashing a large call takes time.
             draft = await reads.read_current(run, timeout, max_staleness)
-            if type(draft) is bytes:  # the most common case
-                return Result(draft, reads.machine.applied_index, reads.age if with_age else None)
-            if isinstance(draft, TooLarge):
-                raise _refusal(query)
+            if type(draft) is bytes:
+                self._long.discard(query.prefix + query.name)
+                return Result(draft, *self._position(with_age))
+            self._note_long(query, draft)
             if self._queued or not _is_set(writable):
                 draft = None  # It would use memory while this caller waits.
         async with self._in_turn(query.call, timeout, writable):

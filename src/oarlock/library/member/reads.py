@@ -8,21 +8,26 @@ the last applied command, the member first proposes a *tick*: a log entry that o
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from oarlock.errors import Busy, IncompatibleCode, RequestTimeout
+from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, UsageError
 from oarlock.host.clock import suspended
 from oarlock.host.timeouts import wait_for
 from oarlock.library.changes import StateChange, change_since
 from oarlock.library.methods import Methods
+from oarlock.library.remote.messages import ROLLED_BACK
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.machine.clock import QueryClock
 from oarlock.runtime import Runtime, Status
+from oarlock.runtime.reads import OnReady
 
 T = TypeVar("T")
+
+_log = logging.getLogger("oarlock.library")
 
 _UNVERIFIED = "this member's results differ from the majority's, and its state is being verified"
 _TICK = encode_close(0)
@@ -53,6 +58,7 @@ class Reads:
         """Whether `barrier` waits for a halted member to resume."""
         self._ticking: asyncio.Future[BaseException | None] | None = None
         self._tick_began = 0.0
+        self._has_reported_rollback = False
 
     @property
     def time(self) -> float:
@@ -109,6 +115,43 @@ class Reads:
             with suppress(TimeoutError):
                 await wait_for(self._trusted.wait(), timeout)
 
+    def start_barrier(self, on_ready: OnReady, timeout: float, max_staleness: float) -> bool:
+        """Do the same as `barrier` with a callback. Return False instead if reads have to wait for more.
+
+        If reads are interrupted meanwhile, the callback gets `Busy`, or finds that `is_interrupted` is true.
+        """
+        if self.is_interrupted or suspended() != self._suspended:
+            return False
+        self.runtime.read_barrier(on_ready, timeout, max_staleness)
+        return True
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether reads wait for the end of a short halt, or for a consistency check."""
+        return self.holding or not self._trusted.is_set()
+
+    def check_includes(self, index: int) -> None:
+        """After a linearizable barrier, raise `UsageError` if a client has seen a later index.
+
+        Members only report indexes that are committed, and a barrier waits for all of those.
+        """
+        if (applied := self.machine.applied_index) >= index:
+            return
+        error = UsageError(
+            f"the cluster has lost acknowledged writes: a client has seen index {index}, but the log ends at "
+            f"index {applied}. Probably, a copy of a data directory or a snapshot of a machine was put back. "
+            "Restore the cluster from a backup or run `oarlock member recover`, either of which begins a new "
+            "epoch, or restart the client to accept the loss"
+        )
+        setattr(error, ROLLED_BACK, True)
+        if not self._has_reported_rollback:
+            self._has_reported_rollback = True
+            _log.error("%s", str(error))
+        try:
+            raise error
+        finally:
+            del error  # Its traceback refers to this frame, which would close a cycle.
+
     async def _retry_barrier(self, timeout: float) -> None:
         """Run a barrier once this member accepts requests again. Raises `Busy` if it does not in time."""
         deadline = self._loop.time() + timeout
@@ -133,11 +176,9 @@ class Reads:
 
     async def read_current(self, query: Callable[[], T], timeout: float, max_staleness: float = 0.0) -> T:
         """Run a query after `barrier`. If a deadline may have passed, first advance the cluster time."""
-        machine, called = self.machine, None
+        called = None
         while True:
-            result = self.read(query, clock := QueryClock(machine.time))
-            self._valid_until = min(clock.valid_until, machine.extensions.next_expiry)
-            due = self._valid_until + max_staleness
+            result, due = self.read_until(query, max_staleness)
             if due == math.inf:
                 return result
             called = self.time if called is None else min(called, self.time)  # a tick corrects the estimate
@@ -146,7 +187,13 @@ class Reads:
             try:
                 await self._tick_for_read(timeout)
             except Busy:  # Reads continue while the disk is full, or a link is slow.
-                return self.read(query, QueryClock(machine.time))
+                return self.read(query, QueryClock(self.machine.time))
+
+    def read_until(self, query: Callable[[], T], max_staleness: float) -> tuple[T, float]:
+        """Run a query, and return its result with the cluster time from which it would need a tick."""
+        result = self.read(query, clock := QueryClock(self.machine.time))
+        self._valid_until = min(clock.valid_until, self.machine.extensions.next_expiry)
+        return result, self._valid_until + max_staleness
 
     async def wait_for_leader(self, timeout: float) -> None:
         """Wait until there is a leader. The `RequestTimeout` names the members that are disconnected."""

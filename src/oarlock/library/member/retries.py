@@ -9,9 +9,14 @@ is answered from the session's cached outcome.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
+from typing import Any
+
+import msgspec
 
 from oarlock.errors import RequestTimeout, Stopped
 from oarlock.library.member.proposer import Proposer
+from oarlock.library.member.replies import Continuation, Reply, outcome_of
 from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import Call
 from oarlock.raft import Term
@@ -28,30 +33,34 @@ class Retries:
         self._overdue: dict[tuple[int, int], Term] = {}
         """The term of each command that has timed out during a backlog, by session and serial number."""
 
-    async def submit(self, call: Call, command: bytes, timeout: float) -> bytes:
-        """Replicate a command, given decoded and encoded, and return the encoded result."""
+    def start(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
+        """Replicate a command, given decoded and encoded. Raises `Busy`."""
         if self._overdue and (call.session, call.serial) in self._overdue:
-            began = asyncio.get_running_loop().time()
-            if (result := await self._await_first_attempt(call, timeout)) is not None:
-                return result
-            timeout = max(began + timeout - asyncio.get_running_loop().time(), 0.001)
-        term = self._runtime.term
-        try:
-            return await self._proposer.submit(call, command, timeout)
-        except RequestTimeout as error:
-            if call.serial and error.outcome_unknown and self._runtime.has_backlog:
-                self._remember(call, term)
-            raise
+            reply.finish_with(partial(self._retry, call, command, timeout))
+        else:
+            self._attempt(call, command, timeout, reply)
 
-    def _remember(self, call: Call, term: Term) -> None:
-        self._overdue[call.session, call.serial] = term
-        if len(self._overdue) > self._runtime.limits.proposals_max:  # clients that give up leave theirs
-            del self._overdue[next(iter(self._overdue))]
+    def _attempt(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
+        self._proposer.start(call, command, timeout, _Attempt(self, call, self._runtime.term, reply))
+
+    async def _retry(self, call: Call, command: bytes, timeout: float) -> bytes:
+        deadline = asyncio.get_running_loop().time() + timeout
+        if (result := await self._await_first_attempt(call, timeout)) is not None:
+            return result
+        timeout = max(deadline - asyncio.get_running_loop().time(), 0.001)
+        return await outcome_of(self._attempt, call, command, timeout)
+
+    def note_timeout(self, call: Call, term: Term) -> None:
+        """Remember a command that was sent in a term, if it may only be waiting for a slow link."""
+        if call.serial and self._runtime.has_backlog:
+            self._overdue[call.session, call.serial] = term
+            if len(self._overdue) > self._runtime.limits.proposals_max:  # clients that give up leave theirs
+                del self._overdue[next(iter(self._overdue))]
 
     async def _await_first_attempt(self, call: Call, timeout: float) -> bytes | None:
         """Return the result of the first attempt, or None if that attempt may be lost."""
         runtime, key = self._runtime, (call.session, call.serial)
-        term = self._overdue[key]
+        term = self._overdue.get(key)  # Another retry may have removed it meanwhile.
         known = self._machine.has_outcome
 
         def is_decided() -> bool:
@@ -67,3 +76,20 @@ class Retries:
         self._overdue.pop(key, None)
         runtime.check_state()
         return self._machine.cached_result(call)
+
+
+class _Attempt(msgspec.Struct):
+    """A `Reply` that passes the outcome on, and tells `Retries` about a timeout."""
+
+    retries: Retries
+    call: Call
+    term: Term
+    reply: Reply
+
+    def finish(self, result: Any, error: BaseException | None) -> None:
+        if isinstance(error, RequestTimeout) and error.outcome_unknown:
+            self.retries.note_timeout(self.call, self.term)
+        self.reply.finish(result, error)
+
+    def finish_with(self, continuation: Continuation) -> None:
+        self.reply.finish_with(continuation)

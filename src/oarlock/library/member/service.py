@@ -1,4 +1,8 @@
-"""`Service`: the member's end of the client protocol, with limits on what one connection can consume."""
+"""`Service`: the member's end of the client protocol, with limits on what one connection can consume.
+
+An ordinary command or query is answered from the runtime's callback. A request only gets a task once it has
+to wait for something else, or has failed.
+"""
 
 from __future__ import annotations
 
@@ -7,21 +11,33 @@ import logging
 import os
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.errors import DECODE_ERRORS, OarlockError, ResultTooLarge, UsageError, WireError
+from oarlock.errors import (
+    DECODE_ERRORS,
+    Busy,
+    OarlockError,
+    RequestTimeout,
+    ResultTooLarge,
+    UsageError,
+    WireError,
+)
 from oarlock.host import keep_connection_from_children
 from oarlock.host.garbage import note_processed
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Access
 from oarlock.library.long_polls import too_many_waits
 from oarlock.library.member.frontend import Frontend
+from oarlock.library.member.replies import Continuation, Reply, outcome_of
+from oarlock.library.methods import PreparedQuery
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
     REQUEST_BYTES_MAX,
@@ -65,7 +81,7 @@ _TIMEOUT_MAX = 24 * 60 * 60.0
 _FAREWELL_SECONDS = 1.0
 """How long a rejected client may take to read the reason."""
 
-_NoQuery = Submit | WaitForLeader | NextChange | Wait | EncodeCall | GetStatus | GetSchema | AdminRequest
+_OtherRequest = WaitForLeader | NextChange | Wait | EncodeCall | GetStatus | GetSchema | AdminRequest
 
 
 class Service(ABC):
@@ -97,12 +113,16 @@ class Service(ABC):
     def closed(self, connection: Connection) -> None:
         self.connections.pop(connection, None)
 
-    def should_respond(self, error: Exception | None) -> bool:
+    def should_respond(self, error: BaseException | None) -> bool:
         """Called before each response. Return False to drop the response, so that the client retries."""
         return True
 
-    async def submit(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
-        return await self.frontend.send(call, data, timeout)
+    def knows_epoch(self, connection: Connection) -> bool:
+        """Whether the indexes that a client has seen are certainly those of the current epoch."""
+        return True
+
+    def submit(self, connection: Connection, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
+        self.frontend.start(call, data, timeout, reply)
 
     def check_backup(self) -> None:  # noqa: B027
         """Raise `UsageError` unless clients are allowed to choose the path of a backup file."""
@@ -119,25 +139,72 @@ class Service(ABC):
             connection.notify(message)
 
 
+class _Read(msgspec.Struct, frozen=True):
+    """A `Query` that was validated."""
+
+    query: PreparedQuery
+    timeout: float
+    max_staleness: float
+    with_age: bool
+    after: int
+
+
+class _Pending:
+    """A request in flight, and the `Reply` to it.
+
+    Attributes:
+        waits: Whether it is a long poll.
+        task: Is None for as long as callbacks suffice.
+    """
+
+    __slots__ = ("connection", "is_command", "number", "size", "task", "waits")
+
+    def __init__(self, connection: Connection, number: int, size: int, is_command: bool, waits: bool) -> None:
+        self.connection = connection
+        self.number = number
+        self.size = size
+        self.is_command = is_command
+        self.waits = waits
+        self.task: asyncio.Task[None] | None = None
+
+    def finish(self, result: Any, error: BaseException | None) -> None:
+        if error is None:
+            self.connection.respond(self, result)
+        else:
+            self.connection.fail(self, error)
+
+    def finish_with(self, continuation: Continuation) -> None:
+        self.connection.continue_in_task(self, continuation)
+
+
 class Connection(asyncio.Protocol):
     """One client's connection.
 
     Attributes:
         admin: The interface for admin requests, if the client has admin rights.
         host: The client's IP address, or "".
+        optional: See `Connect.optional`.
     """
 
     def __init__(self, service: Service) -> None:
         self.admin: Access | None = None
         self.host = ""
+        self.optional = False
         self.transport: asyncio.Transport
         self._service = service
+        self._machine = service.frontend.machine
+        self._reads = service.frontend.reads
+        self._queries = service.frontend.waits.queries
         self._loop = asyncio.get_running_loop()
         self._frames = FrameReader(service.greeting_bytes_max)
-        self._accepted = self._closed = self._paused = False
+        self._accepted = self._closed = self._paused = self._resuming = False
         self._backlog: deque[Frame] = deque()
         """Requests that were read from the socket, and are queued until in-flight requests finish."""
-        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._pending: dict[int, _Pending] = {}
+        self._unstarted: set[_Pending] = set()
+        """The commands whose task has yet to begin. Later commands need a task too, to stay behind them."""
+        self._turns: deque[asyncio.Event] = deque()
+        """The commands that wait until this member has caught up, or behind one. The first event is set."""
         self._output = b""
         self._counts = {False: 0, True: 0}
         self._bytes = {False: 0, True: 0}
@@ -208,17 +275,21 @@ class Connection(asyncio.Protocol):
             self._closed = True
             self._backlog.clear()
             self._unsent = None
-            for task in self._tasks.values():
-                task.cancel()
+            for pending in list(self._pending.values()):
+                self._cancel(pending)
             self._service.closed(self)
 
     # ---- Requests
 
     def _start_requests(self) -> None:
         backlog, counts = self._backlog, self._counts
-        while backlog and counts[False] < REQUESTS_MAX and self._bytes[False] < REQUEST_BYTES_MAX:
+        for _ in range(REQUESTS_MAX):  # Stale reads are answered at once, and must not keep the event loop.
+            if not backlog or counts[False] >= REQUESTS_MAX or self._bytes[False] >= REQUEST_BYTES_MAX:
+                break
             each = backlog.popleft()
             self._start(each.group, each.payload)
+        else:
+            self._resume_soon()
         if bool(backlog) != self._paused and not self._closed:
             self._paused = not self._paused
             (self.transport.pause_reading if self._paused else self.transport.resume_reading)()
@@ -230,57 +301,112 @@ class Connection(asyncio.Protocol):
         except (TypeError, *DECODE_ERRORS) as error:
             request = UsageError(f"the member does not understand the request, and may be older: {error}")
         if isinstance(request, Cancel):
-            if number in self._tasks:
-                self._tasks[number].cancel()
+            if number in self._pending:
+                self._cancel(self._pending[number])
             return
-        if not number or number in self._tasks:
+        if not number or number in self._pending:
             self.abort()
             return
         waits = isinstance(request, (Wait, NextChange))
         if waits and (self._counts[True] >= WAITS_MAX or self._bytes[True] >= REQUEST_BYTES_MAX):
             used = f"{self._counts[True]:,} waits in progress, with {self._bytes[True]:,} bytes"
             request, waits = too_many_waits(f"this client already has {used}"), False
-        self._tasks[number] = task = self._loop.create_task(self._respond(number, request))
+        self._pending[number] = pending = _Pending(self, number, len(data), type(request) is Submit, waits)
         self._counts[waits] += 1
         self._bytes[waits] += len(data)
-        task.add_done_callback(partial(self._finished, number, waits, len(data)))
-
-    def _finished(self, number: int, waits: bool, size: int, task: asyncio.Task[None]) -> None:
-        del self._tasks[number]
-        self._counts[waits] -= 1
-        self._bytes[waits] -= size
-        if self._backlog:
-            self._start_requests()
-
-    async def _respond(self, number: int, request: Request | OarlockError) -> None:
         if isinstance(request, OarlockError):
-            return await self._fail(number, request)
+            return self.fail(pending, request)
+        timeout = min(request.timeout, _TIMEOUT_MAX) if request.timeout > 0 else 0.001  # also for NaN
         try:
-            timeout = min(request.timeout, _TIMEOUT_MAX) if request.timeout > 0 else 0.001  # also for NaN
-            if isinstance(request, Query):
-                result = await self._query(request, timeout)
+            if isinstance(request, Submit):
+                self._start_command(pending, request, timeout)
+            elif isinstance(request, Query):
+                self._start_query(pending, request, timeout)
             else:
-                value = await self._perform(request, timeout)
-                result = Result(value, self._service.frontend.machine.applied_index)
-            if not self._writable.is_set():
-                await self._drain()
-            response = _frame_of(number, request, result)
+                self.continue_in_task(pending, partial(self._perform, request, timeout))
+        except Exception as error:
+            self.fail(pending, error)
+
+    def _cancel(self, pending: _Pending) -> None:
+        if pending.task is None:
+            self._release(pending)
+        else:
+            pending.task.cancel()
+
+    def _release(self, pending: _Pending, task: object = None) -> None:
+        """Stop counting a request against the limits. An outcome that arrives later is dropped."""
+        del self._pending[pending.number]
+        self._unstarted.discard(pending)
+        pending.task = None
+        self._counts[pending.waits] -= 1
+        self._bytes[pending.waits] -= pending.size
+        if self._paused:
+            self._resume_soon()
+
+    def _resume_soon(self) -> None:
+        """Continue with the backlog in the next iteration, outside the callbacks of the runtime."""
+        if not self._resuming:
+            self._resuming = True
+            self._loop.call_soon(self._resume)
+
+    def _resume(self) -> None:
+        self._resuming = False
+        self._start_requests()
+
+    # ---- Responses
+
+    def respond(self, pending: _Pending, outcome: bytes | Result) -> None:
+        """Answer a request that has no task, unless it was cancelled."""
+        if self._pending.get(pending.number) is not pending:
+            return
+        if not self._writable.is_set():
+            return self.continue_in_task(pending, partial(_returning, outcome))
+        try:
+            self._send_result(pending, outcome)
+        except OarlockError as error:
+            return self.fail(pending, error)
+        self._release(pending)
+
+    def fail(self, pending: _Pending, error: BaseException) -> None:
+        """Answer a request that has no task with an exception, unless it was cancelled."""
+        if self._pending.get(pending.number) is pending:
+            self._spawn(pending, self._send_failure(pending, _failure_of(error), error))
+
+    def continue_in_task(self, pending: _Pending, work: Callable[[], Awaitable[bytes | Result]]) -> None:
+        """Answer a request that has no task with the outcome of a coroutine, unless it was cancelled."""
+        if self._pending.get(pending.number) is pending:
+            if pending.is_command:
+                self._unstarted.add(pending)
+            self._spawn(pending, self._respond_after(pending, work))
+
+    def _spawn(self, pending: _Pending, work: Coroutine[Any, Any, None]) -> None:
+        pending.task = self._loop.create_task(work)
+        pending.task.add_done_callback(partial(self._release, pending))
+
+    async def _respond_after(self, pending: _Pending, work: Callable[[], Awaitable[bytes | Result]]) -> None:
+        self._unstarted.discard(pending)
+        try:
+            outcome = await work()
+            await self._drain()
+            self._send_result(pending, outcome)
         except Exception as error:  # including those of a query
             # No variable may outlive this block with the error, whose traceback refers to this frame.
-            return await self._fail(number, error)
+            await self._send_failure(pending, _failure_of(error), error)
+
+    def _send_result(self, pending: _Pending, outcome: bytes | Result) -> None:
+        result = outcome if isinstance(outcome, Result) else Result(outcome, self._machine.applied_index)
+        response = _frame_of(pending, result)
         if self._service.should_respond(None):
             self._send(response)
 
-    async def _fail(self, number: int, error: Exception) -> None:
-        failure = Failure.of(error)
-        drop_tracebacks(error)  # They hold the request and its result, while the client may not be reading.
+    async def _send_failure(self, pending: _Pending, failure: Failure, error: BaseException) -> None:
         await self._drain()
         if self._service.should_respond(error):
-            self._send(frame(number, replace(failure, index=self._service.frontend.machine.applied_index)))
+            self._send(frame(pending.number, replace(failure, index=self._machine.applied_index)))
 
     def _send(self, response: bytes) -> None:
         self._output += response
-        if self._counts[False] <= 1 or len(self._output) >= _OUTPUT_BYTES:
+        if (self._counts[False] <= 1 and not self._backlog) or len(self._output) >= _OUTPUT_BYTES:
             self._flush()
         elif len(self._output) == len(response):
             self._loop.call_soon(self._flush)
@@ -309,30 +435,100 @@ class Connection(asyncio.Protocol):
         while not self._writable.is_set():
             await self._writable.wait()
 
-    async def _query(self, request: Query, timeout: float) -> Result:
-        frontend, max_staleness = self._service.frontend, request.max_staleness
-        query = frontend.reads.methods.prepare_query(request.call, FRAME_BYTES_MAX)
-        if not max_staleness > 0 or frontend.machine.applied_index < request.after:
-            max_staleness = 0.0
-        await frontend.reads.barrier(timeout, max_staleness)
-        if not self._writable.is_set():
-            await self._drain()  # first, so that results do not pile up for a client that does not read
-        with_age = request.max_staleness != 0
-        return await frontend.waits.queries.result_of(query, timeout, max_staleness, self._writable, with_age)
+    # ---- Commands
 
-    async def _perform(self, request: _NoQuery, timeout: float) -> bytes:
+    def _start_command(self, pending: _Pending, request: Submit, timeout: float) -> None:
+        if self._unstarted or self._turns or self._machine.applied_index < request.after:
+            self.continue_in_task(pending, partial(self._submit_in_turn, request, timeout))
+        else:
+            self._service.submit(self, decode_command(request.call), request.call, timeout, pending)
+
+    async def _submit_in_turn(self, request: Submit, timeout: float) -> bytes:
+        """Submit a command once this member has caught up, and after all that have arrived before it."""
+        call = decode_command(request.call)
+        if self._turns or self._machine.applied_index < request.after:
+            deadline = self._loop.time() + timeout
+            self._turns.append(turn := asyncio.Event())
+            self._turns[0].set()
+            try:
+                await self._catch_up(request.after, timeout)
+                async with asyncio.timeout_at(deadline):
+                    await turn.wait()
+            except TimeoutError:
+                raise RequestTimeout(timeout, False, "the member is behind") from None
+            finally:
+                self._turns.remove(turn)
+                if self._turns:
+                    self._turns[0].set()
+            timeout = max(deadline - self._loop.time(), 0.001)
+        return await outcome_of(self._service.submit, self, call, request.call, timeout)
+
+    async def _catch_up(self, after: int, timeout: float) -> None:
+        """Wait until this member has applied an index. Raises `UsageError` if the cluster has lost it."""
+        if self._machine.applied_index < after:
+            await self._reads.barrier(timeout)
+            self._check_includes(after)
+
+    def _check_includes(self, after: int) -> None:
+        if self._service.knows_epoch(self):
+            self._reads.check_includes(after)
+
+    # ---- Queries
+
+    def _start_query(self, pending: _Pending, request: Query, timeout: float) -> None:
+        query = self._reads.methods.prepare_query(request.call, FRAME_BYTES_MAX)
+        is_current = self._machine.applied_index >= request.after
+        max_staleness = request.max_staleness if request.max_staleness > 0 and is_current else 0.0
+        read = _Read(query, timeout, max_staleness, request.max_staleness != 0, request.after)
+        # A query must not change the context variables of the runtime, which applies the commands.
+        on_ready = partial(copy_context().run, partial(self._after_barrier, pending, read))
+        if not self._reads.start_barrier(on_ready, timeout, max_staleness):
+            self.continue_in_task(pending, partial(self._read_after_barrier, read))
+
+    def _after_barrier(self, pending: _Pending, read: _Read, error: BaseException | None) -> None:
+        if self._pending.get(pending.number) is not pending:
+            return
+        if self._reads.is_interrupted and (error is None or isinstance(error, Busy)):
+            return self.continue_in_task(pending, partial(self._read_after_barrier, read))
+        if error is not None:
+            return self.fail(pending, error)
+        result = None
+        if self._writable.is_set() and self._machine.applied_index >= read.after:
+            try:
+                result = self._queries.result_now(read.query, read.max_staleness, read.with_age)
+            except Exception as raised:  # including those of the query
+                return self.fail(pending, raised)
+        if result is None:
+            self.continue_in_task(pending, partial(self._read, read))
+        else:
+            self.respond(pending, result)
+
+    async def _read_after_barrier(self, read: _Read) -> Result:
+        await self._reads.barrier(read.timeout, read.max_staleness)
+        return await self._read(read)
+
+    async def _read(self, read: _Read) -> Result:
+        self._check_includes(read.after)
+        await self._drain()  # first, so that results do not pile up for a client that does not read
+        return await self._queries.result_of(
+            read.query, read.timeout, read.max_staleness, self._writable, read.with_age
+        )
+
+    # ---- Other requests
+
+    async def _perform(self, request: _OtherRequest, timeout: float) -> bytes:
         frontend = self._service.frontend
         match request:
-            case Submit(call):
-                return await self._service.submit(self, decode_command(call), call, timeout)
             case Wait(call, known, rationed, after):
-                return await frontend.waits.wait(call, known, rationed, timeout, after, self._writable) or b""
+                await self._catch_up(after, timeout)
+                return await frontend.waits.wait(call, known, rationed, timeout, self._writable) or b""
             case NextChange(after):
                 with suppress(TimeoutError):
                     return encode(await wait_for(frontend.reads.next_change(after), timeout))
                 return b""
-            case WaitForLeader():
+            case WaitForLeader(after=after):
                 await frontend.wait_for_leader(timeout)
+                self._check_includes(after)
                 return b""
             case GetSchema():
                 return encode(frontend.machine.schema)
@@ -372,13 +568,23 @@ class Connection(asyncio.Protocol):
         return encode(await admin.configuration())
 
 
-def _frame_of(number: int, request: Request, result: Result) -> bytes:
+async def _returning(outcome: bytes | Result) -> bytes | Result:
+    return outcome
+
+
+def _failure_of(error: BaseException) -> Failure:
+    failure = Failure.of(error)
+    drop_tracebacks(error)  # They hold the request and its result, while the client may not be reading.
+    return failure
+
+
+def _frame_of(pending: _Pending, result: Result) -> bytes:
     """Encode a response. Raises `ResultTooLarge` for a command, and `UsageError` for other requests."""
     try:
-        if len(result.value) <= FRAME_BYTES_MAX or not isinstance(request, Submit):
-            return frame(number, result)
+        if len(result.value) <= FRAME_BYTES_MAX or not pending.is_command:
+            return frame(pending.number, result)
     except UsageError:  # The rest of the message does not fit.
-        if not isinstance(request, Submit):
+        if not pending.is_command:
             raise
     raise ResultTooLarge(
         f"the command was applied, but its result of {len(result.value):,} bytes is too large: the limit is "

@@ -160,7 +160,6 @@ class Waits:
         known: bytes,
         rationed: bool,
         timeout: float,
-        after: int = 0,
         writable: asyncio.Event | None = None,
     ) -> bytes | None:
         """Return the encoded result of a query once it differs from a known result, or None at the timeout.
@@ -170,14 +169,12 @@ class Waits:
             rationed: The query returns a number of available items, and only that many callers are woken.
                 The number may include an item that is not committed yet.
             timeout: The timeout in seconds: see `EARLY`.
-            after: A log index that the caller has seen, perhaps on another member. The query never reads a
-                state older than this index.
             writable: For a caller in another process: is set while it can receive a result.
         """
         reads = self._reads
         # The workers of a queue form one group, wherever they run.
         query = reads.methods.prepare_query(call, FRAME_BYTES_MAX if writable or rationed else None)
-        if not known or self._machine.applied_index < after:
+        if not known:
             await reads.barrier(timeout)
         while writable is not None and not writable.is_set():
             await writable.wait()

@@ -45,6 +45,8 @@ class SharedService(Service):
         self._greeting = greeting
         self._codes: dict[Connection, int] = {}
         """The checksum of each worker's code."""
+        self._early: set[Connection] = set()
+        """The workers that have connected before the epoch was logged, and so may know an earlier one."""
         self._linger = LINGER_SECONDS
         self._exit = asyncio.Event()
         self._loop = asyncio.get_running_loop()
@@ -76,6 +78,8 @@ class SharedService(Service):
         self._greeting.check(worker)
         connection.admin = self._access
         self._codes[connection] = worker.code
+        if self._epoch is None:
+            self._early.add(connection)
         self._timer.cancel()
         self._exit_if_outdated()
         if not self._exiting:
@@ -84,12 +88,16 @@ class SharedService(Service):
 
     def closed(self, connection: Connection) -> None:
         super().closed(connection)
+        self._early.discard(connection)
         if self._codes.pop(connection, None) is not None and not self._exit.is_set():
             if not self._codes:
                 self._timer = self._loop.call_later(self._linger, self._exit.set)
             self._exit_if_outdated()
 
-    def should_respond(self, error: Exception | None) -> bool:
+    def knows_epoch(self, connection: Connection) -> bool:
+        return connection not in self._early
+
+    def should_respond(self, error: BaseException | None) -> bool:
         if isinstance(error, Stopped) and self._exiting and not self._access.removed.done():
             return False
         self._current_update()  # before the response, so that a worker sees a change that it has made
