@@ -48,6 +48,8 @@ if TYPE_CHECKING:
     from oarlock.library.members import MemberInfo
     from oarlock.library.named.handles import NamedCounter, NamedDict, NamedSet
     from oarlock.library.named.queue_handles import NamedQueue
+    from oarlock.library.named.step_handles import Step
+    from oarlock.library.named.transaction import Transaction
     from oarlock.library.recipes.job import Job
     from oarlock.library.recipes.leadership import ReplicaLeadership
     from oarlock.library.recipes.lock import Lock, ReplicaLock
@@ -112,9 +114,11 @@ __all__ = [
     "StateChange",
     "StateMachine",
     "Status",
+    "Step",
     "Stopped",
     "StorageError",
     "Survivor",  # compat: 0.1
+    "Transaction",
     "UsageError",
     "Watch",
     "WrongVersion",
@@ -142,6 +146,8 @@ _HOMES = {
     "NamedDict": "oarlock.library.named.handles",
     "NamedQueue": "oarlock.library.named.queue_handles",
     "NamedSet": "oarlock.library.named.handles",
+    "Step": "oarlock.library.named.step_handles",
+    "Transaction": "oarlock.library.named.transaction",
     "QueryWatch": "oarlock.library.recipes.watch",
     "RemoteClient": "oarlock.library.remote.client",
     "Replica": "oarlock.library.replica",

@@ -8,19 +8,26 @@ from oarlock.library.named.structures import Structures
 from oarlock.machine.declare import commands_of, queries_of
 
 COMMANDS = """
+budget(name: str, kind: str, total_bytes: int | None) -> None
 counter_add(name: str, key: str, amount: int = 1, ttl: float | None = None) -> int
 counter_clear(name: str) -> None
+counter_expire(name: str, key: str, ttl: float | None) -> bool
 counter_limit(name: str, maxsize: int) -> None
 counter_pop(name: str, key: str) -> int
 delete(name: str) -> bool
+dict_add(name: str, key: str, value: bytes, ttl: float | None = None) -> bool
 dict_clear(name: str) -> None
+dict_expire(name: str, key: str, ttl: float | None) -> bool
 dict_limit(name: str, maxsize: int) -> None
 dict_pop(name: str, key: str, default: bytes | None = None) -> bytes | None
 dict_replace(name: str, key: str, expected: bytes | None, value: bytes | None) -> bool
+dict_replace_keeping_ttl(name: str, key: str, expected: bytes | None, value: bytes | None) -> bool
 dict_set(name: str, key: str, value: bytes, ttl: float | None = None) -> None
+dict_set_keeping_ttl(name: str, key: str, value: bytes, ttl: float | None = None) -> None
 dict_setdefault(name: str, key: str, value: bytes, ttl: float | None = None) -> bytes
 dict_update(name: str, items: dict[str, bytes]) -> None
 limit(total_bytes: int) -> None
+lock_held(name: str, owner: str) -> bool
 queue_bury(name: str, token: int) -> bool
 queue_clear(name: str) -> None
 queue_clear_dead(name: str) -> int
@@ -36,21 +43,30 @@ set_clear(name: str) -> None
 set_discard(name: str, item: str) -> bool
 set_limit(name: str, maxsize: int) -> None
 set_update(name: str, items: list[str]) -> None
+transaction(steps: list[LoggedStep]) -> Outcome
 """
 QUERIES = """
 counter_copy(name: str) -> dict[str, int]
 counter_get(name: str, key: str) -> int
+counter_get_many(name: str, keys: list[str]) -> dict[str, int]
 counter_most_common(name: str, count: int) -> list[tuple[str, int]]
+counter_page(name: str, first: str, prefix: str) -> tuple[dict[str, int], str | None]
 counter_size(name: str) -> int
+counter_ttl(name: str, key: str) -> float | None
 dict_copy(name: str) -> dict[str, bytes]
 dict_get(name: str, key: str, default: bytes | None = None) -> bytes | None
+dict_get_many(name: str, keys: list[str]) -> dict[str, bytes]
 dict_keys(name: str) -> list[str]
+dict_page(name: str, first: str, prefix: str) -> tuple[dict[str, bytes], str | None]
 dict_size(name: str) -> int
+dict_ttl(name: str, key: str) -> float | None
 queue_dead_letters(name: str, count: int = 100) -> list[bytes]
 queue_size(name: str) -> int
 queue_waiting(name: str) -> int
+read_transaction(steps: list[LoggedStep]) -> Outcome
 set_contains(name: str, item: str) -> bool
 set_copy(name: str) -> set[str]
+set_page(name: str, first: str, prefix: str) -> tuple[list[str], str | None]
 set_size(name: str) -> int
 structures() -> list[StructureInfo]
 """

@@ -74,11 +74,17 @@ class Battery(GenericMachine, StateMachine):
     def _need_room(self, more: int = 1) -> None:
         """Raise `Full` unless there is capacity for `more` items."""
         if len(self) + more > self._maxsize:
-            name = type(self).__name__
-            raise Full(
-                f"{name} has {len(self):,} items, and its limit is {self._maxsize:,}: remove some, or raise "
-                f"the limit with {name}.limit"
-            )
+            extensions = running_extensions()
+            # compat: 0.3, in which a battery beyond its limit refuses an update that adds nothing
+            if more or (extensions is not None and extensions.level < 3):
+                raise self._full()
+
+    def _full(self) -> Full:
+        name = type(self).__name__
+        return Full(
+            f"{name} has {len(self):,} items, and its limit is {self._maxsize:,}: remove some, or raise "
+            f"the limit with {name}.limit"
+        )
 
     def _exact(self, method: Callable[..., Any], *values: Any) -> list[Any]:
         """Return copies of a method's arguments, as they would be decoded from the log or a snapshot.

@@ -14,9 +14,18 @@ from typing import Any, NamedTuple
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
-from oarlock.machine.built_in.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, LOCKS, Extensions, NotEnabled
+from oarlock.machine.built_in.extensions import (
+    BEGIN_EPOCH,
+    BUILT_IN,
+    ENABLE,
+    LEVEL,
+    LOCKS,
+    RELEASES,
+    Extensions,
+    NotEnabled,
+)
 from oarlock.machine.built_in.sessions import MANAGEMENT, checksum_of
-from oarlock.machine.declare import StateMachine, commands_of, queries_of, upgrades_of
+from oarlock.machine.declare import StateMachine, commands_of, level_of, queries_of, upgrades_of
 from oarlock.machine.values.calls import (
     DEPTH_MAX,
     Call,
@@ -70,6 +79,8 @@ class CommandTable:
         self.machines: dict[str, StateMachine] = {}
         self.other_versions = OtherVersions()
         self._unusable: dict[str, str] = {}
+        self._levels: dict[str, int] = {}
+        """The feature levels that commands need, by their names."""
         for path, part in parts.items():
             try:
                 self._add(part, f"{path}.")
@@ -92,6 +103,8 @@ class CommandTable:
                 prefix + name, MethodType(function, machine), spec_of(function, machine, current=True)
             )
             check_version(max(target.spec.since), f"{function.__qualname__}: since", highest)
+            if level := level_of(function):
+                self._levels[target.name] = level
             for each in (name, *target.spec.former_names):
                 if self.by_name.setdefault(prefix + each, target) is not target:
                     raise UsageError(f"{kind.__qualname__}: two commands have or had the name {each!r}")
@@ -143,10 +156,8 @@ class CommandTable:
             self._check_tags(call, spec)
         if call.details:
             self._check_details(call, spec)
-        if self.extensions.level < 2 and name.count(".") > 1:
-            raise NotEnabled(f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply")
-        if not (self.extensions.level or self.lowest_level) and name.startswith(BUILT_IN):
-            raise NotEnabled("in Oarlock 0.2, a Machine has no locks")
+        if self.extensions.level < LEVEL:
+            self._check_level(name)
         if call.defaults is not None:
             self.check_fields(call, spec, version)
         if (needed := spec.since[len(call.arguments)]) > version:
@@ -156,6 +167,15 @@ class CommandTable:
                 needed,
             )
         return self._entry_for(call, data, spec, arguments)
+
+    def _check_level(self, name: str) -> None:
+        level = self.extensions.level
+        if level < 2 and name.count(".") > 1:
+            raise NotEnabled(f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply")
+        if not (level or self.lowest_level) and name.startswith(BUILT_IN):
+            raise NotEnabled("in Oarlock 0.2, a Machine has no locks")
+        if level < (needed := self._levels.get(name, 0)):
+            raise NotEnabled(f"{name} needs the features of Oarlock {RELEASES[needed]}", needed, waits=True)
 
     def _entry_for(self, call: Call, data: bytes, spec: MethodSignature, arguments: list[Any]) -> bytes:
         level = self.extensions.level

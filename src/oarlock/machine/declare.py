@@ -22,6 +22,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 _KIND = "__oarlock_kind__"
 _OPTIONS = "__oarlock_options__"
 _EXTENSION = "__oarlock_extension__"
+_LEVEL = "__oarlock_needs_level__"
 
 
 class CommandOptions(NamedTuple):
@@ -159,6 +160,21 @@ def extension(function: Function) -> Function:
     """Mark a method that a battery has gained since 0.1, so that a subclass may already use its name."""
     setattr(function, _EXTENSION, True)
     return function
+
+
+def needs_level(level: int) -> Callable[[Function], Function]:
+    """Mark a command of Oarlock's own classes that members refuse until an operator has enabled a level."""
+
+    def declare(function: Function) -> Function:
+        setattr(function, _LEVEL, level)
+        return function
+
+    return declare
+
+
+def level_of(function: object) -> int:
+    """Return the feature level that a command needs, or 0."""
+    return getattr(function, _LEVEL, 0)
 
 
 def _mark(function: Function, kind: str) -> Function:

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from oarlock.sync.recipes import Job, QueryWatch, ReplicaLock
     from oarlock.sync.remote import Cluster, RemoteClient, connect
     from oarlock.sync.replica import Replica
+    from oarlock.sync.transaction import Transaction
     from oarlock.sync.watch import Watch
 
 __all__ = [
@@ -46,6 +47,7 @@ __all__ = [
     "ReplicaLeadership",
     "ReplicaLock",
     "Session",
+    "Transaction",
     "Watch",
     "connect",
 ]

@@ -14,6 +14,7 @@ from oarlock.sync.background import drive, wait
 from oarlock.sync.handle import Requests
 from oarlock.sync.held import OnLost
 from oarlock.sync.recipes import INSTEAD, Job, QueryWatch
+from oarlock.sync.transaction import Transaction
 
 R = TypeVar("R")
 V = TypeVar("V")
@@ -102,6 +103,10 @@ class ByName(Requests[Structures]):
     def set(self, name: str) -> NamedSet:
         """Return the set with this name."""
         return NamedSet(self._requests, name)
+
+    def transaction(self, *, timeout: Duration | None = None) -> Transaction:
+        """Return a transaction for one `with` block: see `oarlock.Cluster.transaction`."""
+        return Transaction(self._requests, timeout)
 
     def structures(self) -> list[StructureInfo]:
         """Describe all structures, with the backlog of each queue."""

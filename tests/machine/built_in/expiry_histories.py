@@ -187,7 +187,8 @@ def _ask(machine: Any) -> list[Any]:
         found += machine.dict_size("table"), machine.dict_keys("table"), machine.dict_copy("table")
         found += [machine.dict_get("table", key) for key in KEYS]
         found += machine.queue_size("jobs"), machine.queue_waiting("jobs")
-        found += *machine.queue_dead_letters("jobs", 3), *machine.structures()
+        found += machine.queue_dead_letters("jobs", 3)
+        found += (msgspec.structs.astuple(each)[:8] for each in machine.structures())  # the fields of 0.3
         table = jobs = None
     if table is not None:
         found += table.size(), table.keys(), table.copy(), table.items(), [*map(table.get, KEYS)]

@@ -16,7 +16,15 @@ import msgspec
 
 from oarlock.errors import WrongVersion
 from oarlock.machine import MachineAdapter
-from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LEVEL, LOCKS, RELEASES, encode_enable
+from oarlock.machine.built_in.extensions import (
+    BEGIN_EPOCH,
+    ENABLE,
+    LEVEL,
+    LOCKS,
+    RELEASES,
+    NotEnabled,
+    encode_enable,
+)
 from oarlock.machine.versions import SWITCH
 from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name
@@ -32,6 +40,10 @@ _NOTICE_SECONDS = 1.5
 """How long a new epoch accepts no commands, so that clients learn of their loss before others get their
 locks. A client tries each member about twice a second."""
 _POLL_SECONDS = 0.02
+_UPGRADE = (
+    "once all members run that release, enable them with `oarlock replica upgrade --config admin.toml`, "
+    "which ends the option to roll back"
+)
 
 
 class Restored(NamedTuple):
@@ -112,6 +124,17 @@ class Features:
             else:
                 await asyncio.sleep(_POLL_SECONDS)
         return ""
+
+    async def enable_for(self, rejection: NotEnabled, timeout: float) -> None:
+        """Return once the cluster has the level that a call needs. Raises `WrongVersion`."""
+        if not rejection.waits:
+            obstacle = await self.enable(rejection.level, timeout)
+        else:
+            await self._runtime.barrier(timeout)  # This member may not have applied the upgrade yet.
+            is_enabled = self._machine.extensions.level >= rejection.level
+            obstacle = "" if is_enabled else _UPGRADE
+        if obstacle:
+            raise WrongVersion(f"{rejection}: {obstacle}") from None
 
     def require_latest(self) -> int:
         """Return the cluster's level. Raises `WrongVersion` with the obstacle if it is not this release's."""

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, TypeVar, overload
 
+from oarlock.library.durations import Duration
 from oarlock.library.named.handles import NamedCounter, NamedDict, NamedSet
 from oarlock.library.named.kinds import (
     StructureInfo,
 )
 from oarlock.library.named.queue_handles import NamedQueue
 from oarlock.library.named.structures import Structures
+from oarlock.library.named.transaction import Transaction
 from oarlock.library.requests import Requests
 
 V = TypeVar("V")
@@ -46,6 +48,16 @@ class ByName(Requests[Structures]):
     def set(self, name: str) -> NamedSet:
         """Return the set with this name."""
         return NamedSet(self, name)
+
+    def transaction(self, *, timeout: Duration | None = None) -> Transaction:
+        """Return a transaction, which applies all steps of an `async with` block at its end, or none.
+
+        Raises (at the end of the block):
+            ConditionFailed: A condition does not hold.
+            CommandFailed: A step has failed, for example at a limit.
+            RequestTimeout: There was no response within `timeout`. See `submit`.
+        """
+        return Transaction(self, timeout)
 
     async def structures(self) -> list[StructureInfo]:
         """Describe all structures, with the backlog of each queue."""

@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Iterable,
+    Iterator,
+    Mapping,
+)
 from functools import partial, update_wrapper
 from types import MethodType
 from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
@@ -12,7 +21,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.named.registry import check_name
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.structures import Structures, check_keys
 from oarlock.library.named.values import values_of
 from oarlock.library.recipes.watch import Watch
 from oarlock.library.requests import Requests
@@ -45,6 +54,38 @@ class Either(Generic[P, R]):
 
     @overload
     def __get__(self, handle: object, owner: object = None) -> Callable[P, Coroutine[Any, Any, R]]: ...
+
+    def __get__(self, handle: object, owner: object = None) -> Any:
+        if handle is None:
+            return self._method
+        return MethodType(self._blocking if isinstance(handle, Blocking) else self._method, handle)
+
+
+class EitherIterator(Generic[P, R]):
+    """An asynchronous generator of pages, whose items a caller gets with `async for`, or with `for`."""
+
+    def __init__(self, method: Callable[Concatenate[Any, P], AsyncIterator[list[R]]]) -> None:
+        async def iterate(handle: object, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[R]:
+            async for page in method(handle, *args, **kwargs):
+                for item in page:
+                    yield item
+
+        def block(handle: Blocking, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]:
+            pages = method(handle, *args, **kwargs)
+
+            async def next_page() -> list[R] | None:
+                return await anext(pages, None)
+
+            while (page := handle._block(next_page)) is not None:
+                yield from page
+
+        self._method, self._blocking = update_wrapper(iterate, method), update_wrapper(block, method)
+
+    @overload
+    def __get__(self, handle: Blocking, owner: object = None) -> Callable[P, Iterator[R]]: ...
+
+    @overload
+    def __get__(self, handle: object, owner: object = None) -> Callable[P, AsyncIterator[R]]: ...
 
     def __get__(self, handle: object, owner: object = None) -> Any:
         if handle is None:
@@ -97,6 +138,11 @@ class Named:
         """Limit the number of items, which is initially unlimited."""
         await self._submit("limit", maxsize)
 
+    @Either
+    async def budget(self, total_bytes: int | None) -> None:
+        """Limit the size of this structure in bytes. With None, only the limit on all structures applies."""
+        await self._requests.submit(Structures.budget, self.name, self._kind, total_bytes)
+
     def _with(self, requests: Requests[Any]) -> Self:
         other = object.__new__(type(self))
         vars(other).update(vars(self), _requests=requests)
@@ -126,6 +172,12 @@ class Named:
     def _query(self, method: str, *args: Any) -> Awaitable[Any]:
         return self._requests.query(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
 
+    async def _pages(self, prefix: str) -> AsyncIterator[Any]:
+        first: str | None = ""
+        while first is not None:
+            page, first = await self._query("page", first, prefix)
+            yield page
+
     def _watch(self, method: str, *args: Any, convert: Callable[[Any], Any] | None = None) -> Watch[Any]:
         watch = self._requests.watch(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
         if convert is not None:
@@ -134,7 +186,28 @@ class Named:
         return watch
 
 
-class DictCalls(Named, Generic[V]):
+class KeyCalls(Named):
+    """The calls that dictionaries and counters have in common."""
+
+    @Either
+    async def ttl(self, key: str) -> float | None:
+        """Return the seconds until a key expires: `math.inf` if it never does, and None if it is missing."""
+        seconds: float | None = await self._query("ttl", key)
+        return seconds
+
+    @Either
+    async def expire(self, key: str, ttl: Duration | None) -> bool:
+        """Make a key expire after `ttl` from now, or never. Return whether the key exists."""
+        return bool(await self._submit("expire", key, in_seconds(ttl)))
+
+    def _get_many(self, keys: Iterable[str]) -> Awaitable[Any]:
+        if isinstance(keys, str):
+            raise UsageError(f"get_many takes several keys, not the string {keys!r:.50}")
+        check_keys(len(keys := list(keys)))
+        return self._query("get_many", keys)
+
+
+class DictCalls(KeyCalls, Generic[V]):
     """The calls of `oarlock.batteries.Dict`, with strings as keys."""
 
     _kind = "dict"
@@ -145,12 +218,32 @@ class DictCalls(Named, Generic[V]):
         return self._read(await self._query("get", key, None), default)
 
     @Either
-    async def set(self, key: str, value: V, ttl: Duration | None = None) -> None:
-        """Set the value of a key, which expires after `ttl`, or never."""
+    async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """Return the values of those keys that exist, all from one state."""
+        return self._read_all(await self._get_many(keys))
+
+    @EitherIterator
+    async def scan(self, prefix: str = "") -> AsyncIterator[list[tuple[str, V]]]:
+        """Iterate over the items whose keys have a prefix, sorted by key. They are read in pages."""
+        async for page in self._pages(prefix):
+            yield list(self._read_all(page).items())
+
+    @Either
+    async def add(self, key: str, value: V, ttl: Duration | None = None) -> bool:
+        """Set a key only if it is missing, and return whether it was."""
+        encoded = self._encode(value)
+        return bool(await self._store([encoded], "add", key, encoded, in_seconds(ttl)))
+
+    @Either
+    async def set(self, key: str, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
+        """Set the value of a key, which expires after `ttl`, or never.
+
+        With `keep_ttl`, a key that has a TTL keeps it, and `ttl` only applies to any other.
+        """
         encoded = self._encode(value)
         if self._values.is_outdated:
             await self._check_overwrite(key, value)
-        await self._store([encoded], "set", key, encoded, in_seconds(ttl))
+        await self._store([encoded], "set_keeping_ttl" if keep_ttl else "set", key, encoded, in_seconds(ttl))
 
     @Either
     async def setdefault(self, key: str, value: V, ttl: Duration | None = None) -> V:
@@ -159,18 +252,14 @@ class DictCalls(Named, Generic[V]):
         return self._read(await self._store([encoded], "setdefault", key, encoded, in_seconds(ttl)), value)
 
     @Either
-    async def replace(self, key: str, expected: V | None, value: V | None) -> bool:
+    async def replace(self, key: str, expected: V | None, value: V | None, *, keep_ttl: bool = False) -> bool:
         """Store `value` if the key's value equals `expected`, and return whether it did. None: no key."""
+        method = "replace_keeping_ttl" if keep_ttl else "replace"
         stored = None if expected is None else self._values.encode(expected, self.name)
-        while not await self._replace(key, stored, value):
+        while not await self._replace(method, key, stored, value):
             # Members compare bytes, but an equal value may have another encoding. The read cannot be stale.
             stored = await self._query("get", key, None)
-            if (found := self._read(stored)) != expected:
-                if expected is not None and found != self._read(stored):
-                    raise UsageError(
-                        f"the value of {key!r:.100} in {self.name!r} cannot be compared, because two reads "
-                        "are unequal: give new fields a constant default, and avoid NaN"
-                    )
+            if not self._is_equal(key, expected, stored):
                 return False
             self._values.check_overwrite(stored, key, self.name, self._retired)
         return True
@@ -207,9 +296,19 @@ class DictCalls(Named, Generic[V]):
         """Return all items as pairs."""
         return list(self._read_all(await self._query("copy")).items())
 
-    def _replace(self, key: str, stored: bytes | None, value: V | None) -> Awaitable[Any]:
+    def _is_equal(self, key: str, expected: V | None, stored: bytes | None) -> bool:
+        if (found := self._read(stored)) == expected:
+            return True
+        if expected is not None and found != self._read(stored):
+            raise UsageError(
+                f"the value of {key!r:.100} in {self.name!r} cannot be compared, because two reads "
+                "are unequal: give new fields a constant default, and avoid NaN"
+            )
+        return False
+
+    def _replace(self, method: str, key: str, stored: bytes | None, value: V | None) -> Awaitable[Any]:
         encoded = None if value is None else self._encode(value)
-        return self._store([encoded] if encoded else [], "replace", key, stored, encoded)
+        return self._store([encoded] if encoded else [], method, key, stored, encoded)
 
     async def _check_overwrite(self, key: str, value: V) -> None:
         """Raise `WrongVersion` if a value would replace one that has fields which the type lacks.
@@ -218,8 +317,11 @@ class DictCalls(Named, Generic[V]):
         `replace` protects against that.
         """
         if self._values.original_of(value, self.name) is None:
-            stored = await self._linearizable()._query("get", key, None)
-            self._values.check_overwrite(stored, key, self.name, self._retired)
+            await self._check_stored(key)
+
+    async def _check_stored(self, key: str) -> None:
+        stored = await self._linearizable()._query("get", key, None)
+        self._values.check_overwrite(stored, key, self.name, self._retired)
 
     def _read(self, encoded: bytes | None, default: Any = None) -> V:
         value: V = default if encoded is None else self._values.decode(encoded, self.name, self._retired)
@@ -229,7 +331,7 @@ class DictCalls(Named, Generic[V]):
         return {key: self._read(encoded) for key, encoded in items.items()}
 
 
-class CounterCalls(Named):
+class CounterCalls(KeyCalls):
     """The calls of `oarlock.batteries.Counter`, with strings as keys."""
 
     _kind = "counter"
@@ -243,6 +345,17 @@ class CounterCalls(Named):
     async def get(self, key: str) -> int:
         """Return the count of a key, which is initially 0."""
         return int(await self._query("get", key))
+
+    @Either
+    async def get_many(self, keys: Iterable[str]) -> dict[str, int]:
+        """Return the counts of several keys, all from one state."""
+        return dict(await self._get_many(keys))
+
+    @EitherIterator
+    async def scan(self, prefix: str = "") -> AsyncIterator[list[tuple[str, int]]]:
+        """Iterate over the nonzero counts whose keys have a prefix, sorted by key. They are read in pages."""
+        async for page in self._pages(prefix):
+            yield list(page.items())
 
     @Either
     async def pop(self, key: str) -> int:
@@ -284,6 +397,12 @@ class SetCalls(Named):
     async def contains(self, item: str) -> bool:
         """Return whether an item is in the set."""
         return bool(await self._query("contains", item))
+
+    @EitherIterator
+    async def scan(self, prefix: str = "") -> AsyncIterator[list[str]]:
+        """Iterate over the items that have a prefix, in sorted order. They are read in pages."""
+        async for page in self._pages(prefix):
+            yield page
 
     @Either
     async def copy(self) -> set[str]:

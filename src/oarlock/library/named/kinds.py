@@ -7,28 +7,34 @@ has to be converted when the level rises.
 
 from __future__ import annotations
 
+import math
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Any, ClassVar
 
 import msgspec
 
-from oarlock.batteries import Counter, Dict, Set
+from oarlock.batteries import Counter, Dict, Full, Set
 from oarlock.batteries.battery import Stored as StoredItems
 from oarlock.decoders import msgpack_decoder
+from oarlock.errors import UsageError
+from oarlock.library.named.ordered_keys import OrderedKeys
+from oarlock.library.named.rehearsal import ITEM_BYTES as ITEM_BYTES
+from oarlock.library.named.rehearsal import Change
 from oarlock.library.named.schemas import Schemas, by_digest, completed, reference_of, strip
 from oarlock.machine import now
 from oarlock.machine.built_in.cleanup import Cleanup
-from oarlock.machine.built_in.deadlines import Deadlines, GroupOf
+from oarlock.machine.built_in.deadlines import Deadlines, GroupOf, whole
+from oarlock.machine.built_in.extensions import prepare_expiry
 
-ITEM_BYTES = 200
-"""What an item or a key counts in addition to its content."""
+PAGE_KEYS, PAGE_BYTES = 1000, 1 << 20
+"""A page ends after this many keys, or once it has this many bytes."""
 
 
 class StructureInfo(msgspec.Struct, frozen=True):
-    """One named structure. The last four fields are 0 except for a queue."""
+    """One named structure. The fields from `waiting` to `oldest` are 0 except for a queue."""
 
     name: str
     kind: str
@@ -39,10 +45,12 @@ class StructureInfo(msgspec.Struct, frozen=True):
     dead_letters: int = 0
     oldest: float = 0.0
     """Seconds since the oldest waiting item was first available."""
+    budget: int | None = None
+    """The limit on `bytes`, if the structure has its own."""
 
 
 class Header(msgspec.Struct, array_like=True, frozen=True):
-    """The first row of a structure. Its last three fields are numbers of rows."""
+    """The first row of a structure. `items`, `deadlines` and `schemas` are numbers of rows."""
 
     name: str
     kind: str
@@ -52,12 +60,17 @@ class Header(msgspec.Struct, array_like=True, frozen=True):
     deadlines: int
     schemas: int | None = None
     """Is missing below feature level 3, where the items have complete values."""
+    budget: int | None = None
 
 
-def _weigh(table: dict[str, Any], key: str, until: float) -> int:
+def _bytes_in(key: str) -> int:
+    return len(key.encode())
+
+
+def _weigh(key_size: Callable[[str], int], table: dict[str, Any], key: str, until: float) -> int:
     """Return the size of a key of a dictionary or a counter."""
     value = table[key]
-    return ITEM_BYTES + len(key) + (len(value) if isinstance(value, bytes) else 0)
+    return ITEM_BYTES + key_size(key) + (len(value) if isinstance(value, bytes) else 0)
 
 
 class Structure:
@@ -65,6 +78,7 @@ class Structure:
 
     Attributes:
         item_bytes: The size of the items, whose values are stripped of their schemas.
+        budget: The limit on the size, or None.
     """
 
     kind: ClassVar[str]
@@ -75,8 +89,13 @@ class Structure:
     def __init__(self, group_of: GroupOf | None = None) -> None:
         self.battery, self.item_bytes, self.schemas = self._battery_type(), 0, Schemas()
         self.battery._maxsize = 2**63 - 1  # the limit on bytes replaces it
-        self.deadlines = Deadlines(weakref.ref(self.battery), _weigh, group_of)
+        self.deadlines = Deadlines(weakref.ref(self.battery), partial(_weigh, len), group_of)
         self.battery.__oarlock_deadlines__ = self.deadlines
+        self.budget: int | None = None
+
+    def check_kind(self, kind: str, name: str) -> None:
+        if self.kind != kind:
+            raise UsageError(f"{name!r} is a {self.kind}, not a {kind}: choose another name, or delete it")
 
     def size(self, shared: bool) -> int:
         """Return the size that counts against the limit, with each schema once if they are `shared`."""
@@ -86,19 +105,28 @@ class Structure:
         """Run a command of the battery, and keep the size up to date."""
         if method == "clear":
             self.item_bytes, self.schemas = 0, Schemas()
-            return self.battery.clear()
-        before = self._weight(method, arguments)
-        result = getattr(self.battery, method)(*arguments)
-        self.item_bytes += self._weight(method, arguments) - before
-        return result
+        return getattr(self.battery, method)(*arguments)
 
-    def _weight(self, method: str, arguments: Sequence[Any]) -> int:
-        """Return the current size of the items that a command may remove or replace."""
-        battery, total = self.battery, 0
-        for key in _keys_in(method, arguments):
-            if key in battery:
-                total += ITEM_BYTES + len(key) + (len(battery[key]) if self.kind == "dict" else 0)
-        return total
+    def count_bytes(self) -> None:
+        """Count keys in bytes from now on, as feature level 3 does, instead of in characters."""
+
+    def growth(self, method: str, arguments: Sequence[Any]) -> int:
+        """Return by how many bytes a command would grow the structure, at feature level 3."""
+        return self.growth_by(arguments[:1])
+
+    def growth_by(self, values: Iterable[bytes]) -> int:
+        """Return by how many bytes new items with these values would grow the structure."""
+        change = Change(self)
+        change.add(values)
+        return change.growth
+
+    def need_room(self, name: str, growth: int) -> None:
+        """Raise `Full` if the structure would grow, and then be beyond its budget."""
+        if self.budget is not None and growth > 0 and self.size(True) + growth > self.budget:
+            raise Full(
+                f"{name!r} has {self.size(True):,} bytes, and {growth:,} more would exceed its budget of "
+                f"{self.budget:,}: remove items, or raise the budget"
+            )
 
     def expire(self, cleanup: Cleanup | None) -> bool:
         """Expire the keys that are due. Return whether they are only hidden, and have to be swept."""
@@ -118,7 +146,8 @@ class Structure:
         frozen, deadlines, schemas = battery._freeze(), self.deadlines.freeze(), self.schemas.table.copy()
         header = name, self.kind, self.size(shared), frozen.head, frozen.size, deadlines.size
         if shared:
-            return ((*header, len(schemas)),), sorted(schemas.values()), frozen.items, deadlines.items()
+            first = (*header, len(schemas), self.budget)
+            return (first,), sorted(schemas.values()), frozen.items, deadlines.items()
         items, complete = frozen.items, partial(completed, schemas=schemas)
         if schemas:
             items = (self._convert(each, complete) for each in frozen.items)
@@ -126,7 +155,9 @@ class Structure:
 
     def load(self, header: Header, rows: Iterator[bytes]) -> None:
         """Restore the structure from the rows that follow its header."""
-        shared = header.schemas is not None
+        self.budget = header.budget
+        if shared := header.schemas is not None:
+            self.count_bytes()
         found = by_digest(map(msgspec.msgpack.decode, islice(rows, header.schemas or 0)))
         items = map(self._item_decoder.decode, islice(rows, header.items))
         if not shared:
@@ -146,19 +177,116 @@ class Structure:
         return item
 
 
-def _keys_in(method: str, arguments: Sequence[Any]) -> Iterable[Any]:
-    return dict.fromkeys(arguments[0]) if method == "update" else arguments[:1]
+class Keyed(Structure):
+    """A dictionary, a counter or a set. The items of a set are its keys."""
+
+    _table_name: ClassVar[str] = "_items"
+
+    def __init__(self, group_of: GroupOf | None = None) -> None:
+        super().__init__(group_of)
+        self._key_size: Callable[[str], int] = len
+        self._order(())
+
+    def _order(self, keys: Iterable[str]) -> None:
+        """Begin the index of the keys, which has the hidden ones until they are removed."""
+        self._ordered = OrderedKeys(keys)
+        self.deadlines.on_removed = self._ordered.remove
+
+    @property
+    def _table(self) -> Any:
+        return getattr(self.battery, self._table_name)
+
+    def run(self, method: str, arguments: Sequence[Any]) -> Any:
+        if method in ("clear", "limit"):
+            if method == "clear":
+                self._ordered.clear()
+            return super().run(method, arguments)
+        keys = self.keys_in(method, arguments)
+        before = [*map(self._weight, keys)]
+        result = self._call(method, arguments)
+        for key, old in zip(keys, before, strict=True):
+            new = self._weight(key)
+            self.item_bytes += new - old
+            if new and not old:
+                self._ordered.add(key)
+            elif old and not new:
+                self._ordered.remove(key)
+        return result
+
+    def _call(self, method: str, arguments: Sequence[Any]) -> Any:
+        return self._expire(*arguments) if method == "expire" else getattr(self.battery, method)(*arguments)
+
+    def _expire(self, key: str, ttl: float | None) -> bool:
+        expire = self.deadlines.discard if ttl is None else prepare_expiry(self.battery, ttl)
+        if exists := key in self.battery:
+            expire(key)
+        return exists
+
+    @staticmethod
+    def keys_in(method: str, arguments: Sequence[Any]) -> Iterable[str]:
+        """Return the keys that a call touches, each once."""
+        return dict.fromkeys(arguments[0]) if method == "update" else arguments[:1]
+
+    def _weight(self, key: str) -> int:
+        """Return the size of a key, or 0 if it does not exist."""
+        return ITEM_BYTES + self._key_size(key) if key in self.battery else 0
+
+    def count_bytes(self) -> None:
+        if self._key_size is not len:
+            return
+        self._key_size = _bytes_in
+        wide = [key for key in filterfalse(str.isascii, whole(self._table)) if key in self.battery]
+        self.item_bytes += sum(_bytes_in(key) - len(key) for key in wide)
+        self.deadlines.reweigh(partial(_weigh, _bytes_in), wide)
+
+    def growth(self, method: str, arguments: Sequence[Any]) -> int:
+        change = Change(self)
+        change.run(method, arguments)
+        return change.growth
+
+    def copy_key(self, key: str, excerpt: Keyed) -> bytes:
+        """Copy a key without its TTL, if it exists. Return the digest of its value's schema, or b""."""
+        if key in self.battery:
+            excerpt._table[key] = self._table[key]
+            excerpt._ordered.add(key)
+        return b""
+
+    def page(self, first: str, prefix: str) -> tuple[dict[str, Any], str | None]:
+        """Return the items from one key on, in sorted order, and the first key of the next page, or None.
+
+        Keys that have just expired take up room in a page, so even an empty one may not be the last.
+        """
+        items: dict[str, Any] = {}
+        size, table = 0, self._table
+        for count, key in enumerate(self._ordered.starting_at(max(first, prefix))):
+            if not key.startswith(prefix):
+                break
+            if count >= PAGE_KEYS or size >= PAGE_BYTES:
+                return items, key
+            if key in table:
+                value = items[key] = self._shown(table[key])
+                size += len(key) + (len(value) if type(value) is bytes else 0)
+        return items, None
+
+    def _shown(self, value: Any) -> Any:
+        """Return a stored value as a client gets it."""
+        return value
+
+    def load(self, header: Header, rows: Iterator[bytes]) -> None:
+        super().load(header, rows)
+        self._order(self._table)
 
 
-class CounterKind(Structure):
+class CounterKind(Keyed):
     kind, _battery_type, _item_decoder = "counter", Counter[str], msgpack_decoder(tuple[str, int])
+    _table_name = "_numbers"
 
 
-class SetKind(Structure):
+class SetKind(Keyed):
     kind, _battery_type, _item_decoder = "set", Set[str], msgpack_decoder(str)
 
 
-class DictKind(Structure):
+class DictKind(Keyed):
     kind, _battery_type, _item_decoder = "dict", Dict[str, bytes], msgpack_decoder(tuple[str, bytes])
 
     def __init__(self) -> None:
@@ -168,10 +296,10 @@ class DictKind(Structure):
         found: dict[bytes, bytes] = {}
         if method == "update":
             arguments = [{key: strip(value, found) for key, value in arguments[0].items()}]
-        elif method == "replace":
+        elif method in ("replace", "replace_keeping_ttl"):
             key, *values = arguments
             arguments = [key, *(None if each is None else strip(each, found) for each in values)]
-        elif method in ("set", "setdefault"):
+        elif method in ("set", "setdefault", "add", "set_keeping_ttl"):
             key, value, ttl = arguments
             arguments = [key, strip(value, found), ttl]
         if not (found or self.schemas.table):
@@ -184,9 +312,38 @@ class DictKind(Structure):
         self.schemas.remove(before)
         return result
 
+    def _call(self, method: str, arguments: Sequence[Any]) -> Any:
+        battery = self.battery
+        if method == "add":
+            is_new = arguments[0] not in battery
+            if arguments[2] is not None:  # An invalid TTL is refused whether or not the key exists.
+                prepare_expiry(battery, arguments[2])
+            battery.setdefault(*arguments)
+            return is_new
+        if not method.endswith("_keeping_ttl"):
+            return super()._call(method, arguments)
+        until = self.deadlines.until(key := arguments[0])
+        result = getattr(battery, method.removesuffix("_keeping_ttl"))(*arguments)
+        if until < math.inf and result is not False and key in battery:
+            self.deadlines.add(key, until)
+        return result
+
+    def _weight(self, key: str) -> int:
+        value = self.battery._items.get(key)
+        return 0 if value is None else ITEM_BYTES + self._key_size(key) + len(value)
+
+    def copy_key(self, key: str, excerpt: Keyed) -> bytes:
+        super().copy_key(key, excerpt)
+        value = self._table.get(key, b"")
+        excerpt.schemas.add([value], self.schemas.table)
+        return reference_of(value)
+
+    def _shown(self, value: bytes) -> bytes:
+        return completed(value, self.schemas.table)
+
     def _values(self, method: str, arguments: Sequence[Any]) -> list[bytes]:
         """Return the current values that a command may remove or replace."""
-        return [self.battery[key] for key in _keys_in(method, arguments) if key in self.battery]
+        return [self.battery[key] for key in self.keys_in(method, arguments) if key in self.battery]
 
     def _value_of(self, item: tuple[str, bytes]) -> bytes:
         return item[1]

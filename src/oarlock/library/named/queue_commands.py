@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from typing import cast
 
-from oarlock.batteries.queue import Task
+from oarlock.batteries.queue import Task, _due
 from oarlock.library.named.queue_kind import STAMP, QueueKind
 from oarlock.library.named.registry import Registry, changes_all, reads_all
+from oarlock.library.named.steps import Draft, step
 from oarlock.machine import command, now, query
 from oarlock.machine.topics import claims, supplies, topics
+
+
+def _rehearse_put(draft: Draft, name: str, item: bytes, priority: int, delay: float) -> None:
+    draft.of("queue", name, creates=True).add([STAMP.pack(now() + delay) + item])
+    _due(delay)
 
 
 class QueueCommands(Registry):
@@ -17,6 +23,7 @@ class QueueCommands(Registry):
     @command
     @topics(changes_all)
     @supplies
+    @step(_rehearse_put)
     def queue_put(self, name: str, item: bytes, priority: int = 0, delay: float = 0.0) -> None:
         self._run("queue", name, "put", STAMP.pack(now() + delay) + item, priority, delay, grows=True)
 

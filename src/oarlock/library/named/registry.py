@@ -77,13 +77,27 @@ class Registry(StateMachine, CopyOnWriteMachine):
         self._captures: list[_Rows] = []
         self._shared = False
         """Whether sizes and snapshots have each schema once, as they do from feature level 3."""
+        self._rehearsed = False
+        """Whether the steps of a transaction are running, whose growth has been checked as a whole."""
 
     # ---- Running the methods of batteries
 
     def _find(self, kind: str, name: str) -> Structure | None:
         found = self._structures.get(name)
         if found is not None and found.kind != kind:
-            raise UsageError(f"{name!r} is a {found.kind}, not a {kind}: choose another name, or delete it")
+            found.check_kind(kind, name)
+        return found
+
+    def _new(self, kind: str, name: str) -> Structure:
+        """Return an empty structure, without storing it."""
+        check_name(name)
+        if kind not in _KINDS:
+            raise UsageError(f"the kind of a structure is one of {', '.join(_KINDS)}, not {kind!r:.50}")
+        found = _KINDS[kind]()
+        if kind == "queue":
+            found.battery._last_token = self._last_token
+        if self._shared:
+            found.count_bytes()
         return found
 
     def _read(self, kind: str, name: str, method: str, *arguments: Any) -> Any:
@@ -93,25 +107,40 @@ class Registry(StateMachine, CopyOnWriteMachine):
     def _run(self, kind: str, name: str, method: str, *arguments: Any, grows: bool = False) -> Any:
         """Run a command of a battery. One that `grows` creates the structure, and fails at a limit."""
         found = self._find(kind, name)
-        if grows and self._bytes >= self._bytes_max and not (method == "replace" and arguments[2] is None):
-            raise Full(
-                f"the structures have {self._bytes:,} bytes, and their limit is {self._bytes_max:,}: remove "
-                "items, or raise the limit with `oarlock replica call limit BYTES`"
-            )
+        if grows and not self._shared and not (method == "replace" and arguments[2] is None):
+            self._need_total_room(1)  # compat: 0.3, which refuses every such command at the limit
         creates = found is None and (grows or method == "limit")
-        if creates and len(self._structures) >= NAMES_MAX:
-            raise Full(f"there are {NAMES_MAX:,} structures, which is the limit: delete some, or use keys")
+        if creates:
+            self._need_name()
         if found is None:
-            check_name(name)
-            found = _KINDS[kind]()
-            if kind == "queue":
-                found.battery._last_token = self._last_token
+            found = self._new(kind, name)
+        is_limited = found.budget is not None or self._bytes >= self._bytes_max
+        if grows and is_limited and self._shared and not self._rehearsed:
+            self._need_room(name, found, found.growth(method, arguments))
         before = self._before_change(name, found)
         result = found.run(method, arguments)
         if creates:
             self._structures[name] = found
         self._settle(name, found, before)
         return result
+
+    def _need_name(self, created: int = 0) -> None:
+        """Raise `Full` unless there can be one more structure, after `created` others."""
+        if len(self._structures) + created >= NAMES_MAX:
+            raise Full(f"there are {NAMES_MAX:,} structures, which is the limit: delete some, or use keys")
+
+    def _need_room(self, name: str, found: Structure, growth: int) -> None:
+        """Raise `Full` unless a structure may grow by this many bytes."""
+        if not self._rehearsed:
+            found.need_room(name, growth)
+            self._need_total_room(growth)
+
+    def _need_total_room(self, growth: int) -> None:
+        if growth > 0 and self._bytes >= self._bytes_max:
+            raise Full(
+                f"the structures have {self._bytes:,} bytes, and their limit is {self._bytes_max:,}: remove "
+                "items, or raise the limit with `oarlock replica call limit BYTES`"
+            )
 
     def _before_change(self, name: str, found: Structure) -> int:
         """Preserve a structure for the snapshots in progress, and return its size."""
@@ -147,6 +176,10 @@ class Registry(StateMachine, CopyOnWriteMachine):
                 each.battery.__oarlock_release__()
 
     def __oarlock_level__(self, level: int) -> None:
+        if level >= 3 and not self._shared:
+            for name, each in self._structures.items():
+                self._before_change(name, each)
+                each.count_bytes()
         self._shared = level >= 3
         self._add_up()
 

@@ -76,22 +76,23 @@ class Schemas:
 
     Attributes:
         table: The schemas by their digests.
+        uses: How many values use each of them.
         size: Their total length.
         stripped: How much longer the values would be if they were complete.
     """
 
     def __init__(self) -> None:
         self.table: dict[bytes, bytes] = {}
-        self._uses: dict[bytes, int] = {}
+        self.uses: dict[bytes, int] = {}
         self.size = self.stripped = 0
 
     def add(self, values: Iterable[bytes], found: Mapping[bytes, bytes]) -> None:
         """Count stripped values that are now stored. `found` has the schemas that may be new."""
         for digest in filter(None, map(reference_of, values)):
             if digest not in self.table:
-                self.table[digest], self._uses[digest] = found[digest], 0
+                self.table[digest], self.uses[digest] = found[digest], 0
                 self.size += len(found[digest])
-            self._uses[digest] += 1
+            self.uses[digest] += 1
             self.stripped += len(self.table[digest]) - _REFERENCE.size
 
     def remove(self, values: Iterable[bytes]) -> None:
@@ -103,11 +104,11 @@ class Schemas:
         """Like `remove`, for any number of values with the same reference."""
         if not (digest and count):
             return
-        self._uses[digest] -= count
+        self.uses[digest] -= count
         self.stripped -= count * (len(self.table[digest]) - _REFERENCE.size)
-        if not self._uses[digest]:
+        if not self.uses[digest]:
             self.size -= len(self.table[digest])
-            del self.table[digest], self._uses[digest]
+            del self.table[digest], self.uses[digest]
 
     def complete_all(self, values: Iterable[bytes]) -> list[bytes]:
         """Complete the values for a result. Raises `UsageError` before their schemas fill the memory."""

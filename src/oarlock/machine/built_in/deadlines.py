@@ -105,6 +105,7 @@ class Deadlines:
     Attributes:
         weight: The total weight of the keys that have not expired.
         expired: With `group_of`, how many keys of each group the latest `expire` has deleted or hidden.
+        on_removed: Called with each expired key that leaves the dictionary.
     """
 
     def __init__(
@@ -117,6 +118,7 @@ class Deadlines:
         self._run_type = _WeighedRun if group_of is None else _GroupedRun
         self.weight = 0
         self.expired: dict[bytes, int] = {}
+        self.on_removed: Callable[[Any], None] = lambda key: None
         self._entries: dict[Any, Timed] = {}
         self._timeline = Timeline(self._run_type)
         """The entries of the keys that have not expired."""
@@ -209,6 +211,13 @@ class Deadlines:
         self._entries, self._timeline, self._hidden = {}, Timeline(self._run_type), []
         self.weight, self._table = 0, None
 
+    def reweigh(self, weigh: Weigh, keys: Iterable[Any]) -> None:
+        """Replace `weigh` with a function that gives another weight to these keys."""
+        self._weigh = weigh
+        for key in keys:
+            if key in self:
+                self.add(key, self.until(key))
+
     def _entry(self, table: Any, key: Any, until: float, serial: int) -> Timed:
         group = None if self._group_of is None else self._group_of(table, key)
         return until, serial, self._weigh(table, key, until), key, group
@@ -243,6 +252,7 @@ class Deadlines:
             del self._entries[key]
         for key in keys if battery is not None else ():
             battery.__oarlock_expire__(key)
+            self.on_removed(key)
         return keys
 
     def sweep(self, limit: int) -> int:
@@ -289,6 +299,7 @@ class Deadlines:
         if viewer is not None and self._table is not None and key in self._table:
             viewer.__oarlock_preserve__(key, self._table[key])
             del self._table[key]
+            self.on_removed(key)
 
 
 class Unexpired(MutableMapping[K, V]):

@@ -49,6 +49,7 @@ LEVEL = 3
   Commands run in a fixed context, and derived snapshots omit what no command changes. Snapshots may end
   with the checksums of what they omit, and with the decimal context.
   The details of logged arguments go by name.
+  Named structures have transactions and budgets, count keys in bytes, and accept all writes that do not grow.
 """
 RELEASES = {1: "0.2", 2: "0.3", 3: "0.4"}
 """The release that has introduced each feature level."""
@@ -58,10 +59,14 @@ _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 class NotEnabled(WrongVersion):
-    """A call needs a feature level that the cluster does not have yet."""
+    """A call needs a feature level that the cluster does not have yet.
 
-    def __init__(self, message: str, level: int = 2) -> None:
-        self.level = level
+    Attributes:
+        waits: Whether only an operator may raise the level for this call.
+    """
+
+    def __init__(self, message: str, level: int = 2, *, waits: bool = False) -> None:
+        self.level, self.waits = level, waits
         super().__init__(message)
 
 

@@ -176,6 +176,12 @@ class LockTable(StateMachine):
         )
         return list(islice(found, max(0, min(limit, OWNERS_MAX))))
 
+    def is_held(self, name: str, owner: str) -> bool:
+        """Return whether the running command could renew an owner's lease."""
+        semaphore = self.semaphores.get(name)
+        grant = None if semaphore is None else semaphore.holders.get(owner)
+        return grant is not None and grant.until > now() and grant.token >= running_epoch()
+
     def has_waiters(self, name: str) -> bool:
         return name in self.semaphores and bool(self.semaphores[name].waiters)
 

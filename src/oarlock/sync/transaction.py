@@ -1,0 +1,25 @@
+"""The blocking `Transaction`. Its calls are in `oarlock.library.named.transaction`."""
+
+from __future__ import annotations
+
+from types import TracebackType
+from typing import Self
+
+from oarlock.library.named.transaction import TransactionCalls
+from oarlock.sync.background import wait
+from oarlock.sync.recipes import INSTEAD
+
+
+class Transaction(TransactionCalls):
+    """Steps that are applied together at the end of a `with` block. See `Cluster.transaction`."""
+
+    def __enter__(self) -> Self:
+        self._begin()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        """Apply all steps or none. If the block has raised, nothing is sent."""
+        if self._end(error):
+            wait(self._commit, INSTEAD, self._requests.timeout)
