@@ -19,9 +19,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
+from typing import Any
 
 from oarlock.errors import (
     CorruptSnapshot,
@@ -95,6 +97,7 @@ class SnapshotWriter:
         self._writing: asyncio.Task[None] | None = None
         self._pruning: asyncio.Task[None] | None = None
         self._closed = False
+        self._capacity = math.inf
         self._loop = asyncio.get_running_loop()
         self._served = ServedSnapshots(self._clock, self._on_damage)
         self._space_timer: asyncio.TimerHandle | None = None
@@ -106,6 +109,20 @@ class SnapshotWriter:
     def writing(self) -> bool:
         """Whether a snapshot is being written."""
         return self._writing is not None
+
+    def disk_capacity(self, size: int) -> float:
+        """Return the largest state for which the disk has room, or infinity if that is unknown.
+
+        This also has the log compacted early if it takes the room for a snapshot of the current `size`.
+        """
+        log: Any = self.log_storage
+        # While a snapshot is being written or received, the free space says little.
+        is_steady = self._writing is None and self.raft.snapshots.fetching is None
+        if is_steady and hasattr(log, "capacity"):
+            with suppress(DiskFailure):  # The next write finds out whether the disk has failed.
+                log.lacks(size)
+                self._capacity = log.capacity(0 if self.newest is None else self.newest.size)
+        return self._capacity
 
     # ---- Scheduling
 

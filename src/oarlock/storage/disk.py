@@ -209,6 +209,16 @@ class DiskStorage:
         except OSError as error:
             raise disk_failure(error, self._directory) from error
 
+    def capacity(self, snapshot: int) -> float:
+        """Return the largest state for which the disk has room, given the size of the newest snapshot.
+
+        Raises `DiskFailure`.
+        """
+        try:
+            return math.inf if self._space is None else self._space.capacity(snapshot, self.size)
+        except OSError as error:
+            raise disk_failure(error, self._directory) from error
+
     async def close(self) -> None:
         """Flush queued appends, run their callbacks, mark the log as closed cleanly, and close the files."""
         if self._closed:

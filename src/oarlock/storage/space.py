@@ -10,7 +10,8 @@ deleted when an essential write fails with ENOSPC, and recreated once there is e
 
 The log usually takes about an eighth of the disk, or 1 GiB if that is less.
 
-`oarlock.server.api.background.quota` decides when the server rejects requests.
+`oarlock.server.api.background.quota` decides when the server rejects requests, and
+`oarlock.library.member.disk_limit` when a ready member does.
 """
 
 from __future__ import annotations
@@ -99,6 +100,20 @@ class DiskSpace:
             long = log > LONG_LOG_SEGMENTS * self.segment_bytes
             self.awaits_snapshot = long and snapshot <= free < snapshot + self._usual_log // 2
         return self._lacking
+
+    def capacity(self, snapshot: int, log: int) -> int:
+        """Return the largest state with which the member can go on compacting its log. Raises OSError.
+
+        The disk must hold a short log, and two snapshots: the old one stays until the new one is durable.
+
+        Args:
+            snapshot: size of the newest snapshot.
+            log: current size of the log.
+        """
+        short_log = min(self._usual_log + 2 * self.segment_bytes, LONG_LOG_SEGMENTS * SEGMENT_BYTES)
+        reserve = 0 if self.has_reserve else self.reserve_bytes
+        room = self.free + log - short_log - reserve
+        return max(min(room, (room + snapshot) // 2), 0)
 
     def refill(self) -> bool:
         """Create the ballast file, if the free disk space is at least twice the file's size.

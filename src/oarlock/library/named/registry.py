@@ -186,6 +186,9 @@ class Registry(StateMachine, CopyOnWriteMachine):
     def _add_up(self) -> None:
         self._bytes = sum(each.size(self._shared) for each in self._structures.values())
 
+    def __oarlock_size__(self) -> tuple[int, int]:
+        return self._bytes, self._bytes_max
+
     def __oarlock_named__(self, name: str) -> Any:
         """Return the battery that a call's first argument selects, or None."""
         return self._structures[name].battery if name in self._structures else None

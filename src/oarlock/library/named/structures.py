@@ -13,7 +13,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from oarlock.errors import UsageError
+from oarlock.errors import OarlockError, UsageError
 from oarlock.library.named.kinds import DictKind, Keyed, StructureInfo
 from oarlock.library.named.queue_commands import QueueCommands
 from oarlock.library.named.registry import changes_all, changes_key, reads_all, reads_key
@@ -24,7 +24,9 @@ from oarlock.library.named.steps import (
     Outcome,
     Prepared,
     commands_among,
+    is_step,
     on_keys,
+    prepare,
     prepare_all,
     rehearse_all,
     run_all,
@@ -36,6 +38,7 @@ from oarlock.machine.built_in.extensions import deadlines_of
 from oarlock.machine.clock import query_clock, running_extensions
 from oarlock.machine.declare import needs_level
 from oarlock.machine.topics import topics
+from oarlock.machine.values.calls import Call, spec_of
 
 KEYS_MAX = 10_000
 """Limit on the keys that one call reads by name."""
@@ -149,6 +152,19 @@ class Structures(QueueCommands):
         if unmet := rehearse_all(prepared, Draft(self)):
             return Outcome([], unmet)
         return Outcome(run_all(self, prepared), [])
+
+    def __oarlock_growth__(self, call: Call) -> int:
+        """Return how much a command would add now: see `oarlock.library.member.disk_limit`."""
+        draft = Draft(self)
+        try:
+            if call.name == "transaction":
+                [steps] = spec_of(Structures.transaction, self).arguments_of(call)
+                rehearse_all(prepare_all(self, steps), draft)
+            elif is_step(self, call.name):
+                prepare(self, call).rehearse(draft)
+        except (OarlockError, OverflowError, ValueError):  # The command itself reports this.
+            return 0
+        return draft.growth
 
     @command
     @needs_level(3)
