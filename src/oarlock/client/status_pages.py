@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import time
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
 from ssl import SSLContext, SSLError, create_default_context
@@ -15,6 +17,7 @@ import msgspec
 
 from oarlock.decoders import json_decoder
 from oarlock.host import server_name, socket_path
+from oarlock.host.connecting import connect_to_first
 from oarlock.tls import reason
 
 Page = TypeVar("Page")
@@ -26,6 +29,29 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
     def redirect_request(self, *_: Any) -> None:
         return None
+
+
+def _connect(place: tuple[str, int], timeout: float, source: object = None) -> socket.socket:
+    """Do the same as `socket.create_connection`, without waiting for an address that drops packets."""
+    addresses = socket.getaddrinfo(*place, 0, socket.SOCK_STREAM)
+    if len(addresses) == 1:
+        return socket.create_connection(place, timeout)
+    with ThreadPoolExecutor(1) as thread:  # The calling thread may have an event loop already.
+        raw = thread.submit(asyncio.run, connect_to_first(addresses, timeout)).result()
+    raw.settimeout(timeout)
+    return raw
+
+
+class _TcpHandler(urllib.request.HTTPHandler, urllib.request.HTTPSHandler):
+    """Opens the connections for http and https with `_connect`."""
+
+    def do_open(self, http_class: Any, req: urllib.request.Request, **options: Any) -> HTTPResponse:
+        def create(*arguments: Any, **named: Any) -> Any:
+            connection = http_class(*arguments, **named)
+            connection._create_connection = _connect
+            return connection
+
+        return super().do_open(create, req, **options)
 
 
 class _SocketConnection(HTTPConnection):
@@ -72,7 +98,7 @@ def open_page(url: str, timeout: float, ssl: SSLContext | None) -> HTTPResponse:
         handlers.append(_SocketHandler(path, ssl if endpoint.startswith("unixs:") else None))
         url = f"http://localhost/{page}"
     else:
-        handlers.append(urllib.request.HTTPSHandler(context=ssl))
+        handlers.append(_TcpHandler(context=ssl))
     response: HTTPResponse = urllib.request.build_opener(*handlers).open(url, timeout=timeout)
     return response
 

@@ -157,7 +157,7 @@ async def fetch(
     found = await look_up(address.host, address.port)
     try:
         async with asyncio.timeout(CONNECT_SECONDS_MAX):
-            raw = await connect_to_first(found, CONNECT_SECONDS_MAX / len(found))
+            raw = await connect_to_first(found)
             stream, writer = await asyncio.open_connection(
                 sock=raw, limit=CHUNK_BYTES, **address.tls_options(ssl_client)
             )
