@@ -3,8 +3,8 @@
 Oarlock runs ready members, and redis-py waits for one replica's fsync with WAITAOF. The systems take turns.
 It needs `redis-server` 7.2 or later, which conda-forge has.
 
-A ready member runs on uvloop and tunes its process. To compare like with like, `--checkout` measures both
-versions with a class in an ordinary `oarlock.sync.Replica`, and without TLS.
+`--checkout` measures another version in the same run. If that is older than 0.3, it has no ready members. To
+compare like with like, both versions then run a class in an `oarlock.sync.Replica`, without TLS.
 
     .venv/bin/python benchmarks/against_redis.py write-12 --rounds 1
     .venv/bin/python benchmarks/against_redis.py --checkout ../before     # another version of Oarlock, too
@@ -30,10 +30,11 @@ from harness import peers
 from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
 from harness.systems import checkout, in_checkout, in_turn
 
+import oarlock.sync
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.tls.authority import Authority
 
-READY = "Oarlock"
+TODAY, WITH_A_CLASS = "Oarlock", "with a class"
 CLIENTS = (sys.executable, str(Path(__file__).parent / "harness/remote_loads.py"))
 LOADS = {
     "write-1": ("writes, one blocking client", "write", 1, 0),
@@ -91,7 +92,14 @@ class Servers:
                 )
             else:
                 self.spawn(*self.clients, "member", json.dumps([name, data, cluster, url]))
+        if ready:
+            self.until_serving()
         return self
+
+    def until_serving(self) -> None:
+        """Wait for the members, whose start may outlast the timeout of a client's call."""
+        with oarlock.sync.connect(self.target, request_timeout=60) as client:
+            client.wait_for_leader()
 
     def toml(self, stem: str, /, **keys: Any) -> str:
         lines = [
@@ -139,6 +147,10 @@ class Servers:
         )
 
 
+def has_ready_members(source: Path) -> bool:
+    return (source / "src/oarlock/library/ready/member.py").exists()
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -156,25 +168,32 @@ def main() -> None:
     if not options.redis:
         print("warning: there is no redis-server, so only Oarlock is measured", file=sys.stderr)
     warn_if_unoptimized()
-    sources = {READY: Path(__file__).resolve().parents[1]}
-    if options.checkout:
-        sources |= {"with a class": sources[READY]} | {each.name: each for each in options.checkout}
+    sources = {TODAY: Path(__file__).resolve().parents[1]}
+    if not all(map(has_ready_members, options.checkout)):
+        sources[WITH_A_CLASS] = sources[TODAY]
+    sources |= {each.name: each for each in options.checkout}
+    ready = {name for name, source in sources.items() if name != WITH_A_CLASS and has_ready_members(source)}
     names, loads = [*sources, *["Redis"] * bool(options.redis)], options.loads or list(LOADS)
     results: dict[tuple[str, str], list[list[float]]] = defaultdict(list)
     for number in range(options.rounds):
         for tls in sorted({each.endswith("tls") for each in loads}):
             for name in in_turn(names, number):
-                if tls and name in sources and name != READY:
+                if tls and name in sources and name not in ready:
                     continue
                 with ExitStack() as stack:
                     servers = Servers(stack, tls)
                     if name in sources:
-                        servers.oarlock(sources[name], ready=name == READY)
+                        servers.oarlock(sources[name], ready=name in ready)
                     else:
                         servers.redis(options.redis)
                     for load in [each for each in loads if each.endswith("tls") == tls]:
                         results[load, name].append(figures := servers.measure(load, options.seconds))
                         print(f"  {load:12}{name:9}", *map(rounded, figures), file=sys.stderr)
+
+    others = [name for name in reversed(names) if name not in (TODAY, WITH_A_CLASS)]
+    pairs = [(TODAY if name in ready or name == "Redis" else WITH_A_CLASS, name) for name in others]
+    if options.redis:
+        pairs += [(name, "Redis") for name in others if name in ready]
 
     def row(load: str) -> list[str]:
         rates, *cpus = (
@@ -183,10 +202,11 @@ def main() -> None:
         cells = [
             " / ".join(rounded(median(each) if each else None) for each in one) for one in (rates, *cpus)
         ]
-        return [LOADS[load][0], cells[0], ratio_of_rounds(rates[0], rates[-1]), *cells[1:]]
+        ratios = [ratio_of_rounds(*(rates[names.index(name)] for name in pair)) for pair in pairs]
+        return [LOADS[load][0], cells[0], *ratios, *cells[1:]]
 
     print(f"\n{machine()}; medians of {options.rounds} rounds, as {' / '.join(names)}")
-    titles = ["load", "per second", f"Oarlock / {names[-1]}", "client's CPU, µs", "servers' CPU, µs"]
+    titles = ["load", "per second", *map(" / ".join, pairs), "client's CPU, µs", "servers' CPU, µs"]
     print_table(titles, map(row, loads))
 
 
