@@ -239,7 +239,8 @@ def recover_command(data_dir: Path, dry_run: bool, force: bool, peer_urls: str) 
             f"New members will look for it at {','.join(member.peer_urls) or 'no address'}. "
             "If that is wrong, repeat this with --peer-urls.\n"
             "Start it, and then add the others with `oarlock member add`, `oarlock replica add` "
-            "or `add_member`"
+            "or `add_member`.\n"
+            "Do not recover the others, too: each would become a cluster of its own"
         )
 
 

@@ -9,7 +9,7 @@ leader and serve clients as the old cluster. If the old and the new cluster had 
 each other's messages, and acknowledged writes would be lost. The new cluster ID is random, because an
 operator may run a forced recovery on two different members. The new cluster records which cluster it
 supersedes. The old cluster is not stopped, because the recovery may be a mistake or a rehearsal: both sides
-report each other.
+report each other, as do the results of several recoveries (`oarlock.node.former_peers`).
 
 **`--force-new-cluster`** may be left in a unit file, or be part of a template for all members. The flag
 therefore takes effect only if the member has data and none of its peers responds. Starting with
@@ -39,6 +39,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, DataLost, StorageError, UsageError
 from oarlock.host.addresses import parse_peer_url
+from oarlock.node.former_peers import write_former_peers
 from oarlock.node.history import LANDMARKS, describe, read_history, write_history
 from oarlock.node.quarantine import RECORD
 from oarlock.node.rules import LogPosition
@@ -129,7 +130,8 @@ def recover(
             return recovered
         if not force:
             _check_unreachable(recovered.others)
-        cluster_id = begin_new_cluster(files, directory, SystemRandom(), time.time(), urls)
+        is_copy = force and bool(urls)
+        cluster_id = begin_new_cluster(files, directory, SystemRandom(), time.time(), urls, is_copy)
         return replace(recovered, cluster_id=cluster_id, member=_moved(recovered.member, urls))
 
 
@@ -153,9 +155,18 @@ def locked(files: Files, path: Path, *, create: bool = False) -> Iterator[DataDi
 
 
 def begin_new_cluster(
-    files: Files, directory: DataDir, random: Random, now: float, urls: tuple[str, ...] = ()
+    files: Files,
+    directory: DataDir,
+    random: Random,
+    now: float,
+    urls: tuple[str, ...] = (),
+    is_copy: bool = False,
 ) -> int:
-    """Create a new single-member cluster, and return its ID. Raises `StorageError` or OSError."""
+    """Create a new single-member cluster, and return its ID. Raises `StorageError` or OSError.
+
+    Args:
+        is_copy: whether the old cluster is meant to continue, so that the new one must not contact it.
+    """
     identity = _identity(files, directory.path)
     old_cluster_id, member_id = identity.ids
     old = History(old_cluster_id)
@@ -163,6 +174,10 @@ def begin_new_cluster(
         old = read_history(files, directory.path, member_id, old_cluster_id) or old
     write_history(files, directory.path, member_id, old)  # so that the parent history is known after a crash
     cluster_id = random.getrandbits(64) or 1
+    if not is_copy:
+        members = _read(directory.path, files, repair=False).configuration.members
+        others = [member for member in members if member.id != member_id]
+        write_former_peers(files, directory.path, old_cluster_id, cluster_id, others)
     identity = identity.changed(
         cluster_id=f"{cluster_id:x}", recovering=True, new_urls=urls, format_version=GUARDED_VERSION
     )
@@ -368,7 +383,8 @@ def _check_unreachable(others: Iterable[Member]) -> None:
     if found:
         raise UsageError(
             f"{', '.join(found)} is still reachable, so the majority may not be lost. If it is, stop these "
-            "members first. For a copy, use `oarlock member recover --force` or `oarlock.recover(…, "
+            "members first. But if one of them was recovered already, recover no other: add this member to "
+            "its cluster. For a copy, use `oarlock member recover --force` or `oarlock.recover(…, "
             "force=True)`: that makes a second cluster, without the writes that only the others have"
         )
 

@@ -23,6 +23,7 @@ from oarlock.node.admission import Admission
 from oarlock.node.background_files import BackgroundFiles
 from oarlock.node.disk_probe import start_probing
 from oarlock.node.force_new_cluster import remember_flag
+from oarlock.node.former_peers import FormerPeers, read_former_peers
 from oarlock.node.history import (
     HISTORY,
     LANDMARKS,
@@ -191,6 +192,8 @@ class MemberInstance:
                 parts.callback(runtime.spawn(self._watch_mount(self._files, directory.path)).cancel)
             if environment.probes_disk:
                 start_probing(runtime, environment.host(), self._files, directory.wal_dir, parts)
+            if environment.watches_former_peers:
+                self._watch_former_peers(directory.path)
             self._store_peers(peers, settled)
 
     def _open_directory(self) -> DataDir | None:
@@ -297,6 +300,11 @@ class MemberInstance:
                 with suppress(RequestError):
                     await runtime.change_membership(Change(history=history_id))
             await asyncio.sleep(self._settings.config.heartbeat_interval)
+
+    def _watch_former_peers(self, path: Path) -> None:
+        former = FormerPeers(self.runtime, self.history, self._environment)
+        for peer, url in read_former_peers(self._files, path, self._identity.cluster_id):
+            self.parts.callback(self.runtime.spawn(former.watch(peer, url)).cancel)
 
     # ---- Preparing for data loss
 

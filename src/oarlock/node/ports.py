@@ -111,6 +111,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """See `DataDir.open`."""
     probes_disk: bool = False
     """Whether the disk is probed while the member is idle: see `oarlock.node.disk_probe`."""
+    watches_former_peers: bool = False
+    """Whether a recovered member dials its former peers, over TCP: see `oarlock.node.former_peers`."""
     segment_bytes: int | None = None
     log_options: Callable[[], dict[str, Any]] = dict
     """Returns extra keyword arguments for `DiskStorage`."""

@@ -167,6 +167,14 @@ def supersedes(new: History, old: History) -> bool:
     return any(agreements) or not agreements
 
 
+def are_rivals(recovered: History, other: History) -> bool:
+    """Return whether another cluster is the one that was recovered, or was also recovered from it."""
+    if other.cluster_id == recovered.cluster_id:
+        return False
+    # A recovery keeps the incarnations, so they also identify the result of several recoveries.
+    return recovered.parent[0] in (other.cluster_id, other.parent[0]) or any(_agreements(recovered, other))
+
+
 # ---- Whether a member may use its data
 
 

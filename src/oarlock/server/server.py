@@ -144,6 +144,7 @@ class Server(Application):
             # The event loop's clock without its caching, because leases depend on it.
             host=partial(Host, clock=time.monotonic),
             probes_disk=True,
+            watches_former_peers=True,
         )
         self._node = node = Node(node_settings(settings), self, environment)
         if self._stopping:

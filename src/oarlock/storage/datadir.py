@@ -11,6 +11,7 @@
     HISTORY       which log the data belongs to; LANDMARKS names some of its committed entries
                   (`oarlock.node.history`)
     FORCED        exists while `--force-new-cluster` must be ignored (`oarlock.node.force_new_cluster`)
+    FORMER        the peers that a forced recovery has left behind (`oarlock.node.former_peers`)
     LOST          exists while the member's data is suspected to be stale (`oarlock.node.suspect_data`)
     PEERS         the addresses of the other members, in case the log is lost
     quarantine/   the data from before the member was replaced (`oarlock.node.quarantine`)

@@ -26,6 +26,7 @@ from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
     JOIN_RESPONSE_BYTES_MAX,
     REASON_CHARACTERS_MAX,
+    Handshake,
     HelloRejected,
     History,
     Join,
@@ -152,17 +153,24 @@ async def ask_member(
     address: Address, join: Join, ssl_client: ssl.SSLContext | None
 ) -> JoinResponse | HelloRejected:
     """Send a join request to an address, and return the reply. Raises `OSError` or `WireError`."""
+    answer = await exchange_handshake(address, join, ssl_client)
+    if not isinstance(answer, JoinResponse | HelloRejected):
+        raise WireError(f"it answered with a {type(answer).__name__}")
+    return answer
+
+
+async def exchange_handshake(
+    address: Address, request: Handshake, ssl_client: ssl.SSLContext | None
+) -> Handshake:
+    """Send one handshake message, return the reply, and disconnect. Raises `OSError` or `WireError`."""
     raw = await connect_to_first(await look_up(address.host, address.port))
     stream, writer = await asyncio.open_connection(sock=raw, **address.tls_options(ssl_client))
     try:
-        writer.write(encode_handshake(join))
+        writer.write(encode_handshake(request))
         reader = FrameReader(JOIN_RESPONSE_BYTES_MAX)
         while data := await stream.read(_PIECE_BYTES):
             for frame in reader.feed(data):
-                answer = decode_handshake(frame.payload)
-                if isinstance(answer, JoinResponse | HelloRejected):
-                    return answer
-                raise WireError(f"it answered with a {type(answer).__name__}")
+                return decode_handshake(frame.payload)
         raise ConnectionError("it closed the connection without an answer")
     finally:
         writer.transport.abort()

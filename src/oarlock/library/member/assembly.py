@@ -97,6 +97,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             ssl_client=client_context(self.certificates),
             host=partial(Host, clock=monotonic),
             probes_disk=True,
+            watches_former_peers=True,
         )
         node = Node(settings, _Embedded(self, machine), environment)
         async with AsyncExitStack() as opened:
