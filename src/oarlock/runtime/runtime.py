@@ -489,6 +489,10 @@ class Runtime:
         while self._snapshots.writing:  # noqa: ASYNC110 - the ready loop is stopped during shutdown
             await asyncio.sleep(_POLL_SECONDS)
 
+    def disk_capacity(self, size: int) -> float:
+        """Return the largest state for which the disk has room: see `SnapshotWriter.disk_capacity`."""
+        return self._snapshots.disk_capacity(size)
+
     def describe_applied(self) -> Snapshot:
         """Return the snapshot metadata for the applied state, for example for a backup."""
         return self.raft.snapshots.metadata(self.applied_index)

@@ -112,6 +112,7 @@ class Components:
         await safeguards.start(parts, admin_handlers)
         safeguards.spawn(parts, frontend.prepare)
         safeguards.spawn(parts, frontend.waits.run)
+        safeguards.spawn(parts, frontend.disk_limit.run)
         if self._serving is not None:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
             safeguards.spawn(parts, self.service.run)

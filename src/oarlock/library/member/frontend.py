@@ -14,6 +14,7 @@ from oarlock.errors import RequestError, RequestTimeout, Stopped, WrongVersion
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Decode
 from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.member.disk_limit import DiskLimit
 from oarlock.library.member.features import Features
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
@@ -59,6 +60,7 @@ class Frontend:
         self.proposer = Proposer(runtime, machine, self.waits)
         self._retries = Retries(runtime, machine, self.proposer)
         self.features = features
+        self.disk_limit = DiskLimit(runtime, machine, runtime.disk_capacity)
         self._rollout = rollout
         self._loop = asyncio.get_running_loop()
         self._prepared = asyncio.Event()
@@ -160,6 +162,7 @@ class Frontend:
     def _admit(self, call: Call, data: bytes) -> tuple[Call, bytes]:
         """Check a command against this member's class, and return its log entry, decoded and encoded."""
         entry = self.machine.commands.admit_decoded(call, data, self.machine.version)
+        self.disk_limit.check(call, len(data))
         if not call.shape and call.defaults == {}:
             self._note_older_caller(call)
         return call if entry is data else decode_call(entry), entry
@@ -177,8 +180,8 @@ class Frontend:
             except NotEnabled as rejection:
                 if not self._prepared.is_set():
                     await self.wait_for_leader(timeout)
-                elif obstacle := await self.features.enable(rejection.level, timeout):
-                    raise WrongVersion(f"{rejection}: {obstacle}") from None
+                else:
+                    await self.features.enable_for(rejection, timeout)
             except WrongVersion as rejection:
                 if not rejection.needed:
                     raise
