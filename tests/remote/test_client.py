@@ -15,7 +15,7 @@ import oarlock
 from oarlock.batteries import Counter, Dict
 from oarlock.cli import run
 from oarlock.library.member import listener, service
-from oarlock.library.remote import failover
+from oarlock.library.remote import endpoints as endpoints_module
 from oarlock.library.remote.failures import Failure, known_to
 from oarlock.library.remote.messages import Query, Submit, WriteSnapshot
 from oarlock.machine import encode_call
@@ -205,7 +205,7 @@ def test_unprotected_settings_are_rejected_before_anything_listens_or_connects(t
         oarlock.connect(Office, "http://member.invalid:1", token_file=token)
     with pytest.raises(oarlock.UsageError, match="verify=False"):
         oarlock.connect(Office, "https://member.invalid:1", tls=oarlock.Certificates(verify=False))
-    endpoints = failover.Endpoints(["https://a.invalid:1"], oarlock.Certificates(), "")
+    endpoints = endpoints_module.Endpoints(["https://a.invalid:1"], oarlock.Certificates(), "")
     offered = ["http://b.invalid:1", "https://127.0.0.1:1", "nonsense", "https://c.invalid:1"]
     endpoints.learn(endpoints.given[0], offered)
     assert endpoints.learned == [parse_peer_url("https://c.invalid:1")]
@@ -259,7 +259,7 @@ async def test_connections_sessions_waits_and_versions_are_bounded(
     await other.session()
     with pytest.raises(oarlock.Busy, match="waits in progress"):
         await one._access.wait(b"", b"", False, 60)
-    monkeypatch.setattr(failover, "OLDEST_VERSION", 7)
+    monkeypatch.setattr(endpoints_module, "OLDEST_VERSION", 7)
     with pytest.raises(oarlock.UsageError, match="upgrade Oarlock on the older side"):
         await members.connect()
 
@@ -330,7 +330,7 @@ async def test_a_comment_in_a_token_file_is_not_a_token(
     await members.start(token_file=tokens)
     for comment in comments:
         with monkeypatch.context() as patch:
-            patch.setattr(failover, "read_tokens", lambda path, comment=comment: [comment])
+            patch.setattr(endpoints_module, "read_tokens", lambda path, comment=comment: [comment])
             with pytest.raises(oarlock.UsageError, match="the token is wrong"):
                 await members.connect(token_file=tokens)
     for path in (tokens, write(tmp_path / "own", f" # mine\n{TOKEN}")):

@@ -391,7 +391,7 @@ async def test_a_stale_grant_does_not_use_up_an_attempt(members: Members, error:
     await jobs.submit(Queue.put, "x")
     stale = jobs.take(ttl=1e-6, attempts=1, timeout=0)
     if error is asyncio.CancelledError:
-        stale._renew = lambda: entering.cancel() and asyncio.Event().wait()
+        stale._renew = lambda _: entering.cancel() and asyncio.Event().wait()
     entering = asyncio.create_task(stale.__aenter__())
     with pytest.raises(error):
         await entering

@@ -11,7 +11,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Locks, Queue
 from oarlock.library.member import features
-from oarlock.library.remote import failover
+from oarlock.library.remote.protocol import failover
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.server.processes import HOST
 from tests.polling import PATIENCE, eventually

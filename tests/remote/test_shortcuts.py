@@ -11,8 +11,10 @@ import oarlock
 from oarlock import sync
 from oarlock.batteries import Counter
 from oarlock.library.member import reads
-from oarlock.library.remote import access, failover, read_cache
-from oarlock.library.remote.messages import Result
+from oarlock.library.remote import failover
+from oarlock.library.remote import link as link_module
+from oarlock.library.remote.messages import Result, WaitForLeader
+from oarlock.library.remote.protocol import conversation, read_cache
 from tests.polling import PATIENCE, eventually
 from tests.remote.office import Office
 
@@ -20,7 +22,7 @@ LONG = 3600.0
 
 
 async def test_a_busy_client_moves_to_the_leader_and_keeps_its_order_and_its_watches(members, monkeypatch):
-    monkeypatch.setattr(failover, "_CALLS_PER_CONNECTION", 2)
+    monkeypatch.setattr(failover, "CALLS_PER_CONNECTION", 2)
     leader = (await members.start("abc", election_timeout=10.0)).leader
     client = await members.connect(next(name for name in "abc" if name != leader))
     hits, results = client.part(client.machine.hits), []
@@ -35,28 +37,31 @@ async def test_a_busy_client_moves_to_the_leader_and_keeps_its_order_and_its_wat
     assert results == list(range(1, len(results) + 1))
 
 
-async def test_the_connection_to_the_leader_outlasts_heartbeats_until_the_client_moves(members, monkeypatch):
-    monkeypatch.setattr(failover, "SILENCE_SECONDS", PATIENCE)
+async def test_the_connection_to_the_leader_outlasts_heartbeats_until_no_call_is_pending(
+    members, monkeypatch
+):
+    monkeypatch.setattr(conversation, "SILENCE_SECONDS", PATIENCE)
     leader = (await members.start("ab", election_timeout=10.0)).leader
     client = await members.connect("b" if leader == "a" else "a")
     link = client._access.link
+    follower = link.channel.conversation
+    pending, _ = follower.begin(WaitForLeader(PATIENCE), 100)
 
     async def has_standby():
-        if link._standby is None and link._leader is not None and link._leader not in link._attempts:
-            link._forwarded = failover._CALLS_PER_CONNECTION - 1
-            await client.query(Office.total)
+        link.loop.call_soon_threadsafe(link.move_to_leader)
         return link._standby
 
     await eventually(has_standby)
-    _, standby, first = link._standby
+    [(address, (standby, first))] = link._standby.items()
 
     async def has_had_a_heartbeat():
-        return standby.closed.done() or link._standby[2] is not first
+        return link._standby[address][1] is not first
 
     await eventually(has_had_a_heartbeat)
+    follower.end(pending)
     await client.query(Office.total)
     assert client.endpoint == members.urls[leader]
-    assert await link.connected() is standby
+    assert link.channel is standby
 
 
 @pytest.mark.parametrize("blocking", [False, True])
@@ -78,7 +83,7 @@ async def test_a_cached_read_includes_own_writes_and_ends_at_its_bound(members, 
 
     await members.stop("a")
     assert await call(hits.stale(LONG).query, Counter.copy) == {"a": 3}
-    monkeypatch.setattr(access, "suspended", lambda real=access.suspended: real() + LONG)
+    monkeypatch.setattr(link_module, "suspended", lambda real=link_module.suspended: real() + LONG)
     with pytest.raises(oarlock.RequestTimeout):
         await call(hits.stale(LONG).within(0.01).query, Counter.copy)
     await call(client.close)

@@ -17,7 +17,7 @@ from oarlock.host.unix import require_unix
 
 if TYPE_CHECKING:
     from oarlock.library.remote.client import RemoteAccess
-    from oarlock.library.remote.failover import Endpoints
+    from oarlock.library.remote.endpoints import Endpoints
 
 T = TypeVar("T")
 

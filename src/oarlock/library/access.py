@@ -11,8 +11,9 @@ import secrets
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
@@ -24,6 +25,8 @@ from oarlock.raft.types import Change
 
 if TYPE_CHECKING:
     from oarlock.runtime import Runtime, Status
+
+R = TypeVar("R")
 
 NOT_STARTED = "the replica was not started: use `async with`"
 CLOSED = "the client or the replica was closed"
@@ -56,6 +59,42 @@ class QueryCall(msgspec.Struct, frozen=True):
     kwargs: dict[str, Any]
 
 
+class Claim:
+    """Accompanies a command whose result must reach its caller, because it hands out an item of a queue.
+
+    It only matters if the member runs in another process.
+
+    Attributes:
+        seconds: For how long after the timeout the result may keep arriving.
+        result: The encoded result, in case a blocking caller is interrupted while it returns or decodes it.
+        finishing: The task that gets the result if a blocking caller is interrupted before that.
+    """
+
+    def __init__(self, seconds: float) -> None:
+        self.seconds = seconds
+        self.result: bytes | None = None
+        self.finishing: asyncio.Task[bytes] | None = None
+
+    async def during(self, submit: Awaitable[R]) -> R:
+        """Await a call of `submit`, which this claim accompanies."""
+        # A signal can interrupt a `finally` block, and a claim that stayed would accompany other commands.
+        try:
+            claiming.set(self)
+            result = await submit
+            claiming.set(None)
+            return result
+        except BaseException:
+            claiming.set(None)
+            raise
+
+    async def recover(self) -> bytes | None:
+        """Return the encoded result that an interrupted caller has missed, or None. Raises like `submit`."""
+        return self.result if self.finishing is None else await asyncio.shield(self.finishing)
+
+
+claiming: ContextVar[Claim | None] = ContextVar("oarlock_claim", default=None)
+
+
 class Access(ABC):
     """The interface through which a `Replica` uses its member. Timeouts are in seconds.
 
@@ -68,6 +107,8 @@ class Access(ABC):
 
     commands: CommandTable
     methods: Methods
+    is_elsewhere = False
+    """Whether the member runs in another process, so that commands and queries need no event loop here."""
 
     @abstractmethod
     async def start(self) -> None:
@@ -86,8 +127,12 @@ class Access(ABC):
         """Replicate an encoded command that belongs to no session, and return its result."""
 
     @abstractmethod
-    async def send(self, command: bytes, timeout: float) -> bytes:
-        """Replicate an encoded command that opens or uses a client session, and return the encoded result."""
+    async def send(self, command: bytes, timeout: float, patience: float = 0.0) -> bytes:
+        """Replicate an encoded command that opens or uses a client session, and return the encoded result.
+
+        Args:
+            patience: A longer timeout, which applies while the command or its result is in transit.
+        """
 
     @abstractmethod
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:

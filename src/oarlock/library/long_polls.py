@@ -12,6 +12,8 @@ from oarlock.errors import Busy
 
 EARLY = 0.1
 """A long wait may time out early by this fraction of its timeout."""
+GLANCE_SECONDS = 0.05
+"""A blocking caller waits for so long in its own thread. Longer waits share the process's link."""
 
 
 def digest(encoded: bytes) -> bytes:

@@ -20,23 +20,20 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, over
 import msgspec
 
 from oarlock.errors import (
-    Busy,
-    OutcomeUnknown,
     RequestError,
     RequestTimeout,
     SessionExpired,
     Stopped,
     UsageError,
-    WrongVersion,
 )
 from oarlock.host import LoopAffinity
 from oarlock.host.concurrency.relay import relay
 from oarlock.library.access import Decode
+from oarlock.library.exactly_once import Attempts
 from oarlock.library.methods import locate
 from oarlock.machine import (
     OUTSTANDING_MAX,
     Machine,
-    Refused,
     StateMachine,
     encode_close,
     encode_keep_alive,
@@ -51,10 +48,17 @@ R = TypeVar("R")
 P = ParamSpec("P")
 
 _RESUME = "resume the session with `resume_session` of a Replica that runs here"
-_PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.05, 1.0
 _NO_TIMEOUT = contextlib.nullcontext()
-_ATTEMPT_SECONDS = 2.0
-"""How long to wait for a response before retrying a command."""
+
+
+class LoopClock:
+    """The `Clock` of an event loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.time = loop.time
+
+    def sleep(self, seconds: float) -> Awaitable[None]:
+        return asyncio.sleep(seconds)
 
 
 class TakesBytes(Protocol):
@@ -80,7 +84,7 @@ class Session(Generic[M]):
     def __init__(
         self,
         machine: M,
-        send: Callable[[bytes, float], Awaitable[bytes]],
+        send: Callable[[bytes, float, float], Awaitable[bytes]],
         id_: int,
         next_serial: int,
         *,
@@ -92,7 +96,7 @@ class Session(Generic[M]):
         """Called by `Replica`.
 
         Args:
-            send: Submits an encoded command with a timeout in seconds, and returns the encoded result.
+            send: See `Access.send`.
             patience: The timeout in seconds for a command, including all retries.
             alive: The replica's open sessions, from which this session removes itself when it ends.
             loop: The loop that owns the session, and to which other loops relay their calls. None: only
@@ -115,7 +119,9 @@ class Session(Generic[M]):
         self._capacity = asyncio.Semaphore(OUTSTANDING_MAX - 1)
         self._used = True
         """Whether a command was sent since `_keep_alive` last checked."""
-        self._ended: RequestError | None = None
+        self._ended: str | None = None
+        """Why the session has ended."""
+        self._clock = LoopClock(self._loop)
         self._keeping_alive: asyncio.Task[None]
         if self._loop is asyncio.get_running_loop():
             self._start(timeout)
@@ -198,14 +204,18 @@ class Session(Generic[M]):
         self.next_serial += 1
         self._outstanding[serial] = None
 
-        def encode() -> bytes:
-            lowest = next(iter(self._outstanding))
-            return encode_decoded(
-                msgspec.structs.replace(decoded, session=self.id, serial=serial, lowest=lowest)
-            )
+        def send(seconds: float, patience: float) -> Awaitable[bytes]:
+            if self._ended is not None:
+                raise SessionExpired(self._ended)
+            self._used, lowest = True, next(iter(self._outstanding))
+            numbered = msgspec.structs.replace(decoded, session=self.id, serial=serial, lowest=lowest)
+            return self._send(encode_decoded(numbered), seconds, patience)
 
         try:
-            return await self._retry(encode, deadline, request_timeout)
+            return await Attempts(request_timeout, deadline).run(send, self._clock)
+        except SessionExpired as error:
+            self._ended = str(error)
+            raise
         finally:
             del self._outstanding[serial]
             self._capacity.release()
@@ -214,9 +224,9 @@ class Session(Generic[M]):
         """Close the session. Idempotent. If there is no leader, the session is left to expire."""
         await self.leave()
         if self._ended is None:
-            self._ended = SessionExpired(f"session {self.id} was closed")
+            self._ended = f"session {self.id} was closed"
             with contextlib.suppress(RequestError):
-                await self._send(encode_close(self.id), self._request_timeout)
+                await self._send(encode_close(self.id), self._request_timeout, 0.0)
 
     async def leave(self) -> None:
         """Stop using the session but leave it open, so that another member can resume it. Idempotent."""
@@ -234,48 +244,6 @@ class Session(Generic[M]):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _retry(self, encode: Callable[[], bytes], deadline: float, request_timeout: float) -> bytes:
-        maybe_applied = False
-        pause = _PAUSE_SECONDS
-        while True:
-            if self._ended is not None:
-                ended = type(self._ended)(str(self._ended))
-                ended.outcome_unknown = maybe_applied
-                raise ended
-            left = deadline - asyncio.get_running_loop().time()
-            if left <= 0.0:
-                raise RequestTimeout(request_timeout, maybe_applied)
-            try:
-                self._used = True
-                return await self._send(encode(), min(left, max(_ATTEMPT_SECONDS, request_timeout / 5)))
-            except RequestTimeout as error:
-                maybe_applied = maybe_applied or error.outcome_unknown
-            except OutcomeUnknown:
-                maybe_applied = True
-            except Stopped as error:
-                if maybe_applied and not error.outcome_unknown:
-                    raise Stopped("the replica has stopped", outcome_unknown=True) from None
-                raise
-            except SessionExpired as error:
-                self._ended = SessionExpired(str(error))  # The original holds the command in its traceback.
-                error.outcome_unknown = maybe_applied
-                raise
-            except (UsageError, WrongVersion) as error:
-                if maybe_applied:  # the retry may have reached a member with other code or credentials
-                    raise OutcomeUnknown(
-                        f"the response is lost, and the retry has failed: {error}"
-                    ) from error
-                raise
-            except Refused:
-                raise
-            except Busy:
-                if maybe_applied and left <= pause:
-                    raise RequestTimeout(request_timeout, outcome_unknown=True) from None
-                if left <= pause:
-                    raise
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, _PAUSE_SECONDS_MAX)
-
     async def _keep_alive(self, interval: float) -> None:
         """Send a keepalive whenever the session has been idle for `interval` seconds."""
         abandoned = 0
@@ -289,9 +257,9 @@ class Session(Generic[M]):
                 self._used = False
                 continue
             try:
-                await self._send(encode_keep_alive(self.id), interval)
+                await self._send(encode_keep_alive(self.id), interval, 0.0)
             except SessionExpired as error:
-                self._ended = SessionExpired(str(error))
+                self._ended = str(error)
             except Stopped:
                 return
             except (RequestError, UsageError):

@@ -8,8 +8,8 @@
             lock.check()
 
 Reading order: `background`, which runs the event loop; then `held` and `items`, and `client`, `lease` and
-`watch`, or `handle`, `replica`, `remote`, `recipes`, `leadership` and `changes`. Results and errors have the
-same types as in `oarlock.client` and `oarlock`.
+`watch`, or `handle`, `replica`, `remote`, `held_lease`, `recipes`, `leadership` and `changes`. Results and
+errors have the same types as in `oarlock.client` and `oarlock`.
 """
 
 from __future__ import annotations

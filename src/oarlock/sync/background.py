@@ -8,12 +8,15 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.host.concurrency.background import background_loop, post
 from oarlock.host.concurrency.relay import run_inline
 from oarlock.host.concurrency.threads import CrossThreadCall
+
+if TYPE_CHECKING:
+    from oarlock.library.access import Access
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -28,9 +31,14 @@ GRACE_SECONDS = 1.0
 
 def prepare(ask: Callable[[], Awaitable[R]], instead: str) -> CrossThreadCall[R]:
     """Create a background call that the current thread may block on. The arguments are those of `wait`."""
+    check_may_block(instead)
+    return CrossThreadCall(background_loop(), ask)
+
+
+def check_may_block(instead: str) -> None:
+    """Raise `UsageError` if an event loop is running in this thread."""
     if asyncio._get_running_loop() is not None and not _in_notebook():
         raise UsageError(f"this call would block the event loop that is running here: use {instead}")
-    return CrossThreadCall(background_loop(), ask)
 
 
 def _in_notebook() -> bool:
@@ -79,12 +87,13 @@ def wait(ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = 
     return call.result()
 
 
-def drive(ask: Callable[[], Awaitable[R]], instead: str, timeout: float) -> R:
-    """Like `wait`, for a function that only awaits `relay`. The rest of it runs in the calling thread.
+def drive(access: Access, ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = None) -> R:
+    """Like `wait`, but run the function in the calling thread if its member is in another process.
 
-    A call that needs no request, such as a cached read, then never leaves this thread.
+    The function may only await `relay`, and the requests of `access`. Those of a remote client usually do
+    their I/O in this thread, too.
     """
-    if asyncio._get_running_loop() is not None:
+    if not access.is_elsewhere or asyncio._get_running_loop() is not None:
         return wait(ask, instead, timeout)
     return run_inline(ask(), lambda function: wait(function, instead, timeout))
 

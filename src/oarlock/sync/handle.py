@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from oarlock.batteries.queue import Queue
@@ -70,7 +70,7 @@ class Requests(Generic[M]):
     def submit(self: TakesBytes, command: bytes, /) -> Any: ...
     def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Replicate a command and return its result: ``replica.submit(Counter.add, 5)``."""
-        return wait(lambda: self._requests.submit(command, *args, **kwargs), INSTEAD, self._timeout)
+        return self._drive(lambda: self._requests.submit(command, *args, **kwargs))
 
     @overload
     def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
@@ -80,8 +80,10 @@ class Requests(Generic[M]):
 
     def query(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read the state linearizably: the result includes every command acknowledged before this call."""
-        run = drive if self._requests._max_staleness and self._requests._access.loop() else wait
-        return run(lambda: self._requests.query(query, *args, **kwargs), INSTEAD, self._timeout)
+        return self._drive(lambda: self._requests.query(query, *args, **kwargs))
+
+    def _drive(self, ask: Callable[[], Awaitable[R]]) -> R:
+        return drive(self._requests._access, ask, INSTEAD, self._timeout)
 
     @overload
     def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...

@@ -1,4 +1,4 @@
-"""`Held`: a resource that is held for the duration of a `with` block, such as a lease or a lock.
+"""`Block` and `Held`: a resource that is held for the duration of a `with` block, such as a lock.
 
 The `with` block keeps running if the resource is lost. Call `check` regularly, which raises an exception once
 the resource is lost. To react immediately, pass an `on_lost` callback, which runs in a separate thread.
@@ -10,6 +10,7 @@ before `__exit__` starts. The resource is released even if a signal handler inte
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import threading
 import weakref
@@ -23,17 +24,17 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 from oarlock.errors import OarlockError, RequestTimeout, UsageError
 from oarlock.host.concurrency.background import hold, soon
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking
-from oarlock.host.concurrency.threads import Messenger, messenger
-from oarlock.sync.background import GRACE_SECONDS, wait
+from oarlock.host.concurrency.threads import messenger
+from oarlock.sync.background import GRACE_SECONDS, check_may_block, wait
 
 OnLost = Callable[[], object]
 """A callback that runs once, in a separate thread, when a resource is lost."""
-_POLL_SECONDS = 0.25
+POLL_SECONDS = 0.25
 """How often the background thread checks whether a block was left without `__exit__`."""
 
 
 class _Exit:
-    """Wraps `Held.__exit__`, to detect the end of a block even if that method was interrupted.
+    """Wraps `Block.__exit__`, to detect the end of a block even if that method was interrupted.
 
     A `with` statement looks up the bound method before it calls `__enter__`, and drops its reference to the
     method when the block exits, for whatever reason. The background thread therefore polls a weak reference
@@ -44,7 +45,7 @@ class _Exit:
     def __init__(self, function: Callable[..., None]) -> None:
         self._function = function
 
-    def __get__(self, held: Held | None, owner: type | None = None) -> Any:
+    def __get__(self, held: Block | None, owner: type | None = None) -> Any:
         if held is None:
             return self._function
         method = MethodType(self._function, held)
@@ -52,36 +53,36 @@ class _Exit:
         return method
 
 
-class Held(ABC):
-    """A resource that a background task holds during a `with` block, and that can be lost."""
+class Block(ABC):
+    """One `with` block, which holds a resource that can be lost."""
 
     _instead: ClassVar[str]
     """The name of the asynchronous class that error messages recommend instead."""
     _Loss: ClassVar[type[OarlockError]]
 
-    def __init__(self, *, timeout: float | None, on_lost: OnLost | None) -> None:
-        """Prepare the object for one block.
-
-        Args:
-            timeout: Seconds to wait for the resource; None: indefinitely.
-        """
+    def __init__(self, on_lost: OnLost | None) -> None:
         if on_lost is not None:
             require_blocking(on_lost)
-        self._timeout = timeout
         self._on_lost = on_lost
         self._process = 0
-        self._failure: Exception | None = None
-        """Why the resource could not be acquired."""
+        self._uses = itertools.count()
         self._lost: Exception | None = None
-        self._poll: asyncio.TimerHandle | None = None
         self._raised: BaseException | None = BaseException()
         """The exception that ended the block; a plain `BaseException` if `__exit__` never runs."""
         self._exits: dict[int, weakref.ref[MethodType]] = {}
         """For each thread that is entering a `with` block, a weak reference to the bound `__exit__`."""
 
     @abstractmethod
-    def _holding(self) -> AbstractAsyncContextManager[object]:
-        """Return the context manager that holds the resource. Losing the resource raises `_Loss`."""
+    def _enter(self, method: weakref.ref[MethodType] | None) -> None:
+        """Acquire the resource. It has to be released once `method`, the bound `__exit__`, is gone."""
+
+    @abstractmethod
+    def _leave(self) -> None:
+        """Release the resource, and pass any error to `_lose`."""
+
+    @property
+    @abstractmethod
+    def _is_released(self) -> bool: ...
 
     def check(self) -> None:
         """Raise an exception if the resource is lost."""
@@ -92,7 +93,7 @@ class Held(ABC):
             raise UsageError(f"this {kind} belongs to process {self._process}, which forked this one")
         if self._lost is not None:
             raise self._Loss(str(self._lost)) from self._lost
-        if self._task.done():
+        if self._is_released:
             raise self._Loss(f"this {kind} was released at the end of its block")
 
     def __enter__(self) -> Self:
@@ -102,15 +103,16 @@ class Held(ABC):
             RequestTimeout: The timeout expired.
             UsageError: This object was used for another block, perhaps by another thread.
         """
-        left = asyncio.Event()
         method = self._exits.pop(threading.get_ident(), None)
         if method is not None and method() is None:
             method = None  # it is not from a `with` statement
-        try:
-            wait(partial(self._begin, left, method, messenger()), self._instead, self._timeout)
-        except BaseException:
-            soon(left.set)
-            raise
+        check_may_block(self._instead)
+        if next(self._uses):
+            raise UsageError(
+                f"this {type(self).__name__} was used before: each `with` block needs another one"
+            )
+        self._process, self._notify = os.getpid(), messenger()
+        self._enter(method)
         return self
 
     def __exit__(
@@ -120,22 +122,55 @@ class Held(ABC):
         if os.getpid() != self._process:
             return  # a forked child leaves the block, but the parent is still in it
         self._raised = None if kind is None else self._raised if error is None else error
-        wait(self._end, self._instead)
+        self._leave()
         if kind is None and self._lost is not None:
             raise self._lost
 
     if not TYPE_CHECKING:
         __exit__ = _Exit(__exit__)
 
-    async def _begin(
-        self, left: asyncio.Event, method: weakref.ref[MethodType] | None, notify: Messenger
-    ) -> None:
-        if self._process:
-            raise UsageError(
-                f"this {type(self).__name__} was used before: each `with` block needs another one"
-            )
-        self._process, self._notify = os.getpid(), notify
-        self._left = left
+    def _lose(self, error: Exception) -> None:
+        """Record the loss of the resource, and call `on_lost` the first time."""
+        first, self._lost = self._lost is None, error
+        if first and self._on_lost is not None:
+            self._notify(partial(_report, self._on_lost))
+
+
+class Held(Block):
+    """A resource that a background task holds during a `with` block."""
+
+    def __init__(self, *, timeout: float | None, on_lost: OnLost | None) -> None:
+        """Prepare the object for one block.
+
+        Args:
+            timeout: Seconds to wait for the resource; None: indefinitely.
+        """
+        super().__init__(on_lost)
+        self._timeout = timeout
+        self._failure: Exception | None = None
+        """Why the resource could not be acquired."""
+        self._poll: asyncio.TimerHandle | None = None
+
+    @abstractmethod
+    def _holding(self) -> AbstractAsyncContextManager[object]:
+        """Return the context manager that holds the resource. Losing the resource raises `_Loss`."""
+
+    @property
+    def _is_released(self) -> bool:
+        return self._task.done()
+
+    def _enter(self, method: weakref.ref[MethodType] | None) -> None:
+        self._left = asyncio.Event()
+        try:
+            wait(partial(self._begin, method), self._instead, self._timeout)
+        except BaseException:
+            soon(self._left.set)
+            raise
+
+    def _leave(self) -> None:
+        wait(self._end, self._instead)
+
+    async def _begin(self, method: weakref.ref[MethodType] | None) -> None:
         self._entered, self._released = asyncio.Event(), asyncio.Event()
         self._task = hold(self._hold(method))
         try:
@@ -178,13 +213,7 @@ class Held(ABC):
         if method() is None:
             self._left.set()
         else:
-            self._poll = asyncio.get_running_loop().call_later(_POLL_SECONDS, self._poll_exit, method)
-
-    def _lose(self, error: Exception) -> None:
-        """Record the loss of the resource, and call `on_lost` the first time."""
-        first, self._lost = self._lost is None, error
-        if first and self._on_lost is not None:
-            self._notify(partial(_report, self._on_lost))
+            self._poll = asyncio.get_running_loop().call_later(POLL_SECONDS, self._poll_exit, method)
 
 
 def _report(on_lost: OnLost) -> None:

@@ -15,7 +15,7 @@ from oarlock.library.recipes import lease
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.lock import Lock
 from oarlock.library.remote.client import RemoteAccess, from_environment
-from oarlock.library.remote.failover import Endpoints
+from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.settings import find_endpoints
 from oarlock.library.replica import Replica
 from oarlock.machine import StateMachine

@@ -10,7 +10,7 @@ from oarlock.library.named.handles import Blocking, CounterCalls, DictCalls, Nam
 from oarlock.library.named.kinds import StructureInfo
 from oarlock.library.named.queue_handles import QueueCalls
 from oarlock.library.named.structures import Structures
-from oarlock.sync.background import drive, wait
+from oarlock.sync.background import drive
 from oarlock.sync.handle import Requests
 from oarlock.sync.held import OnLost
 from oarlock.sync.recipes import INSTEAD, Job, QueryWatch
@@ -22,7 +22,7 @@ V = TypeVar("V")
 
 class _Blocks(Named, Blocking):
     def _block(self, call: Callable[[], Awaitable[R]]) -> R:
-        return (drive if self._requests._max_staleness else wait)(call, INSTEAD, self._requests.timeout)
+        return drive(self._requests._access, call, INSTEAD, self._requests.timeout)
 
 
 class NamedDict(DictCalls[V], _Blocks):

@@ -8,86 +8,29 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from functools import partial
 from typing import Generic, Self, TypeVar
 
-from oarlock.errors import LockLost, RequestTimeout
+from oarlock.errors import RequestTimeout
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking, require_finished
 from oarlock.host.concurrency.termination import postponing_sigterm
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job as AsyncJob
 from oarlock.library.recipes.leadership import is_interruption
-from oarlock.library.recipes.lease import Lease as AsyncLease
 from oarlock.library.recipes.lock import Lock as AsyncLock
 from oarlock.library.recipes.watch import PAUSE_SECONDS
 from oarlock.library.recipes.watch import Watch as AsyncWatch
 from oarlock.sync.background import wait
-from oarlock.sync.held import Held, OnLost
+from oarlock.sync.held_lease import INSTEAD as INSTEAD
+from oarlock.sync.held_lease import HeldLease
 from oarlock.sync.items import Items
 
-L = TypeVar("L", bound=AsyncLease)
 R = TypeVar("R")
 T = TypeVar("T")
 
-INSTEAD = "oarlock.Replica or oarlock.connect"
 
-
-class _HeldLease(Held, Generic[L]):
-    """A lease that the background thread renews during a `with` block."""
-
-    _instead = INSTEAD
-    _Loss = LockLost
-
-    def __init__(self, lease: L, on_lost: OnLost | None) -> None:
-        super().__init__(timeout=None, on_lost=on_lost)  # the lease has the timeout
-        self._lease = lease
-        lease._shield = lambda release: release  # the lease has a task of its own
-        self._check_failed = False
-
-    @property
-    def token(self) -> int:
-        """The fencing token, which increases with each grant."""
-        return self._lease.token
-
-    def check(self) -> None:
-        """Raise `LockLost` if the lease is lost or may have expired. This sends no request.
-
-        The lease can be lost right after a successful check, so also protect writes with the fencing token.
-        """
-        try:
-            super().check()
-            self._lease.check()
-        except LockLost:
-            self._check_failed = True
-            raise
-
-    @asynccontextmanager
-    async def _holding(self) -> AsyncIterator[None]:
-        lease = await self._lease.__aenter__()
-        try:
-            try:
-                yield
-            except asyncio.CancelledError:
-                if not lease._block.expired():  # the program is exiting
-                    raise
-                self._lose(lease._loss())
-                await self._left.wait()  # a release would admit the next holder while the block still runs
-        except BaseException as error:
-            await lease.__aexit__(type(error), error, None)
-            raise
-        if self._check_failed or (self._lost is not None and self._on_lost is not None):
-            # A block that knows of the loss may have returned early, so its job is not acknowledged.
-            self._lose(lease._loss())
-            await lease.__aexit__(LockLost, None, None)
-        else:
-            await lease.__aexit__(None if self._raised is None else type(self._raised), self._raised, None)
-            if self._raised is None:
-                self._lost = None  # a job that was acknowledged is not lost
-
-
-class ReplicaLock(_HeldLease[AsyncLock]):
+class ReplicaLock(HeldLease[AsyncLock]):
     """A lock, or one permit of a semaphore, for one `with` block or a job. See `Replica.lock`."""
 
     @property
@@ -118,7 +61,7 @@ class ReplicaLock(_HeldLease[AsyncLock]):
             time.sleep(PAUSE_SECONDS)
 
 
-class Job(_HeldLease[AsyncJob[T]], Generic[T]):
+class Job(HeldLease[AsyncJob[T]], Generic[T]):
     """An item of a queue, for one `with` block. See `Replica.take`."""
 
     @property
@@ -132,7 +75,7 @@ class Job(_HeldLease[AsyncJob[T]], Generic[T]):
 
     def __enter__(self) -> Self:
         super().__enter__()
-        self._lease._note_entered()  # The background thread has entered the job, but this one runs the block.
+        self._lease._note_entered()
         return self
 
     def run(self, handle: Callable[[Job[T]], object]) -> None:

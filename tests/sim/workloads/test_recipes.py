@@ -11,7 +11,7 @@ from oarlock.batteries import Locks
 from oarlock.library.named.handles import Named
 from oarlock.library.recipes.lease import Lease
 from oarlock.library.recipes.lock import Lock
-from oarlock.library.remote.failover import FailoverLink
+from oarlock.library.remote.protocol.failover import Failover
 from oarlock.library.requests import Requests
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.raft.cluster_clock import ClusterClock
@@ -55,7 +55,7 @@ BUGS = {
         "cannot be acquired",
     ),
     "holder not told": (Lease._why_lost, "self._is_restored", "False", FORCE, "has not learned"),
-    "client stays behind": (FailoverLink._objection, "self.in_outage", "False", RESTORE, "has not learned"),
+    "client stays behind": (Failover.objection, "self.in_outage", "False", RESTORE, "has not learned"),
 }
 
 

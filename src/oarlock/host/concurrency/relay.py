@@ -7,7 +7,7 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
-from contextvars import Context
+from contextvars import Context, ContextVar
 from functools import partial
 from types import coroutine
 from typing import Any, TypeVar
@@ -48,16 +48,21 @@ class _Route(threading.local):
     """The mailboxes from this thread's loop to the other loop, and back."""
 
     mailboxes: tuple[_Mailbox, _Mailbox] | None = None
-    blocks = False
-    """Whether this thread is in `run_inline`."""
 
 
 _route = _Route()
+_inline: ContextVar[bool] = ContextVar("oarlock_inline", default=False)
+"""Whether this thread is in `run_inline`. Unlike a thread-local variable, it is private to each greenlet."""
+
+
+def is_inline() -> bool:
+    """Whether the calling coroutine runs in `run_inline`, where it may block, and may only await `relay`."""
+    return _inline.get() and asyncio._get_running_loop() is None
 
 
 async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitable[R]]) -> R:
     """Run an asynchronous function on `loop`, from any loop. Calls and cancellations keep their order."""
-    if _route.blocks and asyncio._get_running_loop() is None:
+    if is_inline():
         return await _yield(function)
     here = running_loop()
     if here is loop:
@@ -92,9 +97,9 @@ async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitabl
 
 def run_inline(call: Awaitable[R], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:
     """Run a coroutine that only awaits `relay` in a thread without a loop. `wait` does the relaying."""
-    steps, before = call.__await__(), _route.blocks
+    steps, before = call.__await__(), _inline.get()
     try:
-        _route.blocks = True
+        _inline.set(True)
         function = next(steps)
         while True:
             try:
@@ -107,7 +112,7 @@ def run_inline(call: Awaitable[R], wait: Callable[[Callable[[], Awaitable[Any]]]
         result: R = done.value
         return result
     finally:
-        _route.blocks = before
+        _inline.set(before)
         steps.close()
 
 

@@ -32,14 +32,15 @@ def unpatched(module: str, name: str) -> Any:
     return getattr(import_module(module), name) if monkey is None else monkey.get_original(module, name)
 
 
-def _has_greenlets() -> bool:
+def has_greenlets() -> bool:
+    """Whether gevent has turned threads into greenlets."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and monkey.is_module_patched("threading")
 
 
 def start_thread(target: Callable[[], object], name: str) -> None:
     """Run a function in a native daemon thread."""
-    if _has_greenlets():
+    if has_greenlets():
         unpatched("_thread", "start_new_thread")(target, ())
     else:
         threading.Thread(target=target, name=name, daemon=True).start()
@@ -47,7 +48,7 @@ def start_thread(target: Callable[[], object], name: str) -> None:
 
 def messenger() -> Messenger:
     """Return a function with which other threads can wake the current thread or greenlet."""
-    if not _has_greenlets():
+    if not has_greenlets():
         return _call
     gevent = sys.modules["gevent"]
     hub = gevent.get_hub()

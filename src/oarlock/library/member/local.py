@@ -216,7 +216,7 @@ class LocalAccess(MemberAccess):
         self.running()
         return self.frontend.submit(command, decode, timeout)
 
-    async def send(self, command: bytes, timeout: float) -> bytes:
+    async def send(self, command: bytes, timeout: float, patience: float = 0.0) -> bytes:
         self.running()
         return await self.frontend.send(decode_call(command), command, timeout)
 

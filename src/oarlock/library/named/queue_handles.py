@@ -66,6 +66,7 @@ class _AsBattery:
 
     def __init__(self, queue: QueueCalls[Any]) -> None:
         self._queue = queue
+        self._access = queue._requests._access
         self.timeout = queue._requests.timeout
 
     @property

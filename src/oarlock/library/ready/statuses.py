@@ -14,10 +14,11 @@ from oarlock.host.addresses import Address
 from oarlock.host.lookups import SECOND_SERVER_SECONDS, look_up
 from oarlock.host.timeouts import wait_for
 from oarlock.library.ready.files import serve_url_of
-from oarlock.library.remote.failover import Endpoints, describe_problem
+from oarlock.library.remote.channel import Channel
+from oarlock.library.remote.endpoints import Endpoints, describe_problem
 from oarlock.library.remote.failures import Failure
-from oarlock.library.remote.link import Channel
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, GetStatus, Result
+from oarlock.library.remote.protocol.conversation import Deadlines
 from oarlock.library.remote.settings import find_endpoints
 from oarlock.runtime.status import Status
 
@@ -58,7 +59,8 @@ async def _fetch(endpoints: Endpoints, address: Address, timeout: float) -> Stat
         await look_up(address.host, address.port, max(timeout, SECOND_SERVER_SECONDS))
         lookup_seconds = time.monotonic() - began  # Dialing looks the name up again.
         await wait_for(endpoints.dial(address, channel), timeout + lookup_seconds)
-        response = await channel.exchange(GetStatus(timeout), timeout, REQUEST_BYTES_MAX)
+        end = asyncio.get_running_loop().time() + timeout
+        response = await channel.exchange(GetStatus(timeout), Deadlines(end, end, end), REQUEST_BYTES_MAX)
         if isinstance(response, Result):
             return json_decoder(Status).decode(response.value)
         if not isinstance(response, Failure):

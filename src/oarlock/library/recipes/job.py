@@ -35,11 +35,14 @@ from oarlock.errors import (
     UsageError,
 )
 from oarlock.host.concurrency.callbacks import call_async, require_finished, require_runnable
+from oarlock.host.concurrency.relay import is_inline
 from oarlock.host.concurrency.termination import begin_work, end_work, is_shutdown, postponing_sigterm
+from oarlock.library.access import Claim
 from oarlock.library.durations import Duration, in_seconds
+from oarlock.library.long_polls import GLANCE_SECONDS
 from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
 from oarlock.library.recipes.watch import OUTAGE, pause_after
-from oarlock.machine.values.results import UnreadableResult
+from oarlock.machine.values.results import UnreadableResult, split_result
 
 T = TypeVar("T")
 
@@ -48,6 +51,7 @@ _log = logging.getLogger("oarlock.library")
 _DOUBLINGS_MAX = 10
 """The retry delay doubles with each failed attempt, up to this many times."""
 _decode_task = msgpack_decoder(Task[msgspec.Raw]).decode
+_NO_TASK = msgspec.msgpack.encode(None)
 _entered: ContextVar[tuple[weakref.ref[Job[Any]], ...]] = ContextVar("oarlock_jobs", default=())
 """The jobs whose blocks the current thread or task has entered. Some may have ended since."""
 
@@ -109,6 +113,8 @@ class Job(Lease, Generic[T]):
         super().__init__(queue, "the job", ttl, timeout)
         self._stop = _Stop()
         self._in_run = False
+        self._claiming: Claim | None = None
+        """The `Queue.get` whose item, if there is one, this object has not taken over yet."""
         self._attempts = attempts
         self._retry_delay = float(retry_delay)
 
@@ -145,8 +151,13 @@ class Job(Lease, Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         """Acknowledge the item, or return it to the queue if the block raised."""
+        await super().__aexit__(kind, error, traceback)
+
+    async def _give_up(
+        self, kind: type[BaseException] | None, error: BaseException | None, *, completed: bool
+    ) -> None:
         try:
-            await super().__aexit__(kind, error, traceback)
+            await super()._give_up(kind, error, completed=completed)
         finally:
             end_work(self)
 
@@ -169,12 +180,14 @@ class Job(Lease, Generic[T]):
         while not self._stop.requested:
             seconds = deadline - self._loop.time()
             available = await (self._await_item(seconds) if seconds > 0 else self._require_item(deadline))
+            self._check_wanted()
             if not available or self._stop.requested:
                 continue
             if not begin_work(self) and self._in_run:  # a handler that takes more items has to finish, too
                 if seconds <= 0:
                     break
-                await asyncio.sleep(ABANDON_SECONDS)  # the process ends when its other jobs are finished
+                # The process ends when its other jobs are finished.
+                await self._on_loop(partial(asyncio.sleep, ABANDON_SECONDS))
                 continue
             try:
                 if await self._claim(deadline, last=seconds <= 0):
@@ -186,12 +199,24 @@ class Job(Lease, Generic[T]):
 
     async def _await_item(self, seconds: float) -> bool:
         """Return whether an item may be available, after at most `seconds`, or after `stop`."""
+        if is_inline():
+            end = self._loop.time() + seconds
+            with suppress(*OUTAGE):
+                if await self._watch_items(min(seconds, GLANCE_SECONDS)):
+                    return True
+            seconds = end - self._loop.time()
+        return seconds > 0 and await self._on_loop(partial(self._await_item_or_stop, seconds))
+
+    def _watch_items(self, seconds: float) -> Awaitable[int]:
+        return self._handle.watch(Queue.waiting).wait_while(0, seconds, claim=True)
+
+    async def _await_item_or_stop(self, seconds: float) -> bool:
         wait = asyncio.timeout(None)
         try:
             async with wait:
                 self._stop.waits[wait] = self._loop
                 if not self._stop.requested:
-                    return bool(await self._handle.watch(Queue.waiting).wait_while(0, seconds, claim=True))
+                    return bool(await self._watch_items(seconds))
         except TimeoutError:
             pass
         except OUTAGE as error:
@@ -218,10 +243,11 @@ class Job(Lease, Generic[T]):
         try:
             task = await self._get(deadline)
         except OUTAGE as error:  # an item that was handed out returns after the TTL
+            self._claiming = None
             self._maybe_taken |= error.outcome_unknown
             if last:
                 raise RequestTimeout(self._timeout or 0.0, self._maybe_taken, str(error)) from None
-            await pause_after(error)
+            await self._pause_after(error)
             return False
         except UnreadableResult as error:  # a worker with newer code may get the next attempt
             raw = _decode_task(error.encoded)
@@ -232,10 +258,12 @@ class Job(Lease, Generic[T]):
                 error,
             )
             await self._fail(raw.token, raw.attempt)
-            return False
+            task = None
         if task is None:
+            self._claiming = None
             return False
         self.token, self.item, self.attempt = task.token, task.item, task.attempt
+        self._claiming = None
         latency = self._now() - self._renewed_at
         try:
             if self._is_fresh or await self._refresh():
@@ -249,13 +277,38 @@ class Job(Lease, Generic[T]):
 
     async def _get(self, deadline: float) -> Task[T] | None:
         """Call `Queue.get`. If the caller is cancelled, try to return the item to the queue."""
-        getting: asyncio.Task[Task[T] | None]
-        getting = self._loop.create_task(self._until(deadline).submit(Queue.get, self._ttl, self._attempts))
+        if is_inline():  # After an interruption, `_withdraw` finds the item.
+            return await self._submit_get(deadline)
+        getting = self._loop.create_task(self._submit_get(deadline))
         try:
             return await asyncio.shield(getting)
         except asyncio.CancelledError:
-            await self._abandon(self._give_back(getting))
+            await self._abandon(partial(self._give_back, getting))
             raise
+
+    async def _submit_get(self, deadline: float) -> Task[T] | None:
+        # A large item may take longer than a request's timeout to arrive, and is of use until its TTL ends.
+        self._claiming = claim = Claim(self._ttl)
+        task: Task[T] | None = await claim.during(
+            self._until(deadline).submit(Queue.get, self._ttl, self._attempts)
+        )
+        return task
+
+    @property
+    def _may_hold(self) -> bool:
+        return bool(self.token) or self._claiming is not None
+
+    async def _withdraw(self) -> None:
+        token = self.token
+        try:
+            with suppress(OarlockError):  # the task then expires
+                encoded = None if token or self._claiming is None else await self._claiming.recover()
+                if encoded is not None and encoded != _NO_TASK:
+                    token = _decode_task(split_result(encoded)[0]).token
+            if token:
+                await self._try(Queue.give_back, token, None, True)
+        finally:
+            end_work(self)
 
     async def _give_back(self, getting: Awaitable[Task[T] | None]) -> None:
         with suppress(OarlockError):  # the task then expires
@@ -264,18 +317,17 @@ class Job(Lease, Generic[T]):
 
     async def _refresh(self) -> bool:
         """Renew the item's lease after a slow `Queue.get`, so that this delivery attempt is not wasted."""
-        with suppress(TimeoutError):
-            if await self._retry(self._renew, self._loop.time() + self._ttl):
-                self._renewed_at = self._sent_at
+        if await self._retry(self._renew, self._loop.time() + self._ttl):
+            self._renewed_at = self._sent_at
         return self._is_fresh
 
     async def _refund(self) -> None:
         """Give back an item that no handler has seen, without counting the attempt."""
         token, self.token = self.token, 0
-        await self._abandon(self._try(Queue.give_back, token, None, True))
+        await self._abandon(partial(self._try, Queue.give_back, token, None, True))
 
-    def _renew(self) -> Awaitable[bool]:
-        return self._handle.submit(Queue.extend, self.token, self._ttl)
+    def _renew(self, handle: Handle) -> Awaitable[bool]:
+        return handle.submit(Queue.extend, self.token, self._ttl)
 
     def _release(self, error: BaseException | None) -> Coroutine[Any, Any, None]:
         if error is None:
@@ -291,9 +343,9 @@ class Job(Lease, Generic[T]):
             await self._try(Queue.give_back, token, self._retry_delay * 2 ** min(attempt - 1, _DOUBLINGS_MAX))
 
     async def _try(self, *call: Any) -> None:
-        with suppress(TimeoutError, OarlockError):  # the task then expires
+        with suppress(OarlockError):  # the task then expires
             deadline = self._loop.time() + min(self._handle.timeout, self._ttl)
-            await self._retry(partial(self._handle.submit, *call), deadline)
+            await self._retry(lambda handle: handle.submit(*call), deadline)
 
     async def _release_lost(self, completed: bool) -> bool:
         if completed:  # `Queue.done` succeeds unless another worker has been given the item
@@ -303,19 +355,17 @@ class Job(Lease, Generic[T]):
     async def _acknowledge(self) -> None:
         maybe_applied = False
 
-        async def done() -> bool:
+        async def done(handle: Handle) -> bool:
             nonlocal maybe_applied
             try:
-                return bool(await self._handle.submit(Queue.done, self.token))
+                return bool(await handle.submit(Queue.done, self.token))
             except RequestError as error:
                 maybe_applied |= error.outcome_unknown
                 raise
 
-        try:
-            if await self._retry(done, self._loop.time() + max(self._handle.timeout, self._ttl)):
-                return
-        except TimeoutError:
-            maybe_applied = True
+        if is_done := await self._retry(done, self._loop.time() + max(self._handle.timeout, self._ttl)):
+            return
+        maybe_applied |= is_done is None
         if self._is_restored:
             raise LockLost("the job is lost: the cluster was restored or recovered")
         if not maybe_applied:

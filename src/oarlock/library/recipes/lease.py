@@ -3,6 +3,10 @@
 A lease lasts `ttl` seconds of cluster time from when a renewal is logged. The holder measures the TTL from
 the time at which it *sent* the renewal, with a margin for clock drift. The holder therefore considers the
 lease lost before the cluster expires it.
+
+A blocking holder runs `_take` and `_give_up` in its own thread, with `run_inline`. So these and the methods
+that they call only await requests and `_on_loop`, and only catch Oarlock's exceptions: any other one may come
+from a signal handler.
 """
 
 from __future__ import annotations
@@ -12,16 +16,21 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
-from typing import Any, Protocol, Self
+from typing import Any, Protocol, Self, TypeVar
 
-from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
+from oarlock.errors import LockLost, OarlockError, RequestError, RequestTimeout, UsageError
 from oarlock.host.clock import suspended
 from oarlock.host.concurrency.cleanups import resumes, uninterrupted
 from oarlock.host.concurrency.loop_affinity import running_loop
+from oarlock.host.concurrency.relay import is_inline, relay
+from oarlock.library.access import Access
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.watch import OUTAGE, Watch, pause_after
 from oarlock.machine.clock import SECONDS_MAX
+
+R = TypeVar("R")
 
 RENEW_AFTER = 1 / 3
 """The fraction of the TTL after which a lease is renewed."""
@@ -37,15 +46,17 @@ _TIMER_SECONDS = 0.001
 """How early a timer may fire."""
 _CHECK_SECONDS = 0.5
 """How often a holder looks for a suspend or a restore, which no timer announces."""
+_RELEASED = "it was released at the end of its block"
 
 observers: list[Callable[[Lease], None]] = []
 """Called with each lease that is acquired. The pytest fixture uses this to take leases away."""
 
 
 class Handle(Protocol):
-    """The public calls of a replica or a client that the recipes use."""
+    """The calls of a replica or a client that the recipes use."""
 
     machine: Any
+    _access: Access
 
     @property
     def timeout(self) -> float: ...
@@ -85,6 +96,8 @@ class Lease(ABC):
         """When the latest successful renewal was sent, on the clock of `_now`."""
         self._stale_grants = 0
         self._used = False
+        self._is_exiting = False
+        """Whether the program is exiting, while a daemon thread may still be waiting for the lease."""
         self._shield: Callable[[Coroutine[Any, Any, Any]], Awaitable[Any]] = uninterrupted
         self._ended = "it has not been acquired yet"
 
@@ -93,8 +106,17 @@ class Lease(ABC):
         """Wait for the lease, and set `token` and `_renewed_at`. Raises `RequestTimeout` at the deadline."""
 
     @abstractmethod
-    def _renew(self) -> Awaitable[bool]:
+    def _renew(self, handle: Handle) -> Awaitable[bool]:
         """Renew the lease, and return whether it was still held."""
+
+    @property
+    @abstractmethod
+    def _may_hold(self) -> bool:
+        """Whether an `_acquire` that has not ended in a block may have left anything in the cluster."""
+
+    @abstractmethod
+    async def _withdraw(self) -> None:
+        """Undo what `_acquire` has done before a blocking caller was interrupted. This runs on the loop."""
 
     @abstractmethod
     def _release(self, error: BaseException | None) -> Coroutine[Any, Any, None]:
@@ -133,12 +155,8 @@ class Lease(ABC):
     async def __aenter__(self) -> Self:
         if self._used:
             raise UsageError(f"this object for {self._what} was used before: each block needs a new one")
-        self._used, self._loop = True, running_loop()
-        self._suspended = suspended()
-        await self._acquire(math.inf if self._timeout is None else self._loop.time() + self._timeout)
-        self._epoch, self._ended = self._handle.epoch, ""
-        for observe in observers:
-            observe(self)
+        self._used = True
+        await self._take(running_loop())
         self._block = asyncio.timeout(None)
         await self._block.__aenter__()
         # Most blocks end before their first renewal, and a timer is cheaper than a task.
@@ -156,14 +174,27 @@ class Lease(ABC):
             await self._block.__aexit__(kind, error, traceback)
         except TimeoutError:
             kind = None  # the cancellation was ours
-        try:
-            self.check()
-        except LockLost as lost:
-            self._ended = self._why_lost()
+        await self._give_up(kind, error, completed=completed)
+
+    async def _take(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Acquire the lease, whose waits and renewals run on a loop."""
+        self._loop, self._suspended = loop, suspended()
+        await self._acquire(math.inf if self._timeout is None else loop.time() + self._timeout)
+        self._epoch, self._ended = self._handle.epoch, ""
+        for observe in observers:
+            observe(self)
+
+    async def _give_up(
+        self, kind: type[BaseException] | None, error: BaseException | None, *, completed: bool
+    ) -> None:
+        """Release the lease at the end of a block, which has raised an exception unless `kind` is None."""
+        # A blocking holder may be interrupted here, and then this method is called again.
+        if self._ended != _RELEASED and (why := self._why_lost()):
+            self._ended = why
             if not await self._shield(self._release_lost(completed)) and kind is None:
-                raise lost from None
+                raise self._loss() from None
             return
-        self._ended = "it was released at the end of its block"
+        self._ended = _RELEASED
         await self._shield(self._release(error if error is not None or kind is None else BaseException()))
 
     @property
@@ -188,45 +219,83 @@ class Lease(ABC):
             why = f"ttl={self._ttl:g} is too short for {self._what}, because a command takes {latency:.2g} s"
             raise RequestTimeout(self._ttl, False, why)
 
-    async def _retry(self, request: Callable[[], Awaitable[bool]], deadline: float) -> bool:
-        """Retry an idempotent request during an outage. Raises `TimeoutError` at the deadline."""
+    def _on_loop(self, function: Callable[[], Awaitable[R]]) -> Awaitable[R]:
+        """Run a step that needs asyncio."""
+        return relay(self._loop, function)
+
+    def _pause_after(self, error: RequestError) -> Awaitable[None]:
+        return self._on_loop(partial(pause_after, error))
+
+    def _check_wanted(self) -> None:
+        """End a daemon thread that would acquire the lease after the program has released all others."""
+        if self._is_exiting:
+            raise SystemExit
+
+    async def _retry(self, request: Callable[[Handle], Awaitable[bool]], deadline: float) -> bool | None:
+        """Retry an idempotent request during an outage. Return None at the deadline."""
+        if is_inline() and (left := deadline - self._loop.time()) > 0:
+            self._sent_at = self._now()
+            with suppress(*OUTAGE):
+                return await request(
+                    self._handle.within(left) if left < self._handle.timeout else self._handle
+                )
+        return await self._on_loop(partial(self._keep_trying, request, deadline))
+
+    async def _keep_trying(
+        self, request: Callable[[Handle], Awaitable[bool]], deadline: float
+    ) -> bool | None:
         try:
             async with asyncio.timeout_at(deadline):
                 while True:
                     self._sent_at = self._now()
                     try:
-                        return await request()
+                        return await request(self._handle)
                     except OUTAGE as error:
                         await pause_after(error)
+        except TimeoutError:
+            return None
         except asyncio.CancelledError:
             if not resumes():
                 raise
-        return await self._retry(request, min(deadline, self._loop.time() + ABANDON_SECONDS))
+        return await self._keep_trying(request, min(deadline, self._loop.time() + ABANDON_SECONDS))
 
-    async def _abandon(self, cleanup: Coroutine[Any, Any, None]) -> None:
+    async def _abandon(self, cleanup: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Give up a lease that no block has used. A slow cleanup continues in the background."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(ABANDON_SECONDS):
-                await uninterrupted(cleanup)
+
+        async def abandon() -> None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ABANDON_SECONDS):
+                    await uninterrupted(cleanup())
+
+        await self._on_loop(abandon)
+
+    def _until_renewal(self) -> float:
+        return self._renewed_at + RENEW_AFTER * self._ttl - self._now()
 
     def _next_check(self) -> float:
-        return min(self._renewed_at + RENEW_AFTER * self._ttl - self._now(), _CHECK_SECONDS)
+        return min(self._until_renewal(), _CHECK_SECONDS)
 
     def _start_renewing(self) -> None:
-        self._renewing = self._loop.create_task(self._keep_alive())
+        self._renewing = self._loop.create_task(self._cancel_block_when_lost())
+
+    async def _cancel_block_when_lost(self) -> None:
+        await self._keep_alive()
+        self._block.reschedule(self._loop.time())
 
     async def _keep_alive(self) -> None:
+        """Renew the lease until it is lost or released."""
         try:
             while not (why := self._why_lost()):
                 if (seconds := self._next_check()) > _TIMER_SECONDS:
                     await asyncio.sleep(seconds)
-                elif await self._retry(self._renew, self._loop.time() + self._expires - self._now()):
+                elif is_held := await self._retry(
+                    self._renew, self._loop.time() + self._expires - self._now()
+                ):
                     self._renewed_at = self._sent_at
+                elif is_held is None:
+                    self._ended = self._ended or "it could not be renewed in time"
                 else:
                     self._ended = self._why_lost() or "it has expired or was revoked"
             self._ended = why
-        except TimeoutError:
-            self._ended = "it could not be renewed in time"
         except OarlockError as error:
             self._ended = str(error)
-        self._block.reschedule(self._loop.time())

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 from oarlock.batteries.locks import Locks
@@ -58,6 +59,7 @@ class Lock(Lease):
         self._new_owner = new_owner
         self._kind: Any = LockTable if isinstance(table.machine, LockTable) else Locks
         self._permits = permits
+        self._maybe_queued = False
 
     async def run(self, job: Callable[[Lock], Awaitable[R]]) -> R:
         """Run a job while holding the lock, and return its result.
@@ -88,20 +90,29 @@ class Lock(Lease):
             self.token = await self._wait_in_queue(deadline)
         except (RequestTimeout, asyncio.CancelledError):
             if self._maybe_queued:
-                await self._abandon(self._release(None))
+                await self._abandon(self._withdraw)
+                self._maybe_queued = False
             raise
+
+    @property
+    def _may_hold(self) -> bool:
+        return self._maybe_queued
+
+    async def _withdraw(self) -> None:
+        await self._release(None)
 
     async def _wait_in_queue(self, deadline: float) -> int:
         waits = self._timeout != 0
         options = (waits, self._permits) if self._kind is LockTable else (self._ttl if waits else 0.0,)
         while True:
+            self._check_wanted()
             sent_at, self._maybe_queued, outage = self._now(), True, ""
             try:
                 table = self._until(deadline)
                 token = await table.submit(self._kind.acquire, self.name, self.owner, self._ttl, *options)
             except OUTAGE as error:
                 outage = str(error)
-                await pause_after(error)
+                await self._pause_after(error)
             else:
                 self._renewed_at, self._maybe_queued = sent_at, waits or token is not None
                 if token is None:
@@ -109,7 +120,7 @@ class Lock(Lease):
                 elif not self._is_fresh:
                     self._count_stale_grant(self._now() - sent_at)
                 if token is None and waits:
-                    token, outage = await self._await_turn(deadline)
+                    token, outage = await self._on_loop(partial(self._await_turn, deadline))
                 if token and token < self._handle.epoch:
                     continue  # granted before a restore: `acquire` replaces the token
                 if token and self._is_fresh:  # a grant inherits the lease of the place in the wait queue
@@ -139,8 +150,8 @@ class Lock(Lease):
                 await pause_after(error)
         return turn, outage
 
-    def _renew(self) -> Awaitable[bool]:
-        return self._handle.submit(self._kind.renew, self.name, self.owner, self._ttl)
+    def _renew(self, handle: Handle) -> Awaitable[bool]:
+        return handle.submit(self._kind.renew, self.name, self.owner, self._ttl)
 
     async def _release(self, error: BaseException | None) -> None:
         await self._leave(min(self._handle.timeout, self._ttl))
@@ -151,9 +162,9 @@ class Lock(Lease):
         return False
 
     async def _leave(self, seconds: float) -> None:
-        with suppress(TimeoutError, OarlockError):  # the lease then expires
+        with suppress(OarlockError):  # the lease then expires
             await self._retry(
-                lambda: self._handle.submit(self._kind.release, self.name, self.owner),
+                lambda handle: handle.submit(self._kind.release, self.name, self.owner),
                 self._loop.time() + seconds,
             )
 

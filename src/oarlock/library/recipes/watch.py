@@ -15,6 +15,7 @@ from typing import Generic, TypeVar
 
 from oarlock.errors import Busy, OutcomeUnknown, RequestError, RequestTimeout
 from oarlock.host.clock import monotonic
+from oarlock.host.concurrency.relay import is_inline
 from oarlock.library.access import Access
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.long_polls import digest
@@ -94,7 +95,8 @@ class Watch(Generic[R]):
         Raises:
             RequestTimeout, Busy, Stopped: See `Replica.query`.
         """
-        clock, known = asyncio.get_running_loop().time, digest(encode_value(value))
+        clock = monotonic if is_inline() else asyncio.get_running_loop().time
+        known = digest(encode_value(value))
         deadline = math.inf if timeout is None else clock() + in_seconds(timeout)
         while True:
             left = max(deadline - clock(), 0.001)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast, overload
@@ -12,14 +13,19 @@ from weakref import WeakSet
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.host.clock import monotonic
+from oarlock.host.concurrency.relay import is_inline
+from oarlock.library.access import Decode
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.named.by_name import ByName
 from oarlock.library.named.structures import Structures
 from oarlock.library.remote.access import LinkAccess
-from oarlock.library.remote.failover import Endpoints, FailoverLink
+from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.failures import known_to
-from oarlock.library.remote.link import Seen
-from oarlock.library.remote.messages import EncodeCall, GetConfiguration, decode_configuration
+from oarlock.library.remote.lane import Detour
+from oarlock.library.remote.messages import EncodeCall, GetConfiguration, Request, decode_configuration
+from oarlock.library.remote.pool import PooledLink
+from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.settings import find_endpoints
 from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.machine.backends.bytes import stand_in
@@ -34,7 +40,7 @@ from_environment: WeakSet[RemoteAccess] = WeakSet()
 """The clients that were given no endpoints, and that the pytest fixture therefore redirects."""
 
 
-class RemoteAccess(LinkAccess[FailoverLink]):
+class RemoteAccess(LinkAccess[PooledLink]):
     """Provides access to a cluster through any member that is reachable over TCP."""
 
     def __init__(self, machine: MachineAdapter, endpoints: Endpoints, timeout: float) -> None:
@@ -42,11 +48,47 @@ class RemoteAccess(LinkAccess[FailoverLink]):
         self.endpoints = endpoints
         self._find_class = known_to(self.methods.machines.values())
 
-    def _new_link(self) -> FailoverLink:
-        return FailoverLink(self.endpoints, self._find_class, self._seen)
+    def _new_link(self) -> PooledLink:
+        return PooledLink(self.endpoints, self._find_class, self._seen)
 
     async def start(self) -> None:
         await self._connect(self._timeout)
+
+    async def submit(self, command: bytes, decode: Decode, timeout: float) -> Any:
+        if not is_inline():
+            return decode(await self._submit_on_link(command, timeout, timeout))
+        deadline = monotonic() + timeout
+        link = await self._connected_link(timeout)
+        try:
+            encoded = await link.pool.submit(command, timeout, deadline)
+        except Detour:
+            encoded = None  # An error of the link must not name this exception as its context.
+        if encoded is None:
+            encoded = await self._submit_on_link(command, timeout, deadline - monotonic())
+        return decode(encoded)
+
+    async def _read(self, request: Callable[[float], Request], timeout: float) -> bytes:
+        if not is_inline():
+            return await self.ask(request, timeout, repeat=True)
+        deadline = monotonic() + timeout
+        link = await self._connected_link(timeout)
+        with suppress(Detour):
+            return await link.pool.read(
+                lambda lane: lane.ask(request, timeout, repeat=True, deadline=deadline), deadline
+            )
+        return await self._on_link(lambda link: link.ask(request, timeout, repeat=True, deadline=deadline))
+
+    async def _connected_link(self, timeout: float) -> PooledLink:
+        """Return the link, whose member the lanes use, once it has one."""
+
+        async def connect(link: PooledLink) -> PooledLink:
+            await link.connected(timeout)
+            return link
+
+        self.check()
+        if (link := self.link) is not None and link.is_connected and not link.is_closing:
+            return link
+        return await self._on_link(connect)
 
     async def redirect(self, endpoints: Endpoints) -> None:
         """Forget the cluster, and use another one from the next request on. Call this on `loop`."""
@@ -56,7 +98,7 @@ class RemoteAccess(LinkAccess[FailoverLink]):
 
     def outage(self) -> str:
         link = self.link
-        return link.obstacle() if link is not None and link.in_outage else ""
+        return link.obstacle() if link is not None and link.failover.in_outage else ""
 
     def applied_index(self) -> int:
         self.check()
@@ -95,7 +137,7 @@ class RemoteClient(ClusterHandle[M]):
     def endpoint(self) -> str | None:
         """The URL of the member to which the client is connected, or None."""
         link = self._access.link
-        return str(link.address) if link is not None and link.is_connected else None
+        return str(link.failover.address) if link is not None and link.is_connected else None
 
     async def start(self) -> None:
         """Connect now, instead of with the first request. ``async with`` calls this and `close`.

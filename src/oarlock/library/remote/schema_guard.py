@@ -60,6 +60,10 @@ class SchemaGuard:
         self._reported: set[tuple[str, str]] = set()
         self._latest = _Member(own)
 
+    def shared(self, schema: ClassSchema) -> ClassSchema:
+        """Return a schema, or an equal one for which another connection has worked out the translations."""
+        return latest if (latest := self._latest.schema) == schema else schema
+
     def _member(self, schema: ClassSchema) -> _Member:
         if (member := self._latest).schema is not schema:
             member = self._latest = _Member(schema)

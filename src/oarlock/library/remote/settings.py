@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from oarlock.library.config_files import ClientFile, ConfigPath, read_file
-from oarlock.library.remote.failover import Endpoints
+from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.security import absolute
 from oarlock.tls import Certificates
 

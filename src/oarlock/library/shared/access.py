@@ -16,9 +16,11 @@ from oarlock.library import type_reference
 from oarlock.library.access import NOT_STARTED, ClusterView, MemberAccess
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.access import LinkAccess
+from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.failures import Failure, any_imported
-from oarlock.library.remote.link import Channel, Link, Seen
+from oarlock.library.remote.link import Link
 from oarlock.library.remote.messages import encode, frame
+from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.shared.messages import Hello, Start, StatusUpdate, decode_response
 from oarlock.library.shared.rendezvous import connect
 from oarlock.library.source_code import code_of, source_files
@@ -112,8 +114,8 @@ class SharedLink(Link):
             )
         elif isinstance(notice, StatusUpdate):
             self.update, self.updated_at = notice, self.loop.time()
-            if notice.epoch is not None:
-                self._enter(notice.epoch)
+            if notice.epoch is not None and self.seen.enter(notice.epoch):
+                self._after_restore()
             for loop, future in self._removals.copy().items() if notice.removed else ():
                 with suppress(RuntimeError):  # the loop is closed
                     loop.call_soon_threadsafe(_resolve, future, notice.removed)

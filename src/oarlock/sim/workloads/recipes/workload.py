@@ -11,10 +11,10 @@ from typing import Any, cast
 
 from oarlock.library.member.listener import RemoteService
 from oarlock.library.named.structures import Structures
+from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.client import Cluster as NamedClient
 from oarlock.library.remote.client import RemoteAccess, RemoteClient
-from oarlock.library.remote.failover import Endpoints
-from oarlock.library.remote.link import Channel
+from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.machine.built_in.cleanup import STEP

@@ -14,7 +14,7 @@ _OVERHEAD_BYTES = 200
 
 
 class ReadCache:
-    """The encoded results of queries at one log index. One thread adds results, and any thread gets them."""
+    """The encoded results of queries at one log index. Threads that race can only make it forget some."""
 
     def __init__(self) -> None:
         self._results: dict[bytes, tuple[bytes, int, float]] = {}

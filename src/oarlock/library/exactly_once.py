@@ -1,0 +1,98 @@
+"""`Attempts`: the rules by which a command in a client session is sent again (dissertation 6.3).
+
+This module does no I/O. Whoever runs it passes a clock, and a function that sends the command once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+
+from oarlock.errors import (
+    Busy,
+    OutcomeUnknown,
+    RequestTimeout,
+    SessionExpired,
+    Stopped,
+    UsageError,
+    WrongVersion,
+)
+from oarlock.machine import Refused
+
+ATTEMPT_SECONDS = 2.0
+"""How long to wait for a response before retrying a command."""
+TOO_SLOW = "data was still in transit, so this link needs a longer timeout or smaller values"
+"""The reason for a timeout that is not the cluster's fault."""
+_PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.05, 1.0
+
+SendOnce = Callable[[float, float], Awaitable[bytes]]
+"""Sends a command, and returns the encoded result.
+
+The arguments are the timeout of this attempt, and the seconds that are left for all attempts. An attempt may
+use those while the command or its result is in transit, because a retry would start the transfer over.
+"""
+
+
+class Clock(Protocol):
+    """The time of whoever runs a call, in seconds."""
+
+    def time(self) -> float: ...
+
+    def sleep(self, seconds: float, /) -> Awaitable[None]: ...
+
+
+class Attempts:
+    """The attempts to get the result of one command, all of which have the same serial number.
+
+    Args:
+        timeout: The timeout of the call in seconds, including all retries.
+        deadline: When that timeout expires.
+
+    Attributes:
+        maybe_applied: Whether an attempt has ended without an answer.
+    """
+
+    def __init__(self, timeout: float, deadline: float) -> None:
+        self.maybe_applied = False
+        self._timeout = timeout
+        self._deadline = deadline
+
+    async def run(self, send: SendOnce, clock: Clock) -> bytes:
+        """Send the command until there is an answer, and return the encoded result.
+
+        Raises:
+            Refused: The command was not executed. It can be retried with a new serial number.
+            RequestError: See `Session.submit`.
+        """
+        pause, why = _PAUSE_SECONDS, ""
+        while (left := self._deadline - clock.time()) > 0:
+            try:
+                return await send(min(left, max(ATTEMPT_SECONDS, self._timeout / 5)), left)
+            except RequestTimeout as error:
+                self.maybe_applied |= error.outcome_unknown
+                why = TOO_SLOW if str(error).endswith(TOO_SLOW) else ""
+            except OutcomeUnknown:
+                self.maybe_applied = True
+            except Stopped as error:
+                if self.maybe_applied and not error.outcome_unknown:
+                    raise Stopped("the replica has stopped", outcome_unknown=True) from None
+                raise
+            except SessionExpired as error:
+                error.outcome_unknown = self.maybe_applied
+                raise
+            except (UsageError, WrongVersion) as error:
+                if self.maybe_applied:  # The retry may have reached a member with other code or credentials.
+                    raise OutcomeUnknown(
+                        f"the response is lost, and the retry has failed: {error}"
+                    ) from error
+                raise
+            except Refused:
+                raise
+            except Busy:
+                if left <= pause and not self.maybe_applied:
+                    raise
+                if left <= pause:
+                    break
+                await clock.sleep(pause)
+                pause = min(2 * pause, _PAUSE_SECONDS_MAX)
+        raise RequestTimeout(self._timeout, self.maybe_applied, why)

@@ -1,0 +1,299 @@
+"""`Lane`: the driver for blocking calls, which do their I/O in the calling thread.
+
+A lane is a socket and a client session, which one call at a time borrows from the `Pool`. So threads share no
+serial numbers and need no locks. A lane connects to the member that the process's link has chosen, and the
+link decides on failovers. Its coroutines run in `run_inline`, and are suspended only while they wait for the
+link.
+
+An exception from a signal handler may arrive anywhere here. It must propagate, so no code catches
+`Exception` or `OSError`, and a socket is only used again if its last exchange was completed.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Awaitable
+from contextlib import suppress
+from functools import partial
+
+from oarlock.errors import Busy, OutcomeUnknown, UsageError, WireError
+from oarlock.host.blocking_streams import Broken, Stream
+from oarlock.host.clock import monotonic, suspended
+from oarlock.host.concurrency.relay import relay
+from oarlock.library.access import claiming
+from oarlock.library.exactly_once import Attempts
+from oarlock.library.remote.channel import Channel
+from oarlock.library.remote.failover import FailoverLink
+from oarlock.library.remote.messages import REQUEST_BYTES_MAX, Request, Wait
+from oarlock.library.remote.protocol.caller import Caller
+from oarlock.library.remote.protocol.conversation import SILENCE_SECONDS, Conversation, Deadlines
+from oarlock.library.remote.protocol.failover import Superseded, as_heartbeat, objection
+from oarlock.machine import encode_in_session, encode_keep_alive
+
+_CHECK_SECONDS = 0.1
+"""How often a waiting call checks whether the link has left the member, or was closed. On Windows, Ctrl-C
+takes effect only then."""
+_PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 1.0, 60.0
+"""How long lanes leave it to the link after they got no connection or no session. The pause doubles."""
+
+
+class Detour(Exception):
+    """No lane can make this call now, so the link has to. Nothing was done."""
+
+
+class Backoff:
+    """Keeps the lanes of a process from asking a member again and again for what it refuses."""
+
+    def __init__(self) -> None:
+        self._channel: Channel | None = None
+        self._until = self._pause = 0.0
+
+    def check(self, channel: Channel | None) -> None:
+        """Raise `Detour` during a pause, unless the link has another connection by now."""
+        if channel is self._channel and monotonic() < self._until:
+            raise Detour
+
+    def fail(self, channel: Channel | None) -> Detour:
+        """Begin a pause, and return the exception for the current call."""
+        is_repeated = channel is self._channel and monotonic() < self._until + _PAUSE_SECONDS_MAX
+        self._pause = min(2 * self._pause, _PAUSE_SECONDS_MAX) if is_repeated else 0.0
+        self._pause = max(self._pause, _PAUSE_SECONDS)
+        self._channel, self._until = channel, monotonic() + self._pause
+        return Detour()
+
+
+class BlockingChannel:
+    """One connection to a member, with one request at a time. Creating it raises `Broken`.
+
+    Attributes:
+        model: The link's connection to the same member.
+    """
+
+    def __init__(self, link: FailoverLink, model: Channel) -> None:
+        address, endpoints = link.failover.address, link.endpoints
+        if model.peer is None or address is None:
+            raise Broken("the link has no socket")
+        self.model = model
+        self.conversation = Conversation(monotonic())
+        self.is_closed = self._is_greeted = False
+        self._is_clean = False
+        """Whether all that was sent is answered, and all that was read is processed."""
+        self._link = link
+        self._stream = Stream(*model.peer, endpoints.context if address.tls else None, address.host)
+        self._stream.write(endpoints.greeting(optional=True))
+
+    def greet(self, deadline: float) -> bool:
+        """Wait for the verdict on the handshake, and return whether the member can be used."""
+        while not (self._is_greeted or self.is_closed) and (left := deadline - monotonic()) > 0:
+            self._read(min(left, _CHECK_SECONDS))
+        self._is_clean = self._is_greeted
+        return self._is_greeted and not self.is_closed
+
+    def refresh(self) -> bool:
+        """Process the heartbeats that have arrived since the last call. Return whether it can be used."""
+        if not self._is_clean or self.model.is_closed:
+            return False
+        self._is_clean, before = False, None
+        while before != self.conversation.received_at and not self.is_closed:
+            before = self.conversation.received_at
+            self._read(0.0)
+        self._is_clean = not self.is_closed and monotonic() < self.conversation.silent_at()
+        return self._is_clean
+
+    def abort(self) -> None:
+        self.is_closed = True
+        self._stream.close()
+
+    async def exchange(self, request: Request, deadlines: Deadlines, bytes_max: int) -> object:
+        """Send a request, and return the response; None if the connection ends or the time is up first."""
+        conversation, self._is_clean = self.conversation, False
+        try:
+            number, data = conversation.begin(request, bytes_max)
+        except UsageError:  # It is too large, so nothing is sent.
+            self._is_clean = True
+            raise
+        try:
+            self._stream.write(data)
+        except Broken:
+            self.abort()
+        response = self._await_response(number, deadlines)
+        conversation.end(number)
+        self._is_clean = response is not None
+        return response
+
+    def _await_response(self, number: int, deadlines: Deadlines) -> object:
+        conversation, until = self.conversation, deadlines.idle
+        while not self.is_closed:
+            now = monotonic()  # It is read before the socket, in case this process is frozen in between.
+            if (response := self._read(min(until - now, _CHECK_SECONDS), number)) is not None:
+                return response
+            if now >= conversation.silent_at() or self._has_link_left():
+                self.abort()
+            elif now >= (until := conversation.gives_up_at(deadlines)):
+                break
+        return None
+
+    def _has_link_left(self) -> bool:
+        """Whether the link has given the member up, which it may notice first."""
+        closed = self.model.closed
+        is_closing = self._link.is_closing
+        return is_closing or (closed.done() and not isinstance(closed.result(), Superseded))
+
+    def _read(self, seconds: float, number: int = 0) -> object:
+        """Process what arrives within some seconds. Return the response to a request, if it is complete."""
+        try:
+            data = self._stream.read(seconds)
+            messages = self.conversation.receive(data, monotonic()) if data else []
+        except (Broken, WireError):
+            self.abort()
+            return None
+        response = None
+        for each, message in messages:
+            if each == 0:
+                self._on_notice(message)
+            elif each == number and not self.is_closed:
+                response = message
+        return response
+
+    def _on_notice(self, notice: object) -> None:
+        heartbeat = as_heartbeat(notice, self._link.find_class)
+        if isinstance(heartbeat, Exception) or objection(self._link.seen, heartbeat) is not None:
+            self.abort()
+        self._is_greeted = True
+
+
+class Serials:
+    """A lane's client session, which has one command at a time."""
+
+    def __init__(self, id_: int) -> None:
+        self.id = id_
+        self._serial = 0
+
+    def number(self, command: bytes) -> bytes:
+        """Return a command with the next serial number. Once it is applied, no earlier one can be."""
+        self._serial += 1
+        return encode_in_session(command, self.id, serial=self._serial, lowest=self._serial)
+
+
+class Lane(Caller[BlockingChannel, Serials]):
+    """A socket and a client session, both of which are opened when they are first needed.
+
+    Attributes:
+        unfinished: The numbered command that the member may have got, until the pool has seen its outcome.
+        used_at: When a call last began, on `monotonic`.
+    """
+
+    request_bytes_max = REQUEST_BYTES_MAX
+    has_other_members = True
+    time = staticmethod(monotonic)
+
+    def __init__(self, link: FailoverLink, backoff: Backoff) -> None:
+        super().__init__(link.find_class, link.seen)
+        self.channel: BlockingChannel | None = None
+        self.unfinished: bytes | None = None
+        self.used_at = 0.0
+        self._link = link
+        self._backoff = backoff
+        self._current: bytes | None = None
+
+    def elapsed(self) -> float:
+        return monotonic() + suspended()
+
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # noqa: ASYNC251
+
+    @property
+    def is_connected(self) -> bool:
+        return self._link.is_connected
+
+    @property
+    def is_closing(self) -> bool:
+        return self._link.is_closing
+
+    def obstacle(self) -> str:
+        return self._link.obstacle()
+
+    # ---- The socket
+
+    async def connected(self, timeout: float | None = None, left: float | None = None) -> BlockingChannel:
+        """Return the socket, after connecting it to the link's member if necessary. Also raises `Detour`."""
+        if (channel := self.channel) is not None and channel.refresh():
+            return channel
+        self.disconnect()
+        link, began = self._link, monotonic()
+        if link.process != os.getpid():  # gevent copies all greenlets into a forked child.
+            raise OutcomeUnknown(f"this call belongs to process {link.process}, which forked this one")
+        if (model := link.channel) is None or model.is_closed:
+            model = await relay(link.loop, partial(link.connected, timeout, left))
+        if model.conversation.level < 3:  # compat: 0.3 would count each lane against its limits.
+            raise Detour
+        self._backoff.check(model)
+        # The link is connected already, so a handshake must leave it time for the call.
+        deadline = monotonic() + SILENCE_SECONDS
+        if left is not None:
+            deadline = min(deadline, (monotonic() + began + left) / 2)
+        with suppress(Broken):
+            self.channel = channel = BlockingChannel(link, model)
+            if channel.greet(deadline):
+                return channel
+        self.disconnect()
+        raise self._backoff.fail(model)
+
+    def disconnect(self) -> None:
+        channel, self.channel = self.channel, None
+        if channel is not None:
+            channel.abort()
+
+    def _leave(self, connection: BlockingChannel, request: Request, error: Exception | None) -> None:
+        connection.abort()
+        if not isinstance(request, Wait):  # A lane's waits are too short to say anything about the member.
+            self._link.loop.call_soon_threadsafe(connection.model.abort, error or TimeoutError())
+
+    def _after_call(self, connection: BlockingChannel) -> None:
+        if self._link.note_call():
+            self._link.loop.call_soon_threadsafe(self._link.move_to_leader)
+
+    # ---- The session
+
+    async def open_session(self, timeout: float, deadline: float) -> Serials:
+        self._backoff.check(self._link.channel)
+        self.session = self.unfinished = None
+        try:
+            return await super().open_session(timeout, deadline)
+        except Busy:  # The remaining sessions are kept for links.
+            raise self._backoff.fail(self._link.channel) from None
+
+    def _use_session(self, id_: int, timeout: float) -> Serials:
+        return Serials(id_)
+
+    async def _run(self, session: Serials, command: bytes, timeout: float, deadline: float) -> bytes:
+        numbered, claim, link = session.number(command), claiming.get(), self._link
+        overtime = 0.0 if claim is None else claim.seconds
+
+        async def send(seconds: float, patience: float) -> bytes:
+            with suppress(Detour):
+                return await self.send_in_session(numbered, seconds, patience, overtime)
+            self.unfinished, patience = numbered, max(deadline - monotonic(), 0.001)
+            once = partial(link.send, numbered, min(seconds, patience), patience, overtime)
+            return await relay(link.loop, once)
+
+        self._current = numbered
+        try:
+            return await Attempts(timeout, deadline).run(send, self)
+        finally:
+            self._current = None
+
+    def _exchange(
+        self, connection: BlockingChannel, request: Request, deadlines: Deadlines
+    ) -> Awaitable[object]:
+        self.unfinished = self._current
+        return super()._exchange(connection, request, deadlines)
+
+    async def keep_alive(self, timeout: float) -> None:
+        """Renew the session through the link, on its loop. This needs no turn. Raises like `send`."""
+        if (session := self.session) is not None:
+            sent_at = self.elapsed()
+            await self._link.send(encode_keep_alive(session.id), timeout)
+            if session is self.session:
+                self.confirmed_at = sent_at
