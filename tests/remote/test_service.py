@@ -6,10 +6,12 @@ import asyncio
 import logging
 import shutil
 from contextlib import AsyncExitStack
+from contextvars import ContextVar
 
 import msgspec
 import pytest
 
+import oarlock
 from oarlock.batteries import Counter, Queue
 from oarlock.library.long_polls import ZERO
 from oarlock.library.member import listener, service
@@ -24,6 +26,7 @@ LONG = 3600.0
 STABLE = {"election_timeout": 10.0}
 encode, decode = msgspec.msgpack.encode, msgspec.msgpack.decode
 ADD, GET = encode(("hits.add", ("a", 1))), encode(("hits.get", ("a",)))
+MARKED = ContextVar("marked", default=False)
 OPEN = Submit(encode_open(60_000), PATIENCE)
 
 
@@ -165,6 +168,34 @@ async def test_optional_connections_leave_most_sessions_to_ordinary_ones(members
     responses = await (await connect(optional=True)).ask(OPEN, OPEN, OPEN)
     assert list(map(is_busy, responses)) == [False, False, True]
     assert not is_busy(*await (await connect()).ask(OPEN))
+
+
+async def test_a_host_with_64_processes_fits(members, connect):
+    await members.start()
+    clients = [await connect(optional=bool(number % 9)) for number in range(64 * 9)]
+    numbers = [each.send(OPEN)[0] for each in clients]
+    assert {type(await each.receive(number)) for each, number in zip(clients, numbers, strict=True)} == {
+        Result
+    }
+
+
+class Careless(oarlock.StateMachine):
+    @oarlock.query
+    def cancel(self) -> None:
+        raise asyncio.CancelledError
+
+    @oarlock.query
+    def mark(self) -> bool:
+        was_marked = MARKED.get()
+        MARKED.set(True)
+        return was_marked
+
+
+async def test_a_query_affects_no_other_that_shares_its_barrier(members, connect):
+    await members.start(kind=Careless)
+    queries = [Query(encode((name, ())), 0.0, PATIENCE) for name in ("cancel", "mark", "mark")]
+    failure, *results = await (await connect()).ask(*queries)
+    assert (failure.name, [decode(each.value) for each in results]) == ("CancelledError", [False, False])
 
 
 async def test_ordinary_requests_need_no_task(members, connect, monkeypatch):

@@ -316,7 +316,7 @@ class Connection(asyncio.Protocol):
         self._bytes[waits] += len(data)
         if isinstance(request, OarlockError):
             return self.fail(pending, request)
-        timeout = min(request.timeout, _TIMEOUT_MAX) if request.timeout > 0 else 0.001  # also for NaN
+        timeout = _timeout_of(request)
         try:
             if isinstance(request, Submit):
                 self._start_command(pending, request, timeout)
@@ -496,7 +496,7 @@ class Connection(asyncio.Protocol):
         if self._writable.is_set() and self._machine.applied_index >= read.after:
             try:
                 result = self._queries.result_now(read.query, read.max_staleness, read.with_age)
-            except Exception as raised:  # including those of the query
+            except (Exception, asyncio.CancelledError) as raised:  # None of a query's may reach the runtime.
                 return self.fail(pending, raised)
         if result is None:
             self.continue_in_task(pending, partial(self._read, read))
@@ -566,6 +566,13 @@ class Connection(asyncio.Protocol):
             case TransferLeadership(target):
                 return (await admin.transfer_leadership(target, timeout)).to_bytes(8)
         return encode(await admin.configuration())
+
+
+def _timeout_of(request: Request) -> float:
+    """Return a request's timeout within the limits, rounded so that similar commands can share a bundle."""
+    if not request.timeout > 0:  # also for NaN
+        return 0.001
+    return min(round(request.timeout, 2), _TIMEOUT_MAX) if request.timeout > 1 else request.timeout
 
 
 async def _returning(outcome: bytes | Result) -> bytes | Result:

@@ -76,6 +76,8 @@ class ObjectBackend(Backend):
         self._local: dict[str, set[str]] = {}
         """The attributes that queries have changed, by the path of their part."""
         self._queried = False
+        self._has_pure_queries = vars(type(machine)).get("__oarlock_pure_queries__", False)
+        """Whether the class itself, not one of its bases, declares that no query changes an attribute."""
         self.veto: Callable[[], str] = str
 
     @property
@@ -101,7 +103,10 @@ class ObjectBackend(Backend):
         return 3 if self._derived.is_new and not self._has_loaded else 2
 
     def read(self, query: Callable[[], T]) -> T:
-        outlines, self._queried = [*map(_outline, self._owners.values())], True
+        self._queried = True
+        if self._has_pure_queries:
+            return query()
+        outlines = [*map(_outline, self._owners.values())]
         try:
             return query()
         finally:

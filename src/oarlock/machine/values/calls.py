@@ -122,6 +122,7 @@ class MethodSignature:
         self._watched_calls = 0 if self.is_built_in else _WATCHED_CALLS
         self._has_code = any(each.codec.has_code for each in self._gates)
         self._is_extended = any(each.codec.is_extended for each in self._gates)
+        self._is_plain = all(map(_is_plain, self._gates))
         self._has_fresh = any(each.fresh for each in given.types)
         self._plain_tail = (0, 0, 0, None, self.shape) if self.results.may_have_details else ()
         """The rest of a `Call` with plain arguments. Its shape asks for the details of the result."""
@@ -234,11 +235,15 @@ class MethodSignature:
 
     def arguments_of(self, call: Call) -> list[Any]:
         """Decode and validate the arguments of a call from outside. Raises `UsageError`."""
+        if (arguments := self._plain_arguments(call)) is not None:
+            return arguments
         arguments = self._decoded(call, _validated if call.tagged else _validated_untagged)
         return arguments if call.details is None else self._with_details(arguments, call)
 
     def logged_arguments(self, call: Call, level: int) -> list[Any]:
         """Decode the arguments of a log entry, as the releases of a feature level do. Raises `UsageError`."""
+        if (arguments := self._plain_arguments(call)) is not None:
+            return arguments
         has_tags = call.tagged and level > 2
 
         def decode(gate: Gate, raw: msgspec.Raw) -> Any:
@@ -251,6 +256,20 @@ class MethodSignature:
         if call.details is None or level < 2:
             return arguments
         return self._with_details(arguments, call, as_0_3=level < 3)
+
+    def _plain_arguments(self, call: Call) -> list[Any] | None:
+        """Decode a call that needs only `decoders`. Return None for any other call, or an invalid one."""
+        if (
+            not self._is_plain
+            or call.tagged
+            or call.details is not None
+            or len(call.arguments) not in self._counts
+        ):
+            return None
+        try:
+            return [*map(operator.call, self.decoders, call.arguments)]
+        except (msgspec.DecodeError, ValueError):  # `_decoded` describes the error.
+            return None
 
     def misplaces_details(self, call: Call) -> bool:
         """Whether feature level 2 would give a detail of a call to the wrong value, or lose it."""
@@ -339,6 +358,11 @@ def _is_small_atom(exact: frozenset[object], value: Any) -> bool:
     """Whether a value has a type of `MethodSignature._exact`, and MessagePack is certain to represent it."""
     cls = type(value)
     return cls in exact and (value.isascii() if cls is str else cls is not int or abs(value) < 1 << 63)
+
+
+def _is_plain(gate: Gate) -> bool:
+    """Whether msgspec alone decodes and validates an argument."""
+    return not (gate.codec.has_code or gate.codec.is_extended or gate.validate)
 
 
 def _validated(gate: Gate, raw: msgspec.Raw) -> Any:
