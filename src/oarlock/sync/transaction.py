@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Self
 
 from oarlock.library.named.transaction import TransactionCalls
-from oarlock.sync.background import wait
+from oarlock.sync.background import drive
 from oarlock.sync.recipes import INSTEAD
 
 
@@ -22,4 +22,4 @@ class Transaction(TransactionCalls):
     ) -> None:
         """Apply all steps or none. If the block has raised, nothing is sent."""
         if self._end(error):
-            wait(self._commit, INSTEAD, self._requests.timeout)
+            drive(self._requests._access, self._commit, INSTEAD, self._requests.timeout)

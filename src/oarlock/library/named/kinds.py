@@ -181,6 +181,8 @@ class Keyed(Structure):
     """A dictionary, a counter or a set. The items of a set are its keys."""
 
     _table_name: ClassVar[str] = "_items"
+    _own_calls: ClassVar[frozenset[str]] = frozenset({"set_ttl"})
+    """The commands that `run` finds in this class, because the battery lacks them."""
 
     def __init__(self, group_of: GroupOf | None = None) -> None:
         super().__init__(group_of)
@@ -201,22 +203,28 @@ class Keyed(Structure):
             if method == "clear":
                 self._ordered.clear()
             return super().run(method, arguments)
-        keys = self.keys_in(method, arguments)
-        before = [*map(self._weight, keys)]
-        result = self._call(method, arguments)
-        for key, old in zip(keys, before, strict=True):
-            new = self._weight(key)
-            self.item_bytes += new - old
-            if new and not old:
-                self._ordered.add(key)
-            elif old and not new:
-                self._ordered.remove(key)
+        call = getattr(self if method in self._own_calls else self.battery, method)
+        if method == "update":
+            before = {key: self._weight(key) for key in arguments[0]}
+            call(*arguments)
+            for key, old in before.items():
+                self._account(key, old, self._weight(key))
+            return None
+        old = self._weight(key := arguments[0])
+        result = call(*arguments)
+        if (new := self._weight(key)) != old:
+            self._account(key, old, new)
         return result
 
-    def _call(self, method: str, arguments: Sequence[Any]) -> Any:
-        return self._expire(*arguments) if method == "expire" else getattr(self.battery, method)(*arguments)
+    def _account(self, key: str, old: int, new: int) -> None:
+        """Note that the size of a key has changed."""
+        self.item_bytes += new - old
+        if new and not old:
+            self._ordered.add(key)
+        elif old and not new:
+            self._ordered.remove(key)
 
-    def _expire(self, key: str, ttl: float | None) -> bool:
+    def set_ttl(self, key: str, ttl: float | None) -> bool:
         expire = self.deadlines.discard if ttl is None else prepare_expiry(self.battery, ttl)
         if exists := key in self.battery:
             expire(key)
@@ -229,7 +237,7 @@ class Keyed(Structure):
 
     def _weight(self, key: str) -> int:
         """Return the size of a key, or 0 if it does not exist."""
-        return ITEM_BYTES + self._key_size(key) if key in self.battery else 0
+        return ITEM_BYTES + self._key_size(key) if key in getattr(self.battery, self._table_name) else 0
 
     def count_bytes(self) -> None:
         if self._key_size is not len:
@@ -288,6 +296,7 @@ class SetKind(Keyed):
 
 class DictKind(Keyed):
     kind, _battery_type, _item_decoder = "dict", Dict[str, bytes], msgpack_decoder(tuple[str, bytes])
+    _own_calls = Keyed._own_calls | {"add", "set_keeping_ttl", "replace_keeping_ttl"}
 
     def __init__(self) -> None:
         super().__init__(_reference_under)
@@ -312,21 +321,25 @@ class DictKind(Keyed):
         self.schemas.remove(before)
         return result
 
-    def _call(self, method: str, arguments: Sequence[Any]) -> Any:
-        battery = self.battery
-        if method == "add":
-            is_new = arguments[0] not in battery
-            if arguments[2] is not None:  # An invalid TTL is refused whether or not the key exists.
-                prepare_expiry(battery, arguments[2])
-            battery.setdefault(*arguments)
-            return is_new
-        if not method.endswith("_keeping_ttl"):
-            return super()._call(method, arguments)
-        until = self.deadlines.until(key := arguments[0])
-        result = getattr(battery, method.removesuffix("_keeping_ttl"))(*arguments)
-        if until < math.inf and result is not False and key in battery:
+    def add(self, key: str, value: bytes, ttl: float | None) -> bool:
+        if is_new := key not in self.battery:
+            self.battery.set(key, value, ttl)
+        elif ttl is not None:  # An invalid TTL is refused whether or not the key exists.
+            prepare_expiry(self.battery, ttl)
+        return is_new
+
+    def set_keeping_ttl(self, key: str, value: bytes, ttl: float | None) -> None:
+        until = self.deadlines.until(key)
+        self.battery.set(key, value, ttl)
+        if until < math.inf:
             self.deadlines.add(key, until)
-        return result
+
+    def replace_keeping_ttl(self, key: str, expected: bytes | None, value: bytes | None) -> bool:
+        until = self.deadlines.until(key)
+        is_replaced: bool = self.battery.replace(key, expected, value)
+        if is_replaced and value is not None and until < math.inf:
+            self.deadlines.add(key, until)
+        return is_replaced
 
     def _weight(self, key: str) -> int:
         value = self.battery._items.get(key)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from functools import partial
+from functools import cache, partial
 from itertools import chain
 from typing import Any
 
@@ -79,6 +80,8 @@ class Registry(StateMachine, CopyOnWriteMachine):
         """Whether sizes and snapshots have each schema once, as they do from feature level 3."""
         self._rehearsed = False
         """Whether the steps of a transaction are running, whose growth has been checked as a whole."""
+        self._changed: list[Hashable] | None = None
+        """The topics of the latest transaction."""
 
     # ---- Running the methods of batteries
 
@@ -102,7 +105,7 @@ class Registry(StateMachine, CopyOnWriteMachine):
 
     def _read(self, kind: str, name: str, method: str, *arguments: Any) -> Any:
         """Run a query of a battery. A structure that does not exist is empty."""
-        return getattr((self._find(kind, name) or _KINDS[kind]()).battery, method)(*arguments)
+        return getattr((self._find(kind, name) or _empty(kind)).battery, method)(*arguments)
 
     def _run(self, kind: str, name: str, method: str, *arguments: Any, grows: bool = False) -> Any:
         """Run a command of a battery. One that `grows` creates the structure, and fails at a limit."""
@@ -153,7 +156,7 @@ class Registry(StateMachine, CopyOnWriteMachine):
     def _settle(self, name: str, found: Structure, before: int) -> None:
         """Account for a change, and have the structure visited when its next key expires."""
         self._bytes += found.size(self._shared) - before
-        if (due := found.deadlines.earliest) < deadlines_of(self).until(name):
+        if (due := found.deadlines.earliest) < math.inf and due < deadlines_of(self).until(name):
             schedule: Callable[..., None] = prepare_expiry(self, due - now() + 1)
             schedule(name, until=due)
 
@@ -261,6 +264,12 @@ class _Rows:
         except Exception:
             if name not in self._preserved:  # Otherwise, a value that was read last is gone, or is new.
                 raise
+
+
+@cache
+def _empty(kind: str) -> Structure:
+    """Return what a query reads in place of a structure that does not exist. It must not be changed."""
+    return _KINDS[kind]()
 
 
 def _twin(battery: Any) -> Any:

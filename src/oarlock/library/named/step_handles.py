@@ -16,6 +16,7 @@ from oarlock.library.requests import Requests
 from oarlock.machine.declare import kind_of
 from oarlock.machine.values.calls import MethodSignature, spec_of
 from oarlock.machine.values.copying import deep_copy
+from oarlock.machine.values.results import UnreadableResult
 
 H = TypeVar("H", bound=Named)
 R_co = TypeVar("R_co", covariant=True)
@@ -91,7 +92,10 @@ class Pending:
         if self.logged.expected is not None:
             return None
         result = self.spec.results.decode(encoded)
-        return result if self.convert is None else self.convert(result)
+        try:
+            return result if self.convert is None else self.convert(result)
+        except UsageError as error:
+            raise UnreadableResult(f"the transaction was applied, but {error}", encoded) from None
 
 
 @dataclass

@@ -73,8 +73,8 @@ def _applied_topics(machine: Structures, arguments: Sequence[Any]) -> list[Hasha
 class Structures(QueueCommands):
     """Dictionaries, counters, sets and queues by name. A structure exists from its first write."""
 
-    _changed: list[Hashable] | None = None
-    """The topics of the latest transaction. They are not part of the state."""
+    __oarlock_pure_queries__ = True
+    """No query changes an attribute, so the members need not look for that around each one."""
 
     @query
     def structures(self) -> list[StructureInfo]:
@@ -235,9 +235,9 @@ class Structures(QueueCommands):
     @command
     @needs_level(3)
     @topics(changes_key)
-    @step(on_keys("dict", "expire"))
+    @step(on_keys("dict", "set_ttl"))
     def dict_expire(self, name: str, key: str, ttl: float | None) -> bool:
-        return bool(self._run("dict", name, "expire", key, ttl))
+        return bool(self._run("dict", name, "set_ttl", key, ttl))
 
     @command
     @topics(changes_all)
@@ -327,9 +327,9 @@ class Structures(QueueCommands):
     @command
     @needs_level(3)
     @topics(changes_key)
-    @step(on_keys("counter", "expire"))
+    @step(on_keys("counter", "set_ttl"))
     def counter_expire(self, name: str, key: str, ttl: float | None) -> bool:
-        return bool(self._run("counter", name, "expire", key, ttl))
+        return bool(self._run("counter", name, "set_ttl", key, ttl))
 
     @command
     @topics(changes_all)
