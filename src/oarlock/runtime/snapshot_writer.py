@@ -113,15 +113,17 @@ class SnapshotWriter:
     def disk_capacity(self, size: int) -> float:
         """Return the largest state for which the disk has room, or infinity if that is unknown.
 
-        This also has the log compacted early if it takes the room for a snapshot of the current `size`.
+        This also keeps the log from taking the room for a snapshot of the current `size`.
         """
         log: Any = self.log_storage
         # While a snapshot is being written or received, the free space says little.
         is_steady = self._writing is None and self.raft.snapshots.fetching is None
-        if is_steady and hasattr(log, "capacity"):
+        if is_steady and hasattr(log, "make_room"):
             with suppress(DiskFailure):  # The next write finds out whether the disk has failed.
                 log.lacks(size)
-                self._capacity = log.capacity(0 if self.newest is None else self.newest.size)
+                self._capacity = log.make_room(size, 0 if self.newest is None else self.newest.size)
+            if log.blocked and not self._entries:  # No snapshot is going to shorten the log.
+                log.lift_limit()
         return self._capacity
 
     # ---- Scheduling

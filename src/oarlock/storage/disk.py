@@ -209,15 +209,17 @@ class DiskStorage:
         except OSError as error:
             raise disk_failure(error, self._directory) from error
 
-    def capacity(self, snapshot: int) -> float:
-        """Return the largest state for which the disk has room, given the size of the newest snapshot.
-
-        Raises `DiskFailure`.
-        """
+    def make_room(self, state: int, snapshot: int) -> float:
+        """Keep room for snapshots: see `DiskSpace.make_room`. Raises `DiskFailure`."""
         try:
-            return math.inf if self._space is None else self._space.capacity(snapshot, self.size)
+            return math.inf if self._space is None else self._space.make_room(state, snapshot, self.size)
         except OSError as error:
             raise disk_failure(error, self._directory) from error
+
+    def lift_limit(self) -> None:
+        """Let the log use the room that `make_room` has kept."""
+        if self._space is not None:
+            self._space.lift_limit()
 
     async def close(self) -> None:
         """Flush queued appends, run their callbacks, mark the log as closed cleanly, and close the files."""

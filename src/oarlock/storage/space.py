@@ -41,6 +41,10 @@ LONG_LOG_SEGMENTS = 4
 SEGMENTS_MIN = 64
 """Minimum number of segments per disk. Small disks get smaller segments."""
 RESERVE_BYTES_MAX = 64 << 20
+_GROWTH_BYTES = 128 << 20
+"""How much a state may grow between two calls of `make_room`."""
+_USABLE = 0.9
+"""The rest of a snapshot's room is for the client sessions, and for writes that are admitted together."""
 
 
 class DiskSpace:
@@ -64,8 +68,8 @@ class DiskSpace:
                 kind,
             )
         total = files.space(snapshots).total
-        self.log_bytes_max = total // 2
-        """Maximum size of the log."""
+        self.log_bytes_max = self._half = total // 2
+        """Maximum size of the log. `make_room` may lower it."""
         self._usual_log = min(self.log_bytes_max // USUAL_LOG_SHARE, USUAL_LOG_BYTES)
         usual = max(min(SEGMENT_BYTES, total // SEGMENTS_MIN >> 20 << 20), SEGMENT_BYTES_MIN)
         self.segment_bytes = usual if segment_bytes is None else segment_bytes
@@ -101,19 +105,34 @@ class DiskSpace:
             self.awaits_snapshot = long and snapshot <= free < snapshot + self._usual_log // 2
         return self._lacking
 
-    def capacity(self, snapshot: int, log: int) -> int:
-        """Return the largest state with which the member can go on compacting its log. Raises OSError.
+    def make_room(self, state: int, snapshot: int, log: int) -> int:
+        """Limit the log so that snapshots fit, and return the largest state that allows that. Raises OSError.
 
         The disk must hold a short log, and two snapshots: the old one stays until the new one is durable.
+        A log that has reached its limit waits for a snapshot. One that had taken the snapshot's space would
+        wait for ever.
 
         Args:
+            state: size of the next snapshot.
             snapshot: size of the newest snapshot.
             log: current size of the log.
         """
         short_log = min(self._usual_log + 2 * self.segment_bytes, LONG_LOG_SEGMENTS * SEGMENT_BYTES)
         reserve = 0 if self.has_reserve else self.reserve_bytes
         room = self.free + log - short_log - reserve
-        return max(min(room, (room + snapshot) // 2), 0)
+        # A snapshot's file is sparse, so deleting it may free less than its size.
+        both = min(room + snapshot, 2 * self._half - short_log - self.reserve_bytes)
+        capacity = max(min(room, both // 2), 0)
+        soon = max(state, min(capacity, state + _GROWTH_BYTES))
+        limit = short_log + both - max(snapshot, soon) - soon
+        # If no snapshot fits anyway, the log may use the space, because only a deletion can help.
+        fits = limit + self.reserve_bytes >= short_log
+        self.log_bytes_max = min(max(limit, short_log), self._half) if fits else self._half
+        return int(capacity * _USABLE)
+
+    def lift_limit(self) -> None:
+        """Undo `make_room`."""
+        self.log_bytes_max = self._half
 
     def refill(self) -> bool:
         """Create the ballast file, if the free disk space is at least twice the file's size.

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 import logging
-import math
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
@@ -57,7 +56,7 @@ class LogWriter:
     ) -> None:
         self._files = files
         self._directory = directory
-        self._bytes_max: float = math.inf if space is None else space.log_bytes_max
+        self._space = space
         self._allocator = SegmentAllocator(files, directory, segment_bytes, space)
         self._segment_bytes = segment_bytes
         self._random = random
@@ -264,8 +263,8 @@ class LogWriter:
 
     def _check_size(self, more: int) -> None:
         """Raise OSError if the log would exceed its limit with this many additional bytes."""
-        if self.size + more > self._bytes_max:
-            text = f"the log has reached its limit of {int(self._bytes_max) >> 20} MiB"
+        if self._space is not None and self.size + more > (limit := self._space.log_bytes_max):
+            text = f"the log has reached its limit of {limit >> 20} MiB"
             raise OSError(errno.ENOSPC, text, str(self._directory))
 
     def _open_file(self) -> File:
