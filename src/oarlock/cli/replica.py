@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oarlock.cli.failure import Failure
 from oarlock.cli.flags import Command, group
 from oarlock.cli.options import json_option, split_list, together
 from oarlock.cli.output import table
@@ -134,7 +135,7 @@ def _list(**options: Any) -> None:
     OLDEST is the age of the oldest waiting item in seconds. To delete a structure, run
     `oarlock replica call delete NAME`.
     """
-    _show("structures", "name kind size bytes waiting in_progress dead_letters oldest", options)
+    _show("structures", "name kind size bytes budget waiting in_progress dead_letters oldest", options)
 
 
 @replica_command.command("locks")
@@ -276,16 +277,37 @@ def _restore(
 
 
 @replica_command.command("upgrade")
-@_data_dir
-def _upgrade(data_dir: Path) -> None:
-    """Switch the cluster to the state machine version that the member in DATA_DIR runs.
+@click.argument("data_dir", required=False, type=_EXISTING)
+@click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
+def _upgrade(data_dir: Path | None, config: Path | None) -> None:
+    """Enable the features of this release of Oarlock, if all members run it.
 
-    This also enables the features of this release of Oarlock, if all members run it. Neither can be undone.
+    This also switches the cluster to the state machine version that the member runs. Neither can be undone.
     """
     from oarlock.library.member.admin_requests import send_request
+    from oarlock.library.remote.settings import find_endpoints
 
+    if (data_dir and config) or not (data_dir or config or os.environ.get("OARLOCK_CLUSTER")):
+        raise UsageError("give either DATA_DIR or --config admin.toml")
+    if data_dir is None:
+        return with_cluster(find_endpoints(config), _CONNECT_SECONDS, _upgrade_cluster)
     click.echo(f"The cluster is at version {send_request(data_dir, 'upgrade', 60.0)}.")
     _warn_of(data_dir, "level", 60.0)
+
+
+async def _upgrade_cluster(access: RemoteAccess) -> None:
+    from oarlock.library.remote.messages import GetStatus
+    from oarlock.machine.built_in.extensions import LEVEL, RELEASES
+
+    click.echo(f"The cluster is at version {await access.upgrade(_CONNECT_SECONDS)}.")
+    status = json.loads(await access.ask(GetStatus, _CONNECT_SECONDS, repeat=True))
+    features = f"features of Oarlock {RELEASES[LEVEL]}"
+    if status["machine"].get("level", 0) < LEVEL:
+        raise Failure(
+            f"the {features} are not enabled, because a member is down or runs an earlier release: "
+            "`oarlock replica status` shows the members"
+        )
+    click.echo(f"The {features} are enabled.")
 
 
 def _warn_of(data_dir: Path, request: str, timeout: float) -> None:

@@ -224,6 +224,8 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Backups of this member's earlier states that diverged from the majority."""
     warnings: tuple[str, ...] = ()
     """How the replicated object may differ from a plain one, such as an attribute that snapshots omit."""
+    level: int = 0
+    """The cluster's feature level, as of this member's applied index; 0 from a member before Oarlock 0.4."""
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -234,6 +234,7 @@ class Safeguards:
             snapshot_problem=self._machine.snapshot_problem,
             quarantined=self._quarantined,
             warnings=(*self._machine.findings(), *filter(None, [self._machine.replay.problem])),
+            level=machine.extensions.level,
         )
 
 
