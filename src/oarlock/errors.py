@@ -36,6 +36,9 @@
     │   ├── LeadershipLost         this member may no longer be the leader: see `Replica.leadership`
     │   ├── LockLost               the lease of a lock, a semaphore or a task may have expired
     │   └── LeaseLost              a lease has ended, along with its lock or leadership (in oarlock.client)
+    ├── ConditionFailed            a condition of a transaction does not hold
+    ├── MessagesMissed             a consumer's subscription has a gap
+    ├── Retry, Reject              raised by a job's handler: retry after a delay, or never
     ├── RpcError                   a gRPC call failed (in oarlock.rpc.grpc)
     ├── Full                       a replicated collection is full (in oarlock.batteries)
     ├── CaptureFailed              the state could not be captured for a snapshot (in oarlock.machine)
@@ -50,7 +53,9 @@ Exceptions expose their details as attributes, so that no program has to parse e
 from __future__ import annotations
 
 import enum
+import math
 from pathlib import Path
+from typing import Any, Protocol
 
 import msgspec
 
@@ -248,6 +253,8 @@ class RequestTimeout(RequestError):
         self.seconds = seconds
         self.outcome_unknown = outcome_unknown
         outcome = "it may still be applied" if outcome_unknown else "nothing was done"
+        # The reason may be the text of another request's timeout, whose outcome is not this one's.
+        why = why.replace("; it may still be applied", "").replace("; nothing was done", "")
         super().__init__(f"{self._what} within {seconds:g} s; {outcome}" + (f": {why}" if why else ""))
 
 
@@ -350,3 +357,55 @@ class Stopped(RequestError):
     def __init__(self, message: str = "the replica has stopped", outcome_unknown: bool = False) -> None:
         self.outcome_unknown = outcome_unknown
         super().__init__(f"{message}; the command may still be applied" if outcome_unknown else message)
+
+
+class ConditionFailed(OarlockError):
+    """A condition of a transaction does not hold, so none of its steps was applied.
+
+    Attributes:
+        condition: The first such condition, as `require`, `require_absent` or `acknowledge` has returned it.
+    """
+
+    def __init__(self, message: str, condition: Any = None) -> None:
+        self.condition = condition
+        super().__init__(message)
+
+
+class MessagesMissed(OarlockError):
+    """A consumer has missed messages, or may have. It is still subscribed, and continues after the gap.
+
+    Attributes:
+        channels: The names of the channels.
+    """
+
+    def __init__(self, channels: list[str]) -> None:
+        self.channels = channels
+        super().__init__(channels)
+
+    def __str__(self) -> str:
+        return (
+            f"this consumer may have missed messages of {self.channels}: it has fallen too far behind, has "
+            "lost its lease, or cannot read them"
+        )
+
+
+class _Timedelta(Protocol):
+    def total_seconds(self) -> float: ...
+
+
+class Retry(OarlockError):
+    """Raised by a job's handler to fail the attempt, and to choose the delay before the next one.
+
+    Attributes:
+        delay: The delay in seconds.
+    """
+
+    def __init__(self, reason: str = "", *, delay: float | _Timedelta = 0.0) -> None:
+        self.delay = float(delay) if isinstance(delay, int | float) else delay.total_seconds()
+        if not 0 <= self.delay < math.inf:
+            raise UsageError(f"a delay must be a finite number of seconds from 0, not {delay}")
+        super().__init__(reason)
+
+
+class Reject(OarlockError):
+    """Raised by a job's handler to make the job a dead letter, without further attempts."""

@@ -84,6 +84,16 @@ class DeadLetters:
         if self._group_of is not None:
             self.groups[self._group_of(entry.item)] += 1
 
+    def remove(self, entry: Any) -> None:
+        self._by_id.remove((entry.id, entry.id))
+        self.bytes -= len(entry.item) if type(entry.item) is bytes else 0
+        if self._group_of is not None:
+            self.groups[self._group_of(entry.item)] -= 1
+
+    def starting_at(self, id_: float) -> Iterator[Any]:
+        """Yield the entries from an ID on."""
+        return map(_third, self._by_id.starting_at((id_, 0)))
+
     def count_by(self, group_of: Callable[[Any], Any]) -> None:
         """Keep `groups` up to date, so that nobody has to visit the items when they are all deleted."""
         self._group_of, self.groups = group_of, Counter(group_of(entry.item) for entry in self)
@@ -127,6 +137,13 @@ class Pending(NamedTuple):
     run: Run
     first_id: int = 0
     """For dead letters that have been retried: the first of their new IDs, which are consecutive."""
+    time: float | None = None
+    """When they were retried, if the queue records that."""
+
+    def retried(self, start: int = 0) -> Iterator[Any]:
+        """Yield the new entries of dead letters that have been retried, from a position in the run on."""
+        for id_, (*_, entry) in enumerate(self.run[start:], self.first_id + start):
+            yield entry.moved(id_, 0, 0.0, self.time)
 
 
 class Intake:
@@ -149,12 +166,19 @@ class Intake:
             heapq.heappush(self.runs, Pending(run.lowest, run))
             self.size += len(run)
 
-    def add_retried(self, dead: DeadLetters, first_id: int) -> None:
+    def add_retried(self, dead: DeadLetters, first_id: int, time: float | None) -> None:
         for run in dead.runs:
-            heapq.heappush(self.runs, Pending((run.priority, first_id), run, first_id))
+            heapq.heappush(self.runs, Pending((run.priority, first_id), run, first_id, time))
             first_id += len(run)
         self.size += len(dead)
         self.retried += len(dead)
+
+    def remove_retried(self, pending: Pending) -> None:
+        """Remove a run of retried dead letters ahead of its turn."""
+        self.runs = [each for each in self.runs if each is not pending]
+        heapq.heapify(self.runs)
+        self.size -= len(pending.run)
+        self.retried -= len(pending.run)
 
     def pop(self) -> Pending:
         """Remove and return the run with the lowest rank, or only the first few items of a due run."""

@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock.batteries.battery import Battery, lend
 from oarlock.batteries.intake import Cutoff, DeadLetters, Intake, Pending, RankedRun
@@ -27,8 +28,10 @@ from oarlock.machine.values.loans import current_loans
 
 T = TypeVar("T")
 
-_DEAD = -1
+DEAD = -1
 """The value of `Entry.token` that marks an item as a dead letter."""
+_DISCARDED_SHARE = 8
+"""The heap of waiting items is rebuilt when one in this many of its IDs has been discarded."""
 _id_of = attrgetter("id")
 
 
@@ -54,9 +57,13 @@ class Entry(msgspec.Struct, Generic[T], array_like=True):
     item: T
     attempts: int = 0
     token: int = 0
-    """The token of the item's task; 0 while the item is waiting or delayed; `_DEAD` for a dead letter."""
+    """The token of the item's task; 0 while the item is waiting or delayed; `DEAD` for a dead letter."""
     until: float = 0.0
     """The cluster time at which the item's task expires or its delay ends; 0 if it has neither."""
+
+    def moved(self, id_: int, attempts: int, until: float, time: float | None) -> Entry[T]:
+        """Return the entry with which the item rejoins the queue. A subclass may record the `time`."""
+        return Entry(id_, self.priority, self.item, attempts, 0, until)
 
 
 class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
@@ -99,6 +106,8 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         self.__intake = Intake()
         self.__is_sorted = True
         """Whether `_entries` is in the order of the IDs, as it is in a snapshot."""
+        self.__discarded = self.__discarded_in_intake = 0
+        """How many IDs in `_waiting`, and in the intake, belong to items that have been discarded."""
 
     @command
     @supplies
@@ -120,25 +129,9 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
                 becomes a dead letter instead of being handed out again.
         """
         until = deadline(seconds)
-        if attempts is not None:
-            require_extensions()
-            if attempts < 1:
-                raise UsageError(f"attempts must be at least 1, not {attempts}")
-        self.__make_available()
-        while True:
-            if not self._waiting:
-                return None
-            entry = self._own(self._entries[heapq.heappop(self._waiting)[1]])
-            self.__admit()
-            if attempts is None or entry.attempts < attempts:
-                break
-            self.__bury(entry)
-        self._last_token = max(self._last_token, running_epoch()) + 1
-        entry.attempts += 1
-        entry.token, entry.until = self._last_token, until
-        self._tasks[entry.token] = entry
-        self._deadlines.add(_timed(entry))
-        return Task(entry.token, entry.item, entry.attempts)
+        check_attempt_limit(attempts)
+        entry = self.__oarlock_start__(until, attempts)
+        return None if entry is None else Task(entry.token, entry.item, entry.attempts)
 
     @command
     def done(self, token: int) -> bool:
@@ -146,17 +139,17 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
         Return False if the task was reassigned or is already done.
         """
-        if (entry := self.__task(token)) is None:
+        if (entry := self.__oarlock_task__(token)) is None:
             return False
         self.__end_task(entry)
-        del self._entries[entry.id]
+        self.__oarlock_remove__(entry)
         return True
 
     @command
     def extend(self, token: int, seconds: float = 60.0) -> bool:
         """Move a task's deadline to `seconds` from now. Return False if the worker has lost the task."""
         until = deadline(seconds)
-        if (entry := self.__task(token)) is None:
+        if (entry := self.__oarlock_task__(token)) is None:
             return False
         self._deadlines.remove((entry.until, token))
         entry = self._own(entry)
@@ -173,8 +166,8 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
                 `delay` is None, the item immediately regains its old position.
             refund: If True, this delivery is not counted as an attempt.
         """
-        due = 0.0 if delay is None else _due(delay)
-        if (entry := self.__task(token)) is None:
+        due = 0.0 if delay is None else due_after(delay)
+        if (entry := self.__oarlock_task__(token)) is None:
             return False
         self.__end_task(entry := self._own(entry))
         if refund:
@@ -182,8 +175,8 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         if delay is None:
             self.__wait(entry)
         else:
-            del self._entries[entry.id]
-            self.__append(entry.item, entry.priority, entry.attempts, due)
+            self.__oarlock_remove__(entry)
+            self.__oarlock_requeue__(entry, entry.attempts, due)
         return True
 
     @command
@@ -191,10 +184,10 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     def bury(self, token: int) -> bool:
         """Move a task's item to the dead letters. Return False if the worker has lost the task."""
         require_extensions()
-        if (entry := self.__task(token)) is None:
+        if (entry := self.__oarlock_task__(token)) is None:
             return False
         self.__end_task(entry := self._own(entry))
-        self.__bury(entry)
+        self.__oarlock_bury__(entry)
         return True
 
     @command
@@ -205,13 +198,13 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         loans = current_loans.get()
         # `__oarlock_swap__` would not find an item in the intake.
         if is_large(len(dead)) and not (loans and loans.stored):
-            self.__intake.add_retried(dead, self._last_id + 1)
+            self.__intake.add_retried(dead, self._last_id + 1, self.__oarlock_time__())
             self._last_id += len(dead)
             self.__is_sorted = False
             self.__admit()
         else:
             for entry in dead:
-                self.__append(self.__unshared(entry).item, entry.priority, 0, 0.0)
+                self.__oarlock_requeue__(self.__unshared(entry), 0, 0.0)
         return len(dead)
 
     @command
@@ -233,7 +226,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     @query
     def waiting(self) -> int:
         """Return the number of items that are available to `get`."""
-        count = len(self._waiting) + self.__intake.size
+        count = len(self._waiting) + self.__intake.size - self.__discarded - self.__discarded_in_intake
         if (clock := query_clock.get()) is None:  # compat: 0.1. A command does not see expired tasks.
             return count
         for timeline in (self._deadlines, self.__delayed):
@@ -275,7 +268,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         """Return a queue entry for modification, copying it first if a snapshot shares it."""
         if (own := self.__unshared(entry)) is not entry:
             self._copied.add(own.id)
-            if own.token == _DEAD:
+            if own.token == DEAD:
                 self.__dead.replace(own)
             else:
                 self._entries[own.id] = own
@@ -287,7 +280,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         """Return an entry, or a copy of it if a snapshot shares it."""
         if not self._is_shared(entry) or entry.id in self._copied:
             return entry
-        return deep_copy(entry) if self._is_shared(entry.item) else msgspec.structs.replace(entry)
+        return deep_copy(entry) if self._is_shared(entry.item) else replace(entry)
 
     def __oarlock_release__(self) -> None:
         for token in list(self._tasks):
@@ -313,7 +306,9 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     def _put_later(self, item: T, priority: int, delay: float) -> None:
         [copy] = self._exact(Queue.put, item)
         self._need_room()
-        self.__append(lend(self, self._last_id + 1, item, copy), priority, 0, _due(delay))
+        item, due = lend(self, self._last_id + 1, item, copy), due_after(delay)
+        self._last_id += 1
+        self.__oarlock_insert__(Entry(self._last_id, priority, item, 0, 0, due))
 
     def __oarlock_swap__(self, place: Any, item: Any, new: Any) -> bool:
         for id_ in range(place, self._last_id + 1):  # an item that is given back gets a new ID
@@ -322,11 +317,68 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
                 return True
         return False
 
-    def __append(self, item: T, priority: int, attempts: int, due: float) -> None:
-        self._last_id += 1
-        self.__insert(Entry(self._last_id, priority, item, attempts, 0, due))
+    # ---- The steps in an item's life, which `oarlock.library.named.job_queue` follows and uses
 
-    def __insert(self, entry: Entry[T]) -> None:
+    def __oarlock_time__(self) -> float | None:
+        """Return the time for `Entry.moved`."""
+        return None
+
+    def __oarlock_parts__(self) -> tuple[Timeline[RankedRun], Intake]:
+        """Return the delayed items and the intake."""
+        return self.__delayed, self.__intake
+
+    def __oarlock_start__(self, until: float, attempts: int | None) -> Entry[T] | None:
+        """Turn the first available item into a task, and return its entry."""
+        self.__make_available()
+        while True:
+            if not self._waiting:
+                return None
+            entry = self._entries.get(heapq.heappop(self._waiting)[1])
+            self.__admit()
+            if entry is None:
+                self.__discarded -= 1
+                continue
+            entry = self._own(entry)
+            if attempts is None or entry.attempts < attempts:
+                break
+            self.__oarlock_bury__(entry)
+        self._last_token = max(self._last_token, running_epoch()) + 1
+        entry.attempts += 1
+        entry.token, entry.until = self._last_token, until
+        self._tasks[entry.token] = entry
+        self._deadlines.add(_timed(entry))
+        return entry
+
+    def __oarlock_end__(self, entry: Entry[T]) -> None:
+        """Forget the token of a task."""
+        del self._tasks[entry.token]
+
+    def __oarlock_remove__(self, entry: Entry[T]) -> None:
+        del self._entries[entry.id]
+
+    def __oarlock_discard__(self, entry: Entry[T]) -> None:
+        """Remove an item that is waiting, delayed or in progress."""
+        if self.__intake.runs and self.__intake.cutoff.covers(entry):
+            self.__discarded_in_intake += 1
+            if entry.token:
+                self.__oarlock_end__(entry)
+        elif entry.token:
+            self.__end_task(entry)
+        elif entry.until:
+            self.__delayed.remove((entry.until, entry.id))
+        else:
+            self.__discarded += 1
+        self.__oarlock_remove__(entry)
+        if self.__discarded * _DISCARDED_SHARE > len(self._waiting):
+            self._waiting = [each for each in self._waiting if each[1] in self._entries]
+            heapq.heapify(self._waiting)
+            self.__discarded = 0
+
+    def __oarlock_requeue__(self, entry: Entry[T], attempts: int, due: float) -> None:
+        self._last_id += 1
+        self.__oarlock_insert__(entry.moved(self._last_id, attempts, due, self.__oarlock_time__()))
+
+    def __oarlock_insert__(self, entry: Entry[T]) -> None:
         self._entries[entry.id] = entry
         if any(self._readers):
             self._copied.add(entry.id)
@@ -335,22 +387,22 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         else:
             heapq.heappush(self._waiting, (entry.priority, entry.id))
 
-    def __task(self, token: int) -> Entry[T] | None:
+    def __oarlock_task__(self, token: int) -> Entry[T] | None:
         """Return the entry of a task, or None if the worker has lost the task."""
         entry, intake = self._tasks.get(token), self.__intake
         return None if entry is None or (intake.runs and intake.cutoff.covers(entry)) else entry
 
     def __end_task(self, entry: Entry[T]) -> None:
-        del self._tasks[entry.token]
+        self.__oarlock_end__(entry)
         self._deadlines.remove((entry.until, entry.token))
 
     def __wait(self, entry: Entry[T]) -> None:
         entry.token, entry.until = 0, 0.0
         heapq.heappush(self._waiting, (entry.priority, entry.id))
 
-    def __bury(self, entry: Entry[T]) -> None:
-        del self._entries[entry.id]
-        entry.token, entry.until = _DEAD, 0.0
+    def __oarlock_bury__(self, entry: Entry[T]) -> None:
+        self.__oarlock_remove__(entry)
+        entry.token, entry.until = DEAD, 0.0
         self.__dead.add(entry)
 
     def __make_available(self) -> None:
@@ -369,20 +421,23 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         while intake.runs and (
             not waiting or intake.runs[0].lowest < waiting[0] or not is_large(intake.size)
         ):
-            self.__admit_run(intake.pop())
+            self.__oarlock_admit__(intake.pop())
 
-    def __admit_run(self, pending: Pending) -> None:
+    def __oarlock_admit__(self, pending: Pending) -> None:
         if pending.first_id:
             for id_, (*_, entry) in enumerate(pending.run, pending.first_id):
-                self.__insert(Entry(id_, entry.priority, self.__unshared(entry).item))
+                self.__oarlock_insert__(self.__unshared(entry).moved(id_, 0, 0.0, pending.time))
             return
         for *_, (_, id_) in pending.run:
-            entry = self._own(self._entries[id_])
-            self._tasks.pop(entry.token, None)
+            if id_ not in self._entries:
+                self.__discarded_in_intake -= 1
+                continue
+            if (entry := self._own(self._entries[id_])).token:
+                self.__oarlock_end__(entry)
             self.__wait(entry)
 
     def _load(self, entries: list[Entry[T]]) -> None:
-        self._entries = {entry.id: entry for entry in entries if entry.token != _DEAD}
+        self._entries = {entry.id: entry for entry in entries if entry.token != DEAD}
         self._tasks = {entry.token: entry for entry in entries if entry.token > 0}
         self._waiting = [(entry.priority, entry.id) for entry in entries if not (entry.token or entry.until)]
         heapq.heapify(self._waiting)
@@ -390,8 +445,9 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         self.__delayed = Timeline(
             RankedRun, (_timed(each) for each in entries if each.until and not each.token)
         )
-        self.__dead = DeadLetters(entry for entry in entries if entry.token == _DEAD)
+        self.__dead = DeadLetters(entry for entry in entries if entry.token == DEAD)
         self.__intake, self.__is_sorted = Intake(), True
+        self.__discarded = self.__discarded_in_intake = 0
 
 
 def _timed(entry: Entry[T]) -> Timed:
@@ -408,19 +464,22 @@ def _merged(
 ) -> Iterator[Entry[T]]:
     """Yield a queue's entries, its dead letters and its intake, in the order of their IDs."""
     live = (
-        Entry(each.id, each.priority, each.item, each.attempts) if intake and cutoff.covers(each) else each
+        replace(each, token=0, until=0.0) if intake and cutoff.covers(each) else each
         for each in (entries if is_sorted else sorted(entries, key=_id_of))
     )
-    retried = (
-        Entry(id_, entry.priority, entry.item)
-        for pending in sorted(intake, key=attrgetter("first_id"))
-        if pending.first_id
-        for id_, (*_, entry) in enumerate(pending.run, pending.first_id)
-    )
+    runs = sorted((each for each in intake if each.first_id), key=attrgetter("first_id"))
+    retried = (entry for pending in runs for entry in pending.retried())
     return heapq.merge(live, (entry for run in dead for *_, entry in run), retried, key=_id_of)
 
 
-def _due(delay: float) -> float:
+def check_attempt_limit(attempts: int | None) -> None:
+    if attempts is not None:
+        require_extensions()
+        if attempts < 1:
+            raise UsageError(f"attempts must be at least 1, not {attempts}")
+
+
+def due_after(delay: float) -> float:
     """Return the cluster time at which a delay ends, or 0 for no delay. Raises `UsageError`."""
     if not 0 <= delay < math.inf:
         raise UsageError(f"a delay must be a finite number of seconds from 0, not {delay}")

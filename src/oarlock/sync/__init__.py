@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from oarlock.sync.handle import Session
     from oarlock.sync.leadership import ReplicaLeadership
     from oarlock.sync.lease import Leadership, Lease, Lock
-    from oarlock.sync.named import NamedCounter, NamedDict, NamedQueue, NamedSet
+    from oarlock.sync.named import Consumer, NamedChannel, NamedCounter, NamedDict, NamedQueue, NamedSet
     from oarlock.sync.recipes import Job, QueryWatch, ReplicaLock
     from oarlock.sync.remote import Cluster, RemoteClient, connect
     from oarlock.sync.replica import Replica
@@ -32,11 +32,13 @@ if TYPE_CHECKING:
 __all__ = [
     "Client",
     "Cluster",
+    "Consumer",
     "Election",
     "Job",
     "Leadership",
     "Lease",
     "Lock",
+    "NamedChannel",
     "NamedCounter",
     "NamedDict",
     "NamedQueue",
@@ -54,10 +56,12 @@ __all__ = [
 
 _HOMES = {
     "Cluster": "remote",
+    "Consumer": "named",
     "Election": "client",
     "Job": "recipes",
     "Leadership": "lease",
     "Lock": "lease",
+    "NamedChannel": "named",
     "NamedCounter": "named",
     "NamedDict": "named",
     "NamedQueue": "named",

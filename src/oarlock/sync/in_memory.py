@@ -10,6 +10,7 @@ from oarlock.errors import UsageError
 from oarlock.host.concurrency.background import post
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.member.local import LocalAccess
+from oarlock.library.named import consumer
 from oarlock.library.named.unknown_fields import partial_values
 from oarlock.library.recipes import lease
 from oarlock.library.recipes.job import Job
@@ -40,6 +41,7 @@ class InMemoryMember:
             machine(), name="test", data_dir=None, initial_cluster={"test": peer}, serve=self.url
         )
         self._leases: list[lease.Lease] = []
+        self._consumers: list[consumer.ConsumerCalls[Any]] = []
         self._before: dict[RemoteAccess, Endpoints] = {}
         self.client = connect(machine, self.url, request_timeout=_TIMEOUT)
         _run(self._start)
@@ -60,9 +62,15 @@ class InMemoryMember:
         cast(LocalAccess, self._replica._access).frontend.reads.cacheable = False
         await self._replica.wait_for_leader(_TIMEOUT)
         lease.observers.append(self._leases.append)
+        consumer.observers.append(self._note_consumer)
         for access in list(from_environment):
             self._before[access] = access.endpoints
             await access.redirect(find_endpoints(self.url, None, None))
+
+    def _note_consumer(self, opened: consumer.ConsumerCalls[Any]) -> None:
+        access = opened._requests._access
+        if isinstance(access, RemoteAccess) and self.url in map(str, access.endpoints.given):
+            self._consumers.append(opened)
 
     async def _advance(self, seconds: float) -> None:
         if not 0 <= seconds < 1e12:
@@ -71,6 +79,8 @@ class InMemoryMember:
         frontend.runtime.raft.clock._known_at -= seconds + 0.001  # the clock rounds to milliseconds
         for each in self._leases:
             each._renewed_at -= seconds
+        for opened in self._consumers:
+            opened._lease._renewed_at -= seconds
         for _ in range(2):  # the first may join an earlier tick
             await frontend.reads.tick(_TIMEOUT)
 
@@ -89,6 +99,9 @@ class InMemoryMember:
         for each in self._leases:
             if isinstance(each, Job) and each._in_run:
                 each.stop()  # or it would take its next item from the real cluster
+        consumer.observers.remove(self._note_consumer)
+        for opened in self._consumers:
+            await opened._close(None)  # or it would continue in the real cluster
         partial_values.clear()  # one test must not cause a `WrongVersion` in the next
         for access in list(from_environment):
             await access.redirect(self._before.get(access) or find_endpoints(None, None, None))

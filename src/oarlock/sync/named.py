@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
-from typing import Any, TypeVar, overload
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
+from typing import Any, Self, TypeVar, overload
 
 from oarlock.library.durations import Duration
-from oarlock.library.named.handles import Blocking, CounterCalls, DictCalls, Named, SetCalls
+from oarlock.library.named.channel_handles import ChannelCalls
+from oarlock.library.named.consumer import ConsumerCalls, Delivery, Source
+from oarlock.library.named.handles import Blocking, CounterCalls, DictCalls, SetCalls
 from oarlock.library.named.kinds import StructureInfo
 from oarlock.library.named.queue_handles import QueueCalls
 from oarlock.library.named.structures import Structures
+from oarlock.library.requests import Requests as AsyncRequests
 from oarlock.sync.background import drive
 from oarlock.sync.handle import Requests
 from oarlock.sync.held import OnLost
@@ -20,7 +24,9 @@ R = TypeVar("R")
 V = TypeVar("V")
 
 
-class _Blocks(Named, Blocking):
+class _Blocks(Blocking):
+    _requests: AsyncRequests[Any]
+
     def _block(self, call: Callable[[], Awaitable[R]]) -> R:
         return drive(self._requests._access, call, INSTEAD, self._requests.timeout)
 
@@ -63,14 +69,36 @@ class NamedQueue(QueueCalls[V], _Blocks):
         timeout: Duration | None = None,
         attempts: int | None = 5,
         retry_delay: Duration = 1.0,
+        time_limit: Duration | None = None,
         on_lost: OnLost | None = None,
     ) -> Job[V]:
-        """Take one item in a block, or all items with `run`: see `oarlock.Replica.take`."""
-        return Job(self._take(ttl, timeout, attempts, retry_delay), on_lost)
+        """Take one item in a block, or all items with `run`: see `oarlock.NamedQueue.take`."""
+        return Job(self._take(ttl, timeout, attempts, retry_delay, time_limit), on_lost)
 
     def watch(self) -> QueryWatch[int]:
         """Iterate over the number of available items."""
         return QueryWatch(self._watch("waiting"))
+
+
+class NamedChannel(ChannelCalls[V], _Blocks):
+    """A channel for broadcasts, returned by `Cluster.channel`."""
+
+
+class Consumer(ConsumerCalls[V], _Blocks):
+    """Takes from several queues and channels under one lease. `Cluster.consumer` returns it."""
+
+    def take(
+        self, timeout: Duration | None = None, *, ack: Iterable[Delivery[V] | int] = ()
+    ) -> list[Delivery[V]]:
+        """Wait for deliveries, and return them: see `oarlock.Consumer.take`."""
+        return self._block(partial(self._take, timeout, ack))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        """Close the consumer. After an error, the attempts at its unsettled jobs count."""
+        self._block(partial(self._close, error))
 
 
 class ByName(Requests[Structures]):
@@ -95,6 +123,25 @@ class ByName(Requests[Structures]):
     def queue(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedQueue[Any]:
         """Return the queue with this name, for items of a `type`. For `retired`, see `dict`."""
         return NamedQueue(self._requests, name, type, retired)
+
+    @overload
+    def channel(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedChannel[V]: ...
+
+    @overload
+    def channel(
+        self, name: str, type: object = ..., *, retired: Collection[str] = ()
+    ) -> NamedChannel[Any]: ...
+
+    def channel(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedChannel[Any]:
+        """Return the channel with this name, for messages of a `type`. For `retired`, see `dict`."""
+        return NamedChannel(self._requests, name, type, retired)
+
+    def consumer(
+        self, *sources: Source[V], prefetch: int = 1, ttl: Duration = 30.0, attempts: int | None = 5
+    ) -> Consumer[V]:
+        """Open a consumer of some queues and channels: see `oarlock.Cluster.consumer`."""
+        consumer = Consumer[V](self._requests, prefetch, ttl, attempts)
+        return consumer._block(partial(consumer._open, sources))
 
     def counter(self, name: str) -> NamedCounter:
         """Return the counter with this name."""

@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from oarlock.errors import RequestTimeout
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking, require_finished
@@ -69,9 +69,17 @@ class Job(HeldLease[AsyncJob[T]], Generic[T]):
         return self._lease.item
 
     @property
+    def id(self) -> int:
+        """The ID that `put` has returned; 0 for an item that has none."""
+        return self._lease.id
+
+    @property
     def attempt(self) -> int:
         """How many times the item has been delivered, including this delivery."""
         return self._lease.attempt
+
+    def _in_transaction(self) -> Any:
+        return self._lease._in_transaction()
 
     def __enter__(self) -> Self:
         super().__enter__()

@@ -18,7 +18,6 @@ import msgspec
 
 from oarlock.batteries import Counter, Dict, Parts, PriorityQueue, Set
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.library.named import structures
 from oarlock.library.named.structures import Structures
 from oarlock.machine import Command, MachineAdapter, StateMachine, command
 from oarlock.machine.clock import QueryClock
@@ -31,8 +30,6 @@ except ImportError:  # This program also runs with the source of 0.3.
 Call = tuple[Any, ...]
 KEYS = [letter * (1 + place % 3) for place, letter in enumerate("abcdefghijklmnop")]
 BATCHES = 120
-SEARCHED_MAX = 3
-"""How many entries of a named queue are searched for the oldest item, so that it matters which they are."""
 _EXTENSIONS = 6
 """The place of the built-in locks and TTLs among the fields of a snapshot."""
 
@@ -188,7 +185,7 @@ def _ask(machine: Any) -> list[Any]:
         found += [machine.dict_get("table", key) for key in KEYS]
         found += machine.queue_size("jobs"), machine.queue_waiting("jobs")
         found += machine.queue_dead_letters("jobs", 3)
-        found += (msgspec.structs.astuple(each)[:8] for each in machine.structures())  # the fields of 0.3
+        found += (msgspec.structs.astuple(each)[:7] for each in machine.structures())  # 0.3 has a wrong age
         table = jobs = None
     if table is not None:
         found += table.size(), table.keys(), table.copy(), table.items(), [*map(table.get, KEYS)]
@@ -390,7 +387,6 @@ def play(script: str, on_start: Callable[[MachineAdapter], None] = id) -> Iterat
 
 
 if __name__ == "__main__":
-    structures._SEARCHED_MAX = SEARCHED_MAX
     seeds = range(*map(int, sys.argv[1:]))
     histories = {kind: [list(history(kind, seed)) for seed in seeds] for kind in MACHINES}
     print(json.dumps(histories | {script: list(play(script)) for script in SCRIPTS}))

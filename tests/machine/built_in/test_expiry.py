@@ -12,12 +12,11 @@ from typing import Any
 import pytest
 
 from oarlock.batteries import intake
-from oarlock.library.named import queue_kind
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in import timeline
 from oarlock.machine.built_in.deadlines import Unexpired
 from oarlock.machine.built_in.timeline import Run, Timeline
-from tests.machine.built_in.expiry_histories import MACHINES, SCRIPTS, SEARCHED_MAX, history, play
+from tests.machine.built_in.expiry_histories import MACHINES, SCRIPTS, history, play
 from tests.older_release import environment_of
 from tests.settings import scaled, seed_or
 
@@ -43,7 +42,6 @@ def eager(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Any]]:
 def test_results_checksums_and_snapshots_are_those_of_an_eager_release(kind, eager, monkeypatch):
     monkeypatch.setattr(timeline, "RUN_MAX", 8)
     monkeypatch.setattr(intake, "PIECE", 2)
-    monkeypatch.setattr(queue_kind, "_SEARCHED_MAX", SEARCHED_MAX)
     views, create = [], Unexpired.__init__
     monkeypatch.setattr(Unexpired, "__init__", lambda *all_: views.append(1) or create(*all_))
     for seed, expected in zip(SEEDS, eager[kind], strict=True):

@@ -311,8 +311,9 @@ class Waits:
         """Mark the queries that a command may have affected. Called while a batch is being applied."""
         part, dot, command = name.rpartition(".")
         prefix = part + dot
-        if name in self._claims and (workers := self.workers.get(self._queue(prefix, arguments))) is not None:
-            workers.woken = max(workers.woken - 1, 0)
+        if name in self._claims:
+            for workers in filter(None, map(self.workers.get, self._claimed(prefix, arguments))):
+                workers.woken = max(workers.woken - 1, 0)
         if (scope := self._scope(prefix, command)) is None:
             self._dirty_prefixes.update(
                 (each, None) for each in self._index if each != LOCKS or not name or name.startswith(BUILT_IN)
@@ -438,6 +439,13 @@ class Waits:
         name = arguments[0]
         return f"{prefix}{msgspec.msgpack.decode(name) if isinstance(name, msgspec.Raw) else name}"
 
+    def _claimed(self, prefix: str, arguments: Sequence[Any]) -> list[str]:
+        """Identify the queues of a claim. The first argument of a consumer's claim is a list of names."""
+        if prefix not in self._named or not arguments:
+            return [prefix]
+        names = msgspec.msgpack.decode(first) if isinstance(first := arguments[0], msgspec.Raw) else first
+        return [f"{prefix}{name}" for name in (names if isinstance(names, list) else [names])]
+
     def _wake_worker(self, prefix: str) -> bool:
         """Wake a worker for an item that is being committed. Return whether a worker was waiting."""
         if (group := self.workers.get(prefix)) is None:
@@ -455,7 +463,7 @@ class Waits:
                     entry.kind is COMMAND
                     and (call := decode_call(entry.data[TAG_BYTES:])).name in self._claims
                 ):
-                    count += self._queue(self._claims[call.name], call.arguments) == queue
+                    count += queue in self._claimed(self._claims[call.name], call.arguments)
         return count
 
     def _retry_later(self, group: _Group) -> None:

@@ -6,6 +6,8 @@ from collections.abc import Collection
 from typing import Any, TypeVar, overload
 
 from oarlock.library.durations import Duration
+from oarlock.library.named.channel_handles import NamedChannel
+from oarlock.library.named.consumer import Consumer, Source
 from oarlock.library.named.handles import NamedCounter, NamedDict, NamedSet
 from oarlock.library.named.kinds import (
     StructureInfo,
@@ -40,6 +42,30 @@ class ByName(Requests[Structures]):
     def queue(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedQueue[Any]:
         """Return the queue with this name, for items of a `type`. For `retired`, see `dict`."""
         return NamedQueue(self, name, type, retired)
+
+    @overload
+    def channel(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedChannel[V]: ...
+
+    @overload
+    def channel(
+        self, name: str, type: object = ..., *, retired: Collection[str] = ()
+    ) -> NamedChannel[Any]: ...
+
+    def channel(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedChannel[Any]:
+        """Return the channel with this name, for messages of a `type`. For `retired`, see `dict`."""
+        return NamedChannel(self, name, type, retired)
+
+    async def consumer(
+        self, *sources: Source[V], prefetch: int = 1, ttl: Duration = 30.0, attempts: int | None = 5
+    ) -> Consumer[V]:
+        """Open a consumer of some queues and channels. Its subscriptions exist when this call returns.
+
+        Args:
+            prefetch: How many unsettled jobs it may hold.
+            ttl: Seconds after which its jobs return to their queues if this process dies or is cut off.
+            attempts: Failed attempts after which a job becomes a dead letter; None: no limit.
+        """
+        return await Consumer[V](self, prefetch, ttl, attempts)._open(sources)
 
     def counter(self, name: str) -> NamedCounter:
         """Return the counter with this name."""

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+import logging
+from collections.abc import AsyncIterator, Iterable
+from typing import Any, Generic, TypeVar, get_args
 
-import msgspec
-
-from oarlock.batteries.queue import Queue, Task
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
-from oarlock.library.named.handles import Either, Named
-from oarlock.library.named.queue_kind import STAMP
+from oarlock.library.named.handles import Either, EitherIterator, Named
+from oarlock.library.named.job_info import JobInfo, describe
+from oarlock.library.named.job_level import has_jobs, require_jobs
+from oarlock.library.named.job_messages import Page, check_keys
+from oarlock.library.named.job_queue import STAMP, JobState
+from oarlock.library.named.named_job import AsBattery, NamedJob
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.watch import Watch
-from oarlock.machine.values.results import UnreadableResult
 
 V = TypeVar("V")
+
+_log = logging.getLogger("oarlock.library")
 
 
 class QueueCalls(Named, Generic[V]):
@@ -24,11 +28,70 @@ class QueueCalls(Named, Generic[V]):
     _kind = "queue"
 
     @Either
-    async def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0) -> None:
-        """Add an item, which becomes available after `delay`. The lowest `priority` is handed out first."""
+    async def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0, key: str | None = None) -> int:
+        """Add a job, and return its ID; 0 in a cluster that has not enabled the features of 0.4.
+
+        Args:
+            delay: When the job becomes available.
+            priority: The lowest one is handed out first.
+            key: While a job with this key is waiting, delayed or running, add nothing, and return its ID.
+        """
         later = (in_seconds(delay),) if delay else ()
         encoded = self._encode(item)
-        await self._store([encoded], "put", encoded, priority, *later)
+        if key is not None:
+            check_keys([key], 1)
+            await require_jobs(self._requests, "a job's key")
+        elif not await has_jobs(self._requests):  # compat: 0.3
+            await self._store([encoded], "put", encoded, priority, *later)
+            return 0
+        return int(await self._submit("add", encoded, key, priority, *later))
+
+    @Either
+    async def put_many(
+        self,
+        items: Iterable[V],
+        *,
+        delay: Duration = 0.0,
+        priority: int = 0,
+        keys: Iterable[str | None] | None = None,
+    ) -> list[int]:
+        """Add up to 1,000 jobs, all or none, and return their IDs. `keys` has one key for each: see `put`."""
+        batch = self._batch(items, keys)
+        await require_jobs(self._requests, "put_many")
+        return list(await self._submit("add_all", *batch, priority, in_seconds(delay)))
+
+    @EitherIterator
+    async def jobs(self, state: JobState) -> AsyncIterator[list[JobInfo[V]]]:
+        """Iterate over the "waiting", "delayed", "running" or "dead" jobs, which are read in pages.
+
+        A job that is in the state during the whole iteration appears exactly once.
+        """
+        if state not in get_args(JobState):
+            raise UsageError(f"the state of a job is one of {get_args(JobState)}, not {state!r:.50}")
+        await require_jobs(self._requests, "a list of jobs")
+        page: Page = await self._query("jobs", state, None)
+        yield self._describe(page)
+        while page.next is not None:
+            page = await self._query("jobs", state, page.next)
+            yield self._describe(page)
+
+    @Either
+    async def job(self, id: int) -> JobInfo[V] | None:
+        """Return the job with this ID, or None if it has ended."""
+        await require_jobs(self._requests, "a job's ID")
+        return next(iter(self._describe(await self._query("job", id))), None)
+
+    @Either
+    async def retry(self, id: int) -> bool:
+        """Make a delayed job available now, or a dead one with new attempts. Return False for any other."""
+        await require_jobs(self._requests, "a job's ID")
+        return bool(await self._submit("retry", id))
+
+    @Either
+    async def delete(self, id: int) -> bool:
+        """Delete a job in any state, and return whether it existed."""
+        await require_jobs(self._requests, "a job's ID")
+        return bool(await self._submit("delete", id))
 
     @Either
     async def waiting(self) -> int:
@@ -37,8 +100,18 @@ class QueueCalls(Named, Generic[V]):
 
     @Either
     async def dead_letters(self, count: int = 100) -> list[V]:
-        """Return the oldest dead letters."""
-        return list(map(self._item, await self._query("dead_letters", count)))
+        """Return the oldest dead letters. Those that do not fit the type are logged, and left out."""
+        items, errors = [], []
+        for stored in await self._query("dead_letters", count):
+            try:
+                items.append(self._item(stored))
+            except UsageError as error:
+                errors.append(error)
+        if errors:
+            _log.warning(
+                '%d dead letters are left out, but `jobs("dead")` has them: %s', len(errors), errors[0]
+            )
+        return items
 
     @Either
     async def retry_dead(self) -> int:
@@ -50,46 +123,25 @@ class QueueCalls(Named, Generic[V]):
         """Delete all dead letters, and return their number."""
         return int(await self._submit("clear_dead"))
 
-    def _item(self, stored: bytes) -> Any:
-        return self._values.decode(stored[STAMP.size :], self.name, self._retired)
+    def _item(self, stored: bytes) -> V:
+        item: V = self._values.decode(stored[STAMP.size :], self.name, self._retired)
+        return item
 
-    def _take(
-        self, ttl: Duration, timeout: Duration | None, attempts: int | None, retry_delay: Duration
-    ) -> Job[V]:
-        return Job(_AsBattery(self._linearizable()), ttl, timeout, attempts, retry_delay)
+    def _describe(self, page: Page) -> list[JobInfo[V]]:
+        return [describe(each, page.time, self._item) for each in page.jobs]
 
+    def _batch(
+        self, items: Iterable[V], keys: Iterable[str | None] | None
+    ) -> tuple[list[bytes], list[str | None]]:
+        if isinstance(items, str | bytes) or isinstance(keys, str):
+            raise UsageError("put_many takes a list of items, and a list of keys, not one string")
+        encoded = list(map(self._encode, items))
+        listed: list[str | None] = [None] * len(encoded) if keys is None else list(keys)
+        check_keys(listed, len(encoded))
+        return encoded, listed
 
-class _AsBattery:
-    """Lets a `Job` call a named queue with the methods of `Queue`."""
-
-    machine: Any = Queue[Any]()
-
-    def __init__(self, queue: QueueCalls[Any]) -> None:
-        self._queue = queue
-        self._access = queue._requests._access
-        self.timeout = queue._requests.timeout
-
-    @property
-    def epoch(self) -> int:
-        return self._queue._requests.epoch
-
-    def within(self, seconds: float) -> _AsBattery:
-        return _AsBattery(self._queue.within(seconds))
-
-    async def submit(self, command: Any, /, *args: Any) -> Any:
-        result = await self._queue._submit(command.__name__, *args)
-        if not isinstance(result, Task):
-            return result
-        try:
-            return Task(result.token, self._queue._item(result.item), result.attempt)
-        except UsageError as error:
-            raise UnreadableResult(str(error), msgspec.msgpack.encode(result)) from None
-
-    async def query(self, query: Any, /, *args: Any) -> Any:
-        return await self._queue._query(query.__name__, *args)
-
-    def watch(self, query: Any, /, *args: Any) -> Watch[Any]:
-        return self._queue._watch(query.__name__, *args)
+    def _take(self, *settings: Any) -> Job[V]:
+        return NamedJob(AsBattery(self._linearizable(), self._item), *settings)
 
 
 class NamedQueue(QueueCalls[V]):
@@ -102,9 +154,14 @@ class NamedQueue(QueueCalls[V]):
         timeout: Duration | None = None,
         attempts: int | None = 5,
         retry_delay: Duration = 1.0,
+        time_limit: Duration | None = None,
     ) -> Job[V]:
-        """Take one item in a block, or all items with `run`: see `oarlock.Replica.take`."""
-        return self._take(ttl, timeout, attempts, retry_delay)
+        """Take one item in a block, or all items with `run`: see `oarlock.Replica.take`.
+
+        Args:
+            time_limit: How long a block may last. The attempt then fails, and the job is lost to the block.
+        """
+        return self._take(ttl, timeout, attempts, retry_delay, time_limit)
 
     def watch(self) -> Watch[int]:
         """Iterate over the number of available items."""

@@ -3,97 +3,201 @@
 from __future__ import annotations
 
 import math
-import struct
-from collections.abc import Callable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import msgspec
 
-from oarlock.batteries import PriorityQueue
-from oarlock.batteries.queue import Entry, Task
 from oarlock.batteries.queue import Stored as StoredQueue
+from oarlock.batteries.queue import Task, check_attempt_limit
 from oarlock.decoders import msgpack_decoder
-from oarlock.library.named.kinds import (
-    ITEM_BYTES,
-    Header,
-    Structure,
-    StructureInfo,
-)
+from oarlock.library.named.job_messages import ERROR_BYTES_MAX, Listed, Page, Report, Taken, cut
+from oarlock.library.named.job_queue import STAMP, JobEntry, JobQueue, JobState
+from oarlock.library.named.kinds import Structure, StructureInfo
+from oarlock.library.named.rehearsal import ITEM_BYTES, Change
 from oarlock.library.named.schemas import completed, reference_of, strip
-from oarlock.machine.clock import query_clock
+from oarlock.machine import now
+from oarlock.machine.built_in.timeline import Bound
+from oarlock.machine.clock import deadline, query_clock, running_epoch
 
-STAMP = struct.Struct(">d")
-"""Precedes each item of a queue: the cluster time from which it was first available."""
-_SEARCHED_MAX = 100
-"""How many of a queue's first entries are searched for the oldest item."""
+PAGE_JOBS, PAGE_BYTES = 500, 1 << 20
+"""A page ends after this many jobs, or once it has this many bytes."""
+_PAGE_VISITS = 5000
+"""Limit on the jobs that one page visits, of which most may be in other states."""
 
 
 class QueueKind(Structure):
-    kind, _battery_type, _item_decoder = "queue", PriorityQueue[bytes], msgpack_decoder(Entry[bytes])
+    """A queue. `run` calls the methods of this class that change it, and else those of the battery."""
+
+    kind, _battery_type, _item_decoder = "queue", JobQueue, msgpack_decoder(JobEntry)
     _stored_type = StoredQueue
+    battery: JobQueue
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._count_dead_letters()
-
-    def _count_dead_letters(self) -> None:
-        """Count the dead letters by schema. The queue forgets this whenever its contents are replaced."""
-        self.battery.__oarlock_dead__().count_by(reference_of)
+    def size(self, shared: bool) -> int:
+        return super().size(shared) + self.battery.history_bytes
 
     def run(self, method: str, arguments: Sequence[Any]) -> Any:
-        battery, schemas = self.battery, self.schemas
-        match method:
-            case "put":
-                found: dict[bytes, bytes] = {}
-                battery.put(item := strip(arguments[0], found), *arguments[1:])
-                self.item_bytes += ITEM_BYTES + len(item)
-                if found:
-                    schemas.add([item], found)
-                return None
-            case "get":
-                task = battery.get(*arguments)
-                if task is None or not schemas.table:
-                    return task
-                return Task(task.token, completed(task.item, schemas.table), task.attempt)
-            case "done":
-                entry = battery._tasks.get(arguments[0])
-                if is_done := battery.done(*arguments):
-                    self.item_bytes -= ITEM_BYTES + len(entry.item)
-                    schemas.release(reference_of(entry.item), 1)
-                return is_done
-            case "clear_dead":
-                dead = battery.__oarlock_dead__()
-                self.item_bytes -= ITEM_BYTES * len(dead) + dead.bytes
-                for digest, count in dead.groups.items():
-                    schemas.release(digest, count)
-            case "clear":
-                super().run(method, arguments)
-                return self._count_dead_letters()
-        return getattr(battery, method)(*arguments)
+        own = getattr(self, f"_{method}", None)
+        return super().run(method, arguments) if own is None else own(*arguments)
+
+    def count_bytes(self) -> None:
+        self.battery.admit_retried()
+
+    def growth(self, method: str, arguments: Sequence[Any]) -> int:
+        items, keys, _, delay = arguments
+        rehearse_put(change := Change(self), items, keys, delay)
+        return change.growth
+
+    # ---- Commands
+
+    def _put(self, items: list[bytes], keys: list[str | None], priority: int, delay: float) -> list[int]:
+        battery, stamp, ids = self.battery, STAMP.pack(now() + delay), []
+        if new := keys.count(None) + len({key for key in keys if key and key not in battery.keys}):
+            battery._need_room(new)
+        for item, key in zip(items, keys, strict=True):
+            if key in battery.keys:
+                ids.append(battery.keys[key])
+                continue
+            found: dict[bytes, bytes] = {}
+            ids.append(battery.add(stored := strip(stamp + item, found), priority, delay, key or ""))
+            self.item_bytes += ITEM_BYTES + len(stored)
+            if found:
+                self.schemas.add([stored], found)
+        return ids
+
+    def _get(self, seconds: float, attempts: int | None) -> Task[bytes] | None:
+        until = deadline(seconds)
+        check_attempt_limit(attempts)
+        taken = self._take("", until, attempts, "")
+        return None if taken is None else Task(taken.token, taken.item, taken.attempt)
+
+    def _take(
+        self, name: str, until: float, attempts: int | None, worker: str, consumer: int = 0, above: int = 0
+    ) -> Taken | None:
+        """Hand out a job, with a token `above` a number."""
+        self.battery._last_token = max(self.battery._last_token, above)
+        if (entry := self.battery.start(until, attempts, worker, consumer)) is None:
+            return None
+        return Taken(entry.token, completed(entry.item, self.schemas.table), entry.attempts, name, entry.job)
+
+    def _done(self, token: int) -> bool:
+        return self._remove(self.battery.task(token))
+
+    def _report(self, report: Report) -> bool:
+        battery, token = self.battery, report.token
+        if (entry := battery.task(token)) is None:
+            # The work was done, so nobody should repeat it. But a restore may have undone its effects.
+            is_late = report.outcome == "done" and report.job and token > running_epoch()
+            return bool(is_late) and self._delete(report.job)
+        if report.outcome == "done":
+            return self._remove(entry)
+        if report.outcome != "refund":
+            battery.record_error(entry, cut(report.error, ERROR_BYTES_MAX))
+        if report.outcome == "bury":
+            return battery.bury(token)
+        return battery.give_back(token, report.delay, report.outcome == "refund")
+
+    def _give_back_all(self, consumer: int, refund: bool) -> None:
+        for token in list(self.battery.held.get(consumer, ())):
+            self.battery.give_back(token, None, refund)
+
+    def _retry(self, job: int) -> bool:
+        entry = self.battery.find(job, to_change=True)
+        if entry is None or entry.state(now()) not in ("dead", "delayed"):
+            return False
+        self.battery.retry(entry)
+        return True
+
+    def _delete(self, job: int) -> bool:
+        return self._remove(self.battery.find(job, to_change=True))
+
+    def _remove(self, entry: JobEntry | None) -> bool:
+        if entry is None:
+            return False
+        self.battery.acknowledge(entry)
+        self.item_bytes -= ITEM_BYTES + len(entry.item)
+        self.schemas.release(reference_of(entry.item), 1)
+        return True
+
+    def _retry_dead(self) -> int:
+        return self.battery.retry_all_dead()
+
+    def _clear_dead(self) -> int:
+        dead = self.battery.__oarlock_dead__()
+        self.item_bytes -= ITEM_BYTES * len(dead) + dead.bytes
+        for digest, count in dead.groups.items():
+            self.schemas.release(digest, count)
+        return self.battery.clear_all_dead()
+
+    # ---- Queries
 
     def info(self, name: str, shared: bool) -> StructureInfo:
         battery, clock = self.battery, query_clock.get()
-        time, entries = 0.0 if clock is None else clock.now, battery._entries
-        first = chain(
-            battery.__oarlock_first__(_SEARCHED_MAX), (entries[id_] for _, id_ in battery._waiting[:1])
-        )
-        waiting = (each.item for each in first if each.token >= 0 and each.until <= time)
-        since = [STAMP.unpack_from(each)[0] for each in waiting]
-        if since and clock is not None:  # makes an idle cluster log the time
+        time = 0.0 if clock is None else clock.now
+        since = battery.oldest_waiting(time)
+        if since is not None and clock is not None:  # makes an idle cluster log the time
             clock.valid_until = min(clock.valid_until, time + 1)
         busy = len(battery._deadlines) - battery._deadlines.count((time, math.inf))
         counts = battery.waiting(), busy, len(battery.__oarlock_dead__())
-        return StructureInfo(
-            name, self.kind, len(battery), self.size(shared), *counts, round(time - min([time, *since]), 3)
-        )
+        age = 0.0 if since is None else round(max(time - since, 0.0), 3)
+        return StructureInfo(name, self.kind, len(battery), self.size(shared), *counts, age)
 
-    def load(self, header: Header, rows: Iterator[bytes]) -> None:
-        super().load(header, rows)
-        self._count_dead_letters()
+    def page(self, state: JobState, first: Bound, time: float) -> Page:
+        """Return the jobs in a state, from a position in its order on."""
+        jobs: list[Listed] = []
+        size = 0
+        for visits, (place, entry) in enumerate(self.battery.candidates(state, first, time)):
+            if len(jobs) >= PAGE_JOBS or size >= PAGE_BYTES or visits >= _PAGE_VISITS:
+                return Page(time, jobs, (place[0], int(place[1])))
+            if entry.state(time) == state:
+                jobs.append(listed := self.listed(entry, time))
+                size += len(listed.item) + listed.history.size
+        return Page(time, jobs)
 
-    def _value_of(self, item: Entry[bytes]) -> bytes:
+    def listed(self, entry: JobEntry, time: float) -> Listed:
+        item, history = completed(entry.item, self.schemas.table), entry.past()
+        if (state := entry.state(time)) == "delayed":  # A retry below feature level 3 has left no trace.
+            history = msgspec.structs.replace(history, ready=entry.until)
+        return Listed(state, item, entry.priority, entry.attempts, history)
+
+    # ---- Snapshots
+
+    def rows(self, name: str, battery: Any, reading: list[bool], shared: bool) -> Iterable[Iterable[Any]]:
+        rows = super().rows(name, battery, reading, shared)
+        if shared:
+            return rows
+        header, entries, deadlines = rows
+        return header, (msgspec.structs.astuple(each)[:-1] for each in entries), deadlines  # compat: 0.3
+
+    def _value_of(self, item: JobEntry) -> bytes:
         return item.item
 
-    def _convert(self, item: Entry[bytes], convert: Callable[[bytes], bytes]) -> Entry[bytes]:
+    def _convert(self, item: JobEntry, convert: Callable[[bytes], bytes]) -> JobEntry:
         return msgspec.structs.replace(item, item=convert(item.item))
+
+
+def rehearse_put(change: Change, items: list[bytes], keys: list[str | None], delay: float) -> None:
+    """Count the items that no key suppresses. `notes` says for each key that has changed if it is in use."""
+    stamp, used = STAMP.pack(now() + delay), change.found.battery.keys
+    for item, key in zip(items, keys, strict=True):
+        if key is not None:
+            if change.notes.get(key, key in used):
+                continue
+            change.notes[key] = True
+            change.bytes += len(key.encode())
+        change.add([stamp + item])
+
+
+def rehearse_holds(change: Change, token: int) -> bool:
+    """Return whether a token holds its job. `notes` has the tokens whose jobs have ended."""
+    return token not in change.notes and change.found.battery.task(token) is not None
+
+
+def rehearse_done(change: Change, token: int) -> bool:
+    if not rehearse_holds(change, token):
+        return False
+    entry: JobEntry = change.found.battery.task(token)
+    change.notes[token] = change.notes[entry.past().key] = False
+    change.remove([entry.item])
+    change.bytes -= entry.past().size
+    return True

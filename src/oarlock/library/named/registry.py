@@ -13,6 +13,7 @@ import msgspec
 from oarlock.batteries import Full
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
+from oarlock.library.named.consumer_table import CONSUMERS, ConsumerTable
 from oarlock.library.named.kinds import (
     CounterKind,
     DictKind,
@@ -45,7 +46,10 @@ class Stored(msgspec.Struct, array_like=True, frozen=True):
     bytes_max: int
     last_token: int
     rows: list[bytes]
-    """For each structure: its `Header`, its schemas, items and deadlines, each encoded separately."""
+    """For each structure: its `Header`, its schemas, items and deadlines, each encoded separately.
+
+    The rows of the `ConsumerTable` follow.
+    """
 
 
 # The topics of a call, whose first argument is the name of a structure, and whose second one may be a key.
@@ -74,7 +78,10 @@ class Registry(StateMachine, CopyOnWriteMachine):
         self._structures: dict[str, Structure] = {}
         self._bytes, self._bytes_max = 0, BYTES_MAX
         self._last_token = 0
-        """The highest token of a deleted queue, which a worker may still hold."""
+        """The highest token or job ID of a deleted queue, which a client may still use."""
+        self._consumers = ConsumerTable()
+        self._touched: list[Hashable] = []
+        """The topics of the latest command of a consumer. They are not part of the state."""
         self._captures: list[_Rows] = []
         self._shared = False
         """Whether sizes and snapshots have each schema once, as they do from feature level 3."""
@@ -208,13 +215,17 @@ class Registry(StateMachine, CopyOnWriteMachine):
         size = sum(1 + len(each.battery) + len(each.deadlines) for each in self._structures.values())
         if self._shared:
             size += sum(len(each.schemas.table) for each in self._structures.values())
-        rows = _Rows(self._structures.copy(), self._readers[-1], self._shared)
+        consumers = self._consumers.rows()
+        rows = _Rows(self._structures.copy(), self._readers[-1], self._shared, consumers)
         self._captures = [*(each for each in self._captures if each.reading), rows]
-        return FrozenState((self._bytes_max, self._last_token), size, rows)
+        return FrozenState((self._bytes_max, self._last_token), size + len(consumers), rows)
 
     def restore(self, state: Stored) -> None:
-        self._structures, rows = {}, iter(state.rows)
+        self._structures, self._consumers, rows = {}, ConsumerTable(), iter(state.rows)
         for header in map(_decode_header, rows):
+            if header.kind == CONSUMERS:
+                self._consumers = ConsumerTable.load(header, rows)
+                continue
             self._structures[header.name] = found = _KINDS[header.kind]()
             found.load(header, rows)
             self._shared = header.schemas is not None
@@ -229,7 +240,10 @@ class _Rows:
     its first change, and until then the thread reads the structure itself.
     """
 
-    def __init__(self, structures: dict[str, Structure], reading: list[bool], shared: bool) -> None:
+    def __init__(
+        self, structures: dict[str, Structure], reading: list[bool], shared: bool, last: list[Any]
+    ) -> None:
+        self._last = last
         self._structures, self.reading, self._shared = structures, reading, shared
         self._preserved: dict[str, Iterable[Iterable[Any]]] = {}
 
@@ -247,6 +261,7 @@ class _Rows:
             for place, item in enumerate(chain.from_iterable(preserved.get(name, ()))):
                 if place >= done:  # unlike `islice`, this lets other threads run
                     yield _encode(item)
+        yield from map(_encode, self._last)
 
     def _until_changed(self, name: str, found: Structure) -> Iterator[bytes]:
         """Yield rows of the structure itself, for as long as no command has begun to change it."""

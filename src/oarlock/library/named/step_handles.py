@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
-from oarlock.errors import OarlockError, UsageError
+from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.named.handles import CounterCalls, DictCalls, Named, SetCalls
 from oarlock.library.named.steps import LoggedStep, check_count
@@ -40,18 +40,6 @@ class Step(Generic[R_co]):
         if self._read is None:
             raise UsageError(f"{self!r} has no result until its transaction's block has ended without error")
         return self._read()
-
-
-class ConditionFailed(OarlockError):
-    """A condition of a transaction does not hold, so none of its steps was applied.
-
-    Attributes:
-        condition: The first such condition, as `require`, `require_absent` or `acknowledge` has returned it.
-    """
-
-    def __init__(self, message: str, condition: Step[None] | None = None) -> None:
-        self.condition = condition
-        super().__init__(message)
 
 
 class HeldJob(Protocol):

@@ -14,6 +14,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from oarlock.errors import OarlockError, UsageError
+from oarlock.library.named.consumer_commands import ConsumerCommands
 from oarlock.library.named.kinds import DictKind, Keyed, StructureInfo
 from oarlock.library.named.queue_commands import QueueCommands
 from oarlock.library.named.registry import changes_all, changes_key, reads_all, reads_key
@@ -70,7 +71,7 @@ def _applied_topics(machine: Structures, arguments: Sequence[Any]) -> list[Hasha
     return machine._changed
 
 
-class Structures(QueueCommands):
+class Structures(QueueCommands, ConsumerCommands):
     """Dictionaries, counters, sets and queues by name. A structure exists from its first write."""
 
     __oarlock_pure_queries__ = True
@@ -93,6 +94,8 @@ class Structures(QueueCommands):
         if (found := self._structures.pop(name, None)) is not None:
             self._bytes -= found.size(self._shared)
             self._last_token = max(self._last_token, getattr(found.battery, "_last_token", 0))
+            if self._shared:
+                self._last_token = max(self._last_token, getattr(found.battery, "_last_id", 0))
             deadlines_of(self).discard(name)
             self._before_change(name, found)
             found.run("clear", ())  # which frees a large structure in steps

@@ -17,20 +17,19 @@ from collections.abc import Awaitable
 from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar, overload
 
-from oarlock.errors import RequestError, UsageError
+from oarlock.errors import ConditionFailed, RequestError, UsageError
 from oarlock.library.durations import Duration
+from oarlock.library.named.channel_handles import ChannelCalls
 from oarlock.library.named.handles import CounterCalls, DictCalls, Named, SetCalls
 from oarlock.library.named.queue_handles import QueueCalls
-from oarlock.library.named.queue_steps import QueueSteps
+from oarlock.library.named.queue_steps import ChannelSteps, QueueSteps
 from oarlock.library.named.step_handles import (
-    ConditionFailed,
     CounterSteps,
     DictSteps,
     HeldJob,
     Plan,
     SetSteps,
     Step,
-    Steps,
 )
 from oarlock.library.named.steps import LoggedStep, Outcome
 from oarlock.library.named.structures import Structures
@@ -39,11 +38,12 @@ from oarlock.library.requests import Requests
 
 V = TypeVar("V")
 
-_STEPS: dict[type[Named], type[Steps[Any]]] = {
+_STEPS: dict[Any, Any] = {
     DictCalls: DictSteps,
     CounterCalls: CounterSteps,
     SetCalls: SetSteps,
     QueueCalls: QueueSteps,
+    ChannelCalls: ChannelSteps,
 }
 
 
@@ -76,7 +76,10 @@ class TransactionCalls:
     @overload
     def on(self, structure: SetCalls) -> SetSteps: ...
 
-    def on(self, structure: Named) -> Steps[Any]:
+    @overload
+    def on(self, structure: ChannelCalls[V]) -> ChannelSteps[V]: ...
+
+    def on(self, structure: Named | ChannelCalls[Any]) -> Any:
         """Return the calls that add steps on a structure: ``tx.on(flags).set("checkout", True)``."""
         for kind, steps in _STEPS.items():
             if isinstance(structure, kind):

@@ -30,11 +30,14 @@ from oarlock.errors import (
     OarlockError,
     OutcomeUnknown,
     QueueEmpty,
+    Reject,
     RequestError,
     RequestTimeout,
+    Retry,
     UsageError,
 )
 from oarlock.host.concurrency.callbacks import call_async, require_finished, require_runnable
+from oarlock.host.concurrency.cleanups import uninterrupted
 from oarlock.host.concurrency.relay import is_inline
 from oarlock.host.concurrency.termination import begin_work, end_work, is_shutdown, postponing_sigterm
 from oarlock.library.access import Claim
@@ -54,6 +57,11 @@ _decode_task = msgpack_decoder(Task[msgspec.Raw]).decode
 _NO_TASK = msgspec.msgpack.encode(None)
 _entered: ContextVar[tuple[weakref.ref[Job[Any]], ...]] = ContextVar("oarlock_jobs", default=())
 """The jobs whose blocks the current thread or task has entered. Some may have ended since."""
+
+
+def backoff(retry_delay: float, attempt: int) -> float:
+    """Return the delay after a failed attempt."""
+    return retry_delay * 2.0 ** min(attempt - 1, _DOUBLINGS_MAX)
 
 
 def items_in_progress() -> list[Any]:
@@ -88,11 +96,13 @@ class Job(Lease, Generic[T]):
 
     Attributes:
         item: The item.
+        id: The ID that a named queue's `put` has returned; 0 for an item that has none.
         attempt: How many times the item has been delivered, including this delivery.
     """
 
     item: T
     attempt: int
+    id = 0
 
     def __init__(
         self,
@@ -101,6 +111,7 @@ class Job(Lease, Generic[T]):
         timeout: Duration | None,
         attempts: int | None,
         retry_delay: Duration,
+        time_limit: Duration | None = None,
     ) -> None:
         """Called by `Replica`."""
         if not isinstance(queue.machine, Queue):
@@ -110,7 +121,11 @@ class Job(Lease, Generic[T]):
             raise UsageError(f"attempts must be None or an integer from 1, not {attempts!r}")
         if not 0 <= (retry_delay := in_seconds(retry_delay)) < math.inf:
             raise UsageError(f"retry_delay must be a number of seconds from 0, not {retry_delay}")
+        if (time_limit := in_seconds(time_limit)) is not None and not time_limit > 0:
+            raise UsageError(f"time_limit must be None or a positive number of seconds, not {time_limit}")
         super().__init__(queue, "the job", ttl, timeout)
+        self._time_limit = time_limit
+        self._overdue_at = math.inf
         self._stop = _Stop()
         self._in_run = False
         self._claiming: Claim | None = None
@@ -162,7 +177,8 @@ class Job(Lease, Generic[T]):
             end_work(self)
 
     def _another(self) -> Job[T]:
-        job: Job[T] = Job(self._handle, self._ttl, self._timeout, self._attempts, self._retry_delay)
+        settings = self._ttl, self._timeout, self._attempts, self._retry_delay, self._time_limit
+        job = type(self)(self._handle, *settings)
         job._stop, job._in_run = self._stop, True
         return job
 
@@ -172,8 +188,43 @@ class Job(Lease, Generic[T]):
             return False
         if not self.token or _is_worker_stopping(error):
             raise error
-        _log.error("attempt %d of job %d has failed", self.attempt, self.token, exc_info=error)
+        if isinstance(error, Retry):
+            _log.info("attempt %d of job %d asks for a retry: %s", self.attempt, self.id or self.token, error)
+        else:
+            _log.error("attempt %d of job %d has failed", self.attempt, self.id or self.token, exc_info=error)
         return True
+
+    def _in_transaction(self) -> Any:
+        raise UsageError("only a job of a named queue can be part of a transaction")
+
+    # ---- The time limit
+
+    async def _take(self, loop: asyncio.AbstractEventLoop) -> None:
+        await super()._take(loop)
+        if self._time_limit is not None:
+            self._overdue_at = self._now() + self._time_limit
+
+    @property
+    def _overdue(self) -> str:
+        return f"it has exceeded its time limit of {self._time_limit or 0:g} s"
+
+    def _why_lost(self) -> str:
+        if self._time_limit is not None and not self._ended and self._now() >= self._overdue_at:
+            return self._overdue
+        return super()._why_lost()
+
+    def _until_renewal(self) -> float:
+        return min(super()._until_renewal(), self._overdue_at - self._now())
+
+    async def _keep_alive(self) -> None:
+        await super()._keep_alive()
+        if self._ended == self._overdue:  # The block may never end, so the failure is reported beside it.
+            uninterrupted(self._fail_overdue())
+
+    async def _fail_overdue(self) -> None:
+        await self._fail(self.token, self.attempt, f"the job has failed, because {self._overdue}")
+
+    # ---- Taking
 
     async def _acquire(self, deadline: float) -> None:
         self._maybe_taken = False
@@ -257,12 +308,13 @@ class Job(Lease, Generic[T]):
                 raw.token,
                 error,
             )
-            await self._fail(raw.token, raw.attempt)
+            await self._fail(raw.token, raw.attempt, f"this worker cannot read the item: {error}")
             task = None
         if task is None:
             self._claiming = None
             return False
         self.token, self.item, self.attempt = task.token, task.item, task.attempt
+        self._note_taken(task)
         self._claiming = None
         latency = self._now() - self._renewed_at
         try:
@@ -274,6 +326,9 @@ class Job(Lease, Generic[T]):
         await self._refund()
         self._count_stale_grant(latency)
         return False
+
+    def _note_taken(self, task: Task[T]) -> None:
+        """Keep what a subclass needs of a task."""
 
     async def _get(self, deadline: float) -> Task[T] | None:
         """Call `Queue.get`. If the caller is cancelled, try to return the item to the queue."""
@@ -326,6 +381,8 @@ class Job(Lease, Generic[T]):
         token, self.token = self.token, 0
         await self._abandon(partial(self._try, Queue.give_back, token, None, True))
 
+    # ---- Renewing and releasing
+
     def _renew(self, handle: Handle) -> Awaitable[bool]:
         return handle.submit(Queue.extend, self.token, self._ttl)
 
@@ -334,31 +391,46 @@ class Job(Lease, Generic[T]):
             return self._acknowledge()
         if _is_worker_stopping(error):  # which is not the item's fault
             return self._try(Queue.give_back, self.token, None, True)
-        return self._fail(self.token, self.attempt)
+        return self._fail(self.token, self.attempt, error)
 
-    async def _fail(self, token: int, attempt: int) -> None:
-        if self._attempts is not None and attempt >= self._attempts:
-            await self._try(Queue.bury, token)
-        else:
-            await self._try(Queue.give_back, token, self._retry_delay * 2 ** min(attempt - 1, _DOUBLINGS_MAX))
+    async def _fail(self, token: int, attempt: int, error: BaseException | str) -> None:
+        delay: float | None = error.delay if isinstance(error, Retry) else backoff(self._retry_delay, attempt)
+        if isinstance(error, Reject) or (self._attempts is not None and attempt >= self._attempts):
+            delay = None
+        await self._attempt(partial(self._report, token, delay, error))
+
+    async def _report(
+        self, token: int, delay: float | None, error: BaseException | str, handle: Handle
+    ) -> bool:
+        """Have the item retried after a delay, or with None, make it a dead letter."""
+        if delay is None:
+            return bool(await handle.submit(Queue.bury, token))
+        return bool(await handle.submit(Queue.give_back, token, delay))
 
     async def _try(self, *call: Any) -> None:
+        await self._attempt(lambda handle: handle.submit(*call))
+
+    async def _attempt(self, request: Callable[[Handle], Awaitable[bool]]) -> None:
         with suppress(OarlockError):  # the task then expires
-            deadline = self._loop.time() + min(self._handle.timeout, self._ttl)
-            await self._retry(lambda handle: handle.submit(*call), deadline)
+            await self._retry(request, self._loop.time() + min(self._handle.timeout, self._ttl))
 
     async def _release_lost(self, completed: bool) -> bool:
-        if completed:  # `Queue.done` succeeds unless another worker has been given the item
+        if self._ended == self._overdue:
+            await self._fail_overdue()
+            return False
+        if completed:
             await self._acknowledge()
         return completed
 
-    async def _acknowledge(self) -> None:
-        maybe_applied = False
+    async def _done(self, handle: Handle) -> bool:
+        """Acknowledge the item, which succeeds unless another worker has been given it."""
+        return bool(await handle.submit(Queue.done, self.token))
 
+    async def _acknowledge(self, *, maybe_applied: bool = False) -> None:
         async def done(handle: Handle) -> bool:
             nonlocal maybe_applied
             try:
-                return bool(await handle.submit(Queue.done, self.token))
+                return await self._done(handle)
             except RequestError as error:
                 maybe_applied |= error.outcome_unknown
                 raise

@@ -40,7 +40,7 @@ _REQUEST_SECONDS_MIN = 1.0
 """Minimum timeout of one request, which applies even if the caller's `timeout` is shorter."""
 _STALE_GRANTS_MAX = 4
 """Limit on consecutive lease grants that arrive with too little of their TTL left to be used."""
-_TRUSTED = 0.9
+TRUSTED = 0.9
 """The fraction of the TTL for which the holder considers a renewed lease valid."""
 _TIMER_SECONDS = 0.001
 """How early a timer may fire."""
@@ -199,7 +199,7 @@ class Lease(ABC):
 
     @property
     def _expires(self) -> float:
-        return self._renewed_at + _TRUSTED * self._ttl
+        return self._renewed_at + TRUSTED * self._ttl
 
     @property
     def _is_fresh(self) -> bool:

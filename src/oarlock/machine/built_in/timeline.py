@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Any, Generic, TypeVar
 
@@ -100,6 +100,14 @@ class Timeline(Generic[R]):
         runs = self.runs
         place = bisect_left(runs, bound, key=_last)
         return runs[place][bisect_left(runs[place], bound)] if place < len(runs) else None
+
+    def starting_at(self, bound: Bound) -> Iterator[Timed]:
+        """Yield the entries from a bound on. The timeline must not change meanwhile."""
+        runs = self.runs
+        first = bisect_left(runs, bound, key=_last)
+        for place in range(first, len(runs)):
+            run = runs[place]
+            yield from run[bisect_left(run, bound) :] if place == first else run
 
     def _split(self, place: int, count: int) -> None:
         run = self.runs[place]

@@ -37,6 +37,8 @@ class Operation(msgspec.Struct, omit_defaults=True):
     finishing: bool = False
     """Whether the worker has started to acknowledge its job."""
     finished: bool = False
+    ended_by: float = 0.0
+    """For a job of a named queue, which a late acknowledgement also ends: when it was finished."""
     staleness: float = 0.0
     """The bound of a stale read, in seconds."""
 
@@ -112,6 +114,14 @@ def _exclusion(name: str, holds: list[Operation], permits: int) -> Iterator[str]
             yield f"{name}: held by {', '.join(other.id for other in inside)} at the same time"
 
 
+def _is_delivered_after_its_end(jobs: list[Operation]) -> bool:
+    return any(
+        each.finished and later.called >= each.ended_by
+        for place, each in enumerate(jobs)
+        for later in jobs[place + 1 :]
+    )
+
+
 def _queue(puts: list[Operation], takes: list[Operation]) -> Iterator[str]:
     by_item = defaultdict(list)
     for each in sorted(takes, key=lambda each: each.result):
@@ -124,7 +134,7 @@ def _queue(puts: list[Operation], takes: list[Operation]) -> Iterator[str]:
             yield f"queue: {put.id} was acknowledged, and is lost"
         if jobs and (put.failed or (jobs[0].returned or 0.0) < put.called):
             yield f"queue: {put.id} was delivered without having been put"
-        if attempts != sorted(set(attempts)) or any(each.finished for each in jobs[:-1]):
+        if attempts != sorted(set(attempts)) or _is_delivered_after_its_end(jobs):
             yield f"queue: {put.id} was doubled, with the attempts {attempts}"
         yield from _exclusion(f"queue: {put.id}", jobs, 1)
         if put.kind == "put" and attempts[:1] == [1]:

@@ -122,7 +122,7 @@ class Operations:
                     raise _HandlerFailed
                 operation.finishing = True
                 self._record(operation)
-            operation.finished = True
+            operation.finished, operation.ended_by = True, self._clock() if job.id else 0.0
         else:
             async with self.lock(operation.kind, operation.kind, ttl, 2 * ttl) as lock:
                 await self._use(operation, lock)
