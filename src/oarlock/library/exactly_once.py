@@ -88,8 +88,8 @@ class Attempts:
                 raise
             except Refused:
                 raise
-            except Busy:
-                if left <= pause and not self.maybe_applied:
+            except Busy as error:
+                if (left <= pause or error._lasting) and not self.maybe_applied:
                     raise
                 if left <= pause:
                     break

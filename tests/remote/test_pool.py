@@ -1,0 +1,245 @@
+"""Blocking calls do their I/O in the calling thread, on few sockets and sessions."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+import oarlock
+from oarlock import sync
+from oarlock.batteries import Queue
+from oarlock.host.concurrency.background import soon
+from oarlock.library.member import listener
+from oarlock.library.remote import lane, pool
+from oarlock.library.remote.protocol import conversation
+from oarlock.tls.authority import Authority
+from tests.polling import PATIENCE, until
+from tests.remote.office import Office
+from tests.sync.test_hosts import GEVENT, output_of
+
+
+@pytest.fixture
+async def connect(members):
+    """Return a function that creates a blocking client. The members run on the test's loop."""
+    clients = []
+
+    def connect(names="a", **options):
+        urls = [members.urls[each] for each in names]
+        clients.append(sync.connect(Office, urls, request_timeout=PATIENCE, **options))
+        return clients[-1]
+
+    yield connect
+    for each in clients:
+        await asyncio.to_thread(each.close)
+
+
+def pool_of(client):
+    return client._client._access.link.pool
+
+
+def add(client, key="a"):
+    return client.submit(client.machine.hits.add, key)
+
+
+@contextmanager
+def background_blocked():
+    began, may_end = threading.Event(), threading.Event()
+    soon(lambda: (began.set(), may_end.wait(PATIENCE)))
+    try:
+        assert began.wait(PATIENCE)
+        yield
+    finally:
+        may_end.set()
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+async def test_calls_locks_and_jobs_need_no_background_thread(
+    members, connect, tmp_path, monkeypatch, scheme
+):
+    monkeypatch.setattr(conversation, "SILENCE_SECONDS", PATIENCE)
+    for module in ("recipes.job", "remote.access"):
+        monkeypatch.setattr(f"oarlock.library.{module}.GLANCE_SECONDS", PATIENCE)
+    options = {"tls": Authority(tmp_path / "certificates").issue("a")} if scheme == "https" else {}
+    await members.start(scheme=scheme, **({"serve_tls": options["tls"]} if options else {}))
+    client, large = connect(**options), "x" * 1_500_000
+    jobs = client.part(client.machine.jobs)
+
+    def work():
+        client.start()
+        with background_blocked():
+            assert (add(client), client.query(Office.total)) == (1, 1)
+            with pytest.raises(oarlock.CommandFailed):
+                client.submit(Office.spend, "a", 5)
+            with client.lock("door", ttl=3600), pytest.raises(oarlock.LockHeld):
+                client.lock("door", timeout=0).__enter__()
+            jobs.submit(Queue.put, large)
+            with jobs.take(ttl=3600) as job:
+                assert job.item == large
+            return jobs.query(Queue.size)
+
+    assert await asyncio.to_thread(work) == 0
+
+
+async def test_many_threads_share_a_few_sessions_which_end_with_the_client(members, connect):
+    member, client = await members.start(), connect()
+
+    def work():
+        with ThreadPoolExecutor(32) as threads:
+            return sorted(threads.map(lambda _: add(client), range(320)))
+
+    assert await asyncio.to_thread(work) == list(range(1, 321))
+    assert 1 < len(member._adapter._sessions) <= pool.LANES_MAX + 1
+    assert 64 * (pool.LANES_MAX + 1) < listener.SESSIONS_PER_HOST_MAX
+    await asyncio.to_thread(client.close)
+    assert len(member._adapter._sessions) == 0
+
+
+@pytest.mark.parametrize("limit", ["CONNECTIONS_PER_HOST_MAX", "SESSIONS_PER_HOST_MAX"])
+async def test_a_call_goes_through_the_link_if_the_member_has_no_room_for_a_lane(
+    members, connect, monkeypatch, limit
+):
+    monkeypatch.setattr(listener, limit, 2)
+    await members.start()
+    first, second = connect(), connect()
+
+    def work():
+        add(first)
+        pool_of(first)._take(0, turn := pool._Turn(1e18))
+        add(first)
+        pool_of(first)._give_back(turn)
+        return [add(second) for _ in range(3)]
+
+    assert await asyncio.to_thread(work) == [3, 4, 5]
+    assert (len(pool_of(first).sessions()), pool_of(second).sessions()) == (2, [])
+
+
+async def test_the_lanes_follow_the_link_to_the_leader_and_through_a_failover(members, connect):
+    leader = (await members.start("abc")).leader
+    client, results = connect(next(name for name in "abc" if name != leader)), []
+
+    def add_until(done):
+        while not done():
+            results.append(add(client))
+        results.append(add(client))
+        return pool_of(client)._lanes[0].channel.model is client._client._access.link.channel
+
+    def leads():
+        return any(each.is_leader and members.urls[name] == client.endpoint for name, each in running.items())
+
+    running = dict(members.running)
+    assert await asyncio.to_thread(add_until, leads)
+    running.pop(name := next(name for name in "abc" if members.urls[name] == client.endpoint))
+    adding = asyncio.create_task(asyncio.to_thread(add_until, leads))
+    await members.stop(name)
+    assert await adding
+    assert results == list(range(1, len(results) + 1))
+
+
+async def test_a_lost_response_is_fetched_on_another_socket(members, connect, monkeypatch):
+    await members.start()
+    client, exchange = connect(), lane.BlockingChannel.exchange
+    await asyncio.to_thread(add, client)
+
+    async def lose_the_response(channel, *arguments):
+        monkeypatch.setattr(lane.BlockingChannel, "exchange", exchange)
+        await exchange(channel, *arguments)
+        channel.abort()
+
+    monkeypatch.setattr(lane.BlockingChannel, "exchange", lose_the_response)
+    assert await asyncio.to_thread(lambda: (add(client), add(client))) == (2, 3)
+
+
+async def test_idle_lanes_are_closed_but_the_first_stays_ready(members, connect, monkeypatch):
+    monkeypatch.setattr(pool, "_SWEEP_SECONDS", 0.02)
+    member, client = await members.start(), connect()
+    await asyncio.to_thread(add, client)
+    lanes = pool_of(client)
+    await until(lambda: lanes._take(0, pool._Turn(1e18)))
+    await asyncio.to_thread(add, client)
+    lanes._give_back(lanes._turns[0])
+    first, second = lanes._lanes[:2]
+    session, confirmed_at = first.session, first.confirmed_at
+    monkeypatch.setattr(pool, "_IDLE_SECONDS", 0.0)
+    await until(lambda: len(member._adapter._sessions) == 1 and first.confirmed_at > confirmed_at)
+    assert (first.session, second.session, second.channel) == (session, None, None)
+
+    await until(lambda: lanes._take(0, pool._Turn(-1e18)))  # Its caller has never given it back.
+    await until(lambda: lanes._lanes[0] is not first)
+
+
+async def test_closing_the_client_ends_a_call_that_is_waiting(members, connect):
+    member, client = await members.start(), connect()
+    await asyncio.to_thread(add, client)
+    async with member._access.frontend.holding():
+        adding = asyncio.create_task(asyncio.to_thread(add, client))
+        await until(lambda: pool_of(client)._lanes[0].unfinished)
+        await asyncio.to_thread(client.close)
+        with pytest.raises(oarlock.Stopped) as stopped:
+            await adding
+    assert stopped.value.outcome_unknown
+
+
+GREENLETS = """
+import sys, time
+import oarlock.sync
+
+cluster = oarlock.sync.connect(sys.argv[1], request_timeout=60)
+hits, jobs = cluster.counter("hits"), cluster.queue("jobs", int)
+
+def take():
+    with jobs.take() as job, cluster.lock("door"):
+        return job.item
+
+workers = [gevent.spawn(take) for _ in range(20)]  # They must not block the other greenlets.
+adds = [gevent.spawn(hits.add, "a") for _ in range(200)]
+print(sorted(each.get() for each in adds) == list(range(1, 201)))
+gevent.joinall([gevent.spawn(jobs.put, number) for number in range(20)])
+print(sorted(each.get() for each in workers) == list(range(20)), jobs.size())
+
+def hold():
+    while True:
+        with cluster.lock("door", ttl=3600):
+            hits.add("b")
+
+for number in range(20):
+    holder = gevent.spawn(hold)
+    gevent.sleep(number / 2000)
+    holder.kill()
+with cluster.lock("door", timeout=30):
+    print(len(cluster._client._access.link.pool.sessions()) > 1)
+"""
+
+
+@pytest.mark.processes
+def test_greenlets_use_the_lanes_and_release_their_locks_when_killed(oarlock_member, tmp_path):
+    assert output_of(GEVENT + GREENLETS, tmp_path, oarlock_member.url) == ["True", "True 0", "True"]
+
+
+AT_EXIT = """
+import sys, threading
+import oarlock.sync
+
+cluster, entered = oarlock.sync.connect(sys.argv[1], request_timeout=60), threading.Barrier(2)
+cluster.queue("jobs", int).put(1)
+
+def hold():
+    with cluster.queue("jobs", int).take(ttl=3600), cluster.lock("door", ttl=3600):
+        entered.wait()
+        threading.Event().wait()
+
+threading.Thread(target=hold, daemon=True).start()
+entered.wait()
+threading.Thread(target=cluster.lock("door", ttl=3600).__enter__, daemon=True).start()
+"""
+
+
+@pytest.mark.processes
+def test_what_daemon_threads_hold_is_released_at_exit(oarlock_member, tmp_path):
+    output_of(AT_EXIT, tmp_path, oarlock_member.url)
+    client = oarlock_member.client
+    with client.lock("door", timeout=0), client.queue("jobs", int).take(timeout=0) as job:
+        assert job.attempt == 1
