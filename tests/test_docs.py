@@ -300,3 +300,11 @@ async def test_the_programs_in_the_guide_without_asyncio_work(tmp_path: Path) ->
                 done = await asyncio.to_thread(run, [sys.executable, "-c", code])
                 assert (done.returncode, done.stderr) == (0, "")
                 assert re.fullmatch(expected, done.stdout), done.stdout
+
+
+def test_the_client_in_the_specification_of_the_protocol_works(oarlock_member: Any) -> None:
+    page = (ROOT / "docs/internals/client-protocol.md").read_text()
+    [program] = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    command = [sys.executable, "-c", program, oarlock_member.url.rpartition(":")[2]]
+    assert subprocess.check_output(command, text=True, timeout=60) == "1\n1\n"
+    assert oarlock_member.client.counter("hits").get("page") == 1

@@ -3,7 +3,9 @@
     python -m tests.remote.stress --seconds 600 --seed 7
 
 Members a and b are programs of their own, and c is a shared member. The callers use one remote client and one
-shared `Replica` of each colour. Calls are cancelled, time out, and are interrupted by a signal handler.
+shared `Replica` of each colour. Calls are cancelled, time out, and are interrupted by a signal handler. The
+blocking remote client has fewer lanes than threads, so that its calls run on both drivers. Its threads also
+compete for a lock.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from random import Random
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Counter, Parts
+from oarlock.library.remote import pool as lanes
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE
 from tests.shared_member import member_in
@@ -40,6 +43,10 @@ class Ledger(Parts):
     def add(self, caller: str, number: int) -> tuple[str, int, int]:
         self.runs.add((caller, number))
         return caller, number, self.totals.add("all")
+
+    @oarlock.command
+    def enter(self, token: int) -> int:
+        return self.totals.add("token", max(token - self.totals["token"], 0))
 
     @oarlock.query
     def total(self, caller: str, number: int) -> tuple[str, int, int]:
@@ -99,6 +106,13 @@ class Caller:
             finally:
                 self.armed = False
 
+    def hold(self, client):
+        """Check that holders get the lock one after another, with rising tokens."""
+        with suppress(*UNFINISHED, oarlock.LockLost), client.lock("door", ttl=2, timeout=0.05) as held:
+            latest = client.submit(Ledger.enter, held.token)
+            held.check()
+            assert latest == held.token, f"token {held.token} is held after {latest}"
+
     def on_alarm(self, *_):
         if self.armed:
             self.armed = False
@@ -116,6 +130,8 @@ def call_until(finished, name, seed, directory, blocking, awaitable, between=lam
     def thread(caller):
         while not finished():
             caller.block(blocking)
+            if caller.random.random() < 0.1:
+                caller.hold(blocking[0])
 
     def short_loops(caller):
         while not finished():
@@ -128,12 +144,12 @@ def call_until(finished, name, seed, directory, blocking, awaitable, between=lam
     async def tasks(callers):
         await asyncio.gather(*map(task, callers))
 
-    main, *callers = (Caller(f"{name}/{number}", seed, directory) for number in range(10))
+    main, *callers = (Caller(f"{name}/{number}", seed, directory) for number in range(11))
     signal.signal(signal.SIGALRM, main.on_alarm)
-    with ThreadPoolExecutor(6) as pool:
-        running = [pool.submit(thread, each) for each in callers[:2]]
-        running += [pool.submit(short_loops, each) for each in callers[2:5]]
-        running.append(pool.submit(asyncio.run, tasks(callers[5:])))
+    with ThreadPoolExecutor(7) as pool:
+        running = [pool.submit(thread, each) for each in callers[:3]]
+        running += [pool.submit(short_loops, each) for each in callers[3:6]]
+        running.append(pool.submit(asyncio.run, tasks(callers[6:])))
         while not finished():
             main.block(blocking, interrupt=True)
             between()
@@ -161,6 +177,7 @@ def run(directory, ports, seconds, seed):
         [each.connect(Ledger, list(urls.values())), each.Replica(Ledger(), shared=True, **own)]
         for each in (sync, oarlock)
     )
+    lanes.LANES_MAX = 2
     children, counts, due = [], collections.Counter(), 0.0
 
     def start(name):

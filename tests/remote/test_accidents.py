@@ -88,7 +88,10 @@ async def test_members_that_were_all_recovered_are_refused_until_only_one_runs(m
     await eventually(is_served)
 
 
-async def test_an_unrelated_cluster_is_noticed_although_a_majority_has_answered_before_it(members, driver):
+async def test_an_unrelated_cluster_is_noticed_although_a_majority_has_answered_before_it(
+    members, driver, monkeypatch
+):
+    monkeypatch.setattr("oarlock.library.remote.protocol.conversation.SILENCE_SECONDS", PATIENCE)
     await start(members, "ab")
     other = Members(members.directory / "other", members.ports)
     try:

@@ -95,7 +95,7 @@ def drive(access: Access, ask: Callable[[], Awaitable[R]], instead: str, timeout
     """
     if not access.is_elsewhere or asyncio._get_running_loop() is not None:
         return wait(ask, instead, timeout)
-    return run_inline(ask(), lambda function: wait(function, instead, timeout))
+    return run_inline(ask, lambda function: wait(function, instead, timeout))
 
 
 class Synchronous(Protocol[A_co]):

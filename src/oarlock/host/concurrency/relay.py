@@ -95,12 +95,12 @@ async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitabl
         del future  # See `run`.
 
 
-def run_inline(call: Awaitable[R], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:
+def run_inline(call: Callable[[], Awaitable[R]], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:
     """Run a coroutine that only awaits `relay` in a thread without a loop. `wait` does the relaying."""
-    steps, before = call.__await__(), _inline.get()
+    steps, before = None, _inline.get()
     try:
         _inline.set(True)
-        function = next(steps)
+        function = next(steps := call().__await__())
         while True:
             try:
                 value = wait(function)
@@ -113,7 +113,8 @@ def run_inline(call: Awaitable[R], wait: Callable[[Callable[[], Awaitable[Any]]]
         return result
     finally:
         _inline.set(before)
-        steps.close()
+        if steps is not None:
+            steps.close()
 
 
 def _settle(future: asyncio.Future[Any], settle: Callable[[Any], None], outcome: object) -> None:

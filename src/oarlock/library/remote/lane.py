@@ -11,6 +11,7 @@ An exception from a signal handler may arrive anywhere here. It must propagate, 
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections.abc import Awaitable
@@ -47,19 +48,22 @@ class Backoff:
 
     def __init__(self) -> None:
         self._channel: Channel | None = None
-        self._until = self._pause = 0.0
+        self._until = self._pause = self._waited = 0.0
 
-    def check(self, channel: Channel | None) -> None:
-        """Raise `Detour` during a pause, unless the link has another connection by now."""
-        if channel is self._channel and monotonic() < self._until:
+    def check(self, channel: Channel | None, seconds: float = 0.0) -> None:
+        """Raise `Detour` during a pause, unless the link has another connection by now.
+
+        Args:
+            seconds: How long the caller can wait. One with a short timeout must not hold back the others.
+        """
+        if channel is self._channel and monotonic() < self._until and seconds <= 2 * self._waited:
             raise Detour
 
-    def fail(self, channel: Channel | None) -> Detour:
-        """Begin a pause, and return the exception for the current call."""
+    def fail(self, channel: Channel | None, waited: float = math.inf) -> Detour:
+        """Begin a pause after a refusal, or a vain wait of some seconds. Return the exception to raise."""
         is_repeated = channel is self._channel and monotonic() < self._until + _PAUSE_SECONDS_MAX
-        self._pause = min(2 * self._pause, _PAUSE_SECONDS_MAX) if is_repeated else 0.0
-        self._pause = max(self._pause, _PAUSE_SECONDS)
-        self._channel, self._until = channel, monotonic() + self._pause
+        self._pause = min(2 * self._pause, _PAUSE_SECONDS_MAX) if is_repeated else _PAUSE_SECONDS
+        self._channel, self._until, self._waited = channel, monotonic() + self._pause, waited
         return Detour()
 
 
@@ -228,17 +232,17 @@ class Lane(Caller[BlockingChannel, Serials]):
             model = await relay(link.loop, partial(link.connected, timeout, left))
         if model.conversation.level < 3:  # compat: 0.3 would count each lane against its limits.
             raise Detour
-        self._backoff.check(model)
         # The link is connected already, so a handshake must leave it time for the call.
-        deadline = monotonic() + SILENCE_SECONDS
-        if left is not None:
-            deadline = min(deadline, (monotonic() + began + left) / 2)
+        seconds = SILENCE_SECONDS if left is None else min((began + left - monotonic()) / 2, SILENCE_SECONDS)
+        self._backoff.check(model, seconds)
+        is_refused = True
         with suppress(Broken):
             self.channel = channel = BlockingChannel(link, model)
-            if channel.greet(deadline):
+            if channel.greet(monotonic() + seconds):
                 return channel
+            is_refused = channel.is_closed
         self.disconnect()
-        raise self._backoff.fail(model)
+        raise self._backoff.fail(model, math.inf if is_refused else seconds)
 
     def disconnect(self) -> None:
         channel, self.channel = self.channel, None
@@ -257,7 +261,7 @@ class Lane(Caller[BlockingChannel, Serials]):
     # ---- The session
 
     async def open_session(self, timeout: float, deadline: float) -> Serials:
-        self._backoff.check(self._link.channel)
+        self._backoff.check(self._link.channel, deadline - monotonic())
         self.session = self.unfinished = None
         try:
             return await super().open_session(timeout, deadline)
