@@ -4,6 +4,7 @@ A restore loses acknowledged writes, so the history is no longer linearizable. I
 
 - fencing tokens never fall, and no lock has too many holders;
 - after each procedure, every client completes every kind of operation;
+- a consumer continues, is told of missed messages, and never sees a job's ID again;
 - a lock with a long TTL survives a rolling restart, but is lost and free again after a restore or recovery;
 - a rolling restart of an idle cluster neither sets the cluster clock back nor makes it run fast.
 """
@@ -183,7 +184,10 @@ class Procedures(Accidents):
     async def _work(self, client: Client) -> None:
         handle, operations = self._workload.connect(client)
         self._rounds[client.number] = 0
+        consumers = self._workload.consumers(client, handle, _LONG_TTL)
         while not self._over:
+            if consumers is not None:
+                await consumers.perform_all(client.think, lambda: self._idle)
             for kind in _KINDS:
                 while self._idle or not await operations.perform(kind):
                     await client.think()

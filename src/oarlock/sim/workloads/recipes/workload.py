@@ -26,6 +26,7 @@ from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.network import ENDED_PORT
 from oarlock.sim.plan import DivergenceKind
 from oarlock.sim.workloads.library_member import running_host
+from oarlock.sim.workloads.recipes.consumers import Consumers, Ledger
 from oarlock.sim.workloads.recipes.diverging_member import DivergingMember
 from oarlock.sim.workloads.recipes.history import Operation, problems
 from oarlock.sim.workloads.recipes.operations import Operations
@@ -35,6 +36,7 @@ from oarlock.sim.workloads.workload import CLIENTS, Client, MemberResponse, padd
 from oarlock.tls import Certificates
 from oarlock.transport import Address
 
+_CONSUMER_SECONDS = 0.03
 _COMPARE_EVERY = 16
 """Number of entries between comparisons of the members' states. Frequent comparisons are too slow."""
 _STALE_READ_SECONDS = 0.1
@@ -71,6 +73,7 @@ class RecipesWorkload:
         self._machine: Callable[[], StateMachine] = Structures if named else Workshop
         self._handle: type[RemoteClient[Any]] = NamedClient if named else RemoteClient
         self._steps = cycle((0, 1, STEP))
+        self._ledger = Ledger()
         self.history: dict[str, Operation] = {}
         self.processes: dict[str, DivergingMember] = {}
         self.repairs: list[DivergenceKind] = []
@@ -133,7 +136,11 @@ class RecipesWorkload:
 
     async def client(self, client: Client) -> None:
         handle, operations = self.connect(client)
-        await asyncio.gather(self._work(client, operations), self._read_stale(client, operations))
+        await asyncio.gather(
+            self._work(client, operations),
+            self._read_stale(client, operations),
+            self._consume(client, handle),
+        )
         await handle.close()
 
     async def _read_stale(self, client: Client, operations: Operations) -> None:
@@ -141,6 +148,19 @@ class RecipesWorkload:
         while not client.stopping:
             await asyncio.sleep(client.random.expovariate(1 / _STALE_READ_SECONDS))
             await operations.perform("stale")
+
+    def consumers(self, client: Client, handle: RemoteClient[Any], ttl: float) -> Consumers | None:
+        """Return the operations of a client's consumer, if it has named structures."""
+        if not isinstance(handle, NamedClient):
+            return None
+        return Consumers(handle, f"c{client.number}", client.random, self._ledger, ttl)
+
+    async def _consume(self, client: Client, handle: RemoteClient[Any]) -> None:
+        if (consumers := self.consumers(client, handle, 0.8)) is not None:
+            while not client.stopping:
+                await asyncio.sleep(client.random.expovariate(1 / _CONSUMER_SECONDS))
+                await consumers.perform()
+            await consumers.close()
 
     async def _work(self, client: Client, operations: Operations) -> None:
         while not client.stopping:
@@ -154,6 +174,8 @@ class RecipesWorkload:
 
     async def final(self, client: Client) -> None:
         handle, operations = self.connect(client)
+        if (consumers := self.consumers(client, handle, 0.8)) is not None:
+            await consumers.finish()
         await operations.finish()
         await handle.close()
 
