@@ -46,6 +46,7 @@ LOADS = {
     "read-12": ("linearizable reads, 12 processes", "read", 12, 0),
     "flag": ("a flag, with `stale(1.0)`", "flag", 1, 0),
     "queue-12": ("put, take and acknowledge, 12 processes", "queue", 12, 0),
+    "consumer-12": ("the same with a consumer, 12 processes", "consumer", 12, 0),
     "write-tls": ("writes with TLS, 12 processes", "write", 12, 0),
     "lock-tls": ("free locks with TLS, 12 processes", "lock", 12, 0),
 }

@@ -50,7 +50,19 @@ def ours(module: Any, target: str, number: int) -> dict[str, Callable[[], Any]]:
         with jobs.take():
             pass
 
+    consumers, held = [], []
+
+    def consume() -> None:
+        """A version without consumers gets the equivalent calls."""
+        if not hasattr(client, "consumer"):
+            return queue()
+        if not consumers:
+            consumers.append(client.consumer(jobs))
+        put("item")
+        held[:] = consumers[0].take(ack=held)
+
     return {
+        "consumer": consume,
         "write": partial(add, "n"),
         "read": partial(get, "n"),
         "flag": partial(flag, "n"),
@@ -77,8 +89,22 @@ def theirs(module: Any, target: str, number: int, alone: bool) -> dict[str, Call
         [[_, [(id_, _)]]], _ = durably("xreadgroup", "workers", str(number), {"jobs": ">"}, 1)
         durably("xack", "jobs", "workers", id_)
 
+    held: list[bytes] = []
+
+    def consume() -> None:
+        """Like a consumer, send an acknowledgement together with the next take."""
+        durably("xadd", "jobs", {"item": "item"})
+        pipeline = client.pipeline(False)
+        if held:
+            pipeline.xack("jobs", "workers", *held)
+        *_, [[_, [(id_, _)]]], _ = (
+            pipeline.xreadgroup("workers", str(number), {"jobs": ">"}, 1).waitaof(1, 1, 0).execute()
+        )
+        held[:] = [id_]
+
     get = partial(client.get, "n")
-    return {"write": partial(durably, "incr", "n"), "read": get, "flag": get, "lock": lock, "queue": queue}
+    write = partial(durably, "incr", "n")
+    return {"write": write, "read": get, "flag": get, "lock": lock, "queue": queue, "consumer": consume}
 
 
 def call_of(target: str, load: str, number: int, *, blocking: bool, alone: bool) -> Callable[[], Any]:

@@ -18,6 +18,8 @@ from oarlock.library.named import channels, consumer_commands
 from oarlock.library.named.structures import Structures
 from oarlock.library.requests import Requests
 from tests.polling import PATIENCE, eventually, until
+from tests.remote.test_guides import output_of, programs
+from tests.remote.test_interruptions import at_every_step
 
 
 @dataclass
@@ -370,3 +372,47 @@ def test_a_forked_child_leaves_the_consumer_alone_and_an_exit_returns_its_jobs(c
     )
     assert said.stdout.splitlines() == ["refused: True", "parent: 0 True"]
     assert [(each.item, each.attempts) for each in queue.jobs("waiting")] == [("b", 1)]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_wherever_a_signal_interrupts_a_take_no_job_loses_an_attempt(cluster):
+    queue = cluster.queue("q", str)
+    consumer = cluster.consumer(queue, attempts=1, ttl=3600)
+    queue.put("job")
+    received, at_return = [], []
+
+    def check():
+        if consumer._held and not (received or consumer._ready or consumer._arrival):
+            at_return.append(1)  # A real signal cannot arrive between a function's return and its caller.
+            received.extend(consumer._held.values())
+        if not received:
+            received.extend(consumer.take(5))
+        [job] = received
+        assert (job.attempt, consumer.ack(job)) == (1, True)
+        received.clear()
+        queue.put("job")
+
+    at_every_step(lambda: received.extend(consumer.take(0)), check)
+    assert len(at_return) <= 2
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_wherever_a_signal_interrupts_an_ack_it_can_be_repeated(cluster):
+    queue = cluster.queue("q", str)
+    consumer, held = cluster.consumer(queue, ttl=3600), []
+
+    def check():
+        for each in held:
+            consumer.ack(each)
+        queue.put("job")
+        held[:] = consumer.take(5)
+        assert (len(held), queue.size()) == (1, 1)
+
+    check()
+    at_every_step(lambda: consumer.ack(held[0]), check)
+
+
+async def test_the_guide(oarlock_member):
+    work, cache = [await output_of(each) for each in programs("consumers")]
+    assert sorted(work.split("|")) == ["mail ann", "mail bob", "mail cid", "sms dan"]
+    assert cache == "1|{'sail': 2}"

@@ -9,13 +9,15 @@ import pytest
 
 from oarlock.batteries import Full, intake
 from oarlock.library.named import channels, job_queue, queue_kind
-from oarlock.library.named.job_messages import Batch, Report, Taken
+from oarlock.library.named.job_messages import Batch, Listed, Messages, Page, Report, Taken
+from oarlock.library.named.job_queue import History
 from oarlock.library.named.kinds import ITEM_BYTES
 from oarlock.library.named.structures import Structures
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.built_in import timeline
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.snapshots.incremental import freeze
+from tests.machine.snapshots.format_5_jobs import CONSUMER, JOBS
 
 STATES = "waiting", "delayed", "running", "dead"
 
@@ -271,3 +273,37 @@ def test_a_batch_beyond_the_capacity_adds_nothing_but_a_duplicate_is_accepted():
     member.run("queue_limit", "q", 0)
     member.run("limit", 0)
     assert (member.run("queue_add", "q", b"x", "k"), member.ids("waiting")) == (first, [first])
+
+
+def test_the_stored_snapshot_keeps_its_histories_consumers_and_messages():
+    member = Member()
+    member.adapter.install(member.adapter.prepare([JOBS.read_bytes()]), 100)
+    member.index, member.time = 100, 1000
+    jobs = {state: next(member.pages(state)) for state in STATES}
+    found = {
+        state: (job.item[8:], job.history.job, job.history.key, job.history.worker, job.history.error)
+        for state, [job] in jobs.items()
+    }
+    assert found == {
+        "dead": (b"dead", 1001, "", "host/1", "fatal"),
+        "delayed": (b"retried", 1002, "", "host/1", "busy"),
+        "running": (b"running", 1003, "a", "host/1", ""),
+        "waiting": (b"waiting", 1004, "b", "", ""),
+    }
+    batch = member.run("consumer_take", [], CONSUMER, 2, 0, None, [], {"news": 0})
+    assert (batch.messages["news"].items, member.run("queue_add", "q", b"", "a")) == ([b"hello"], 1003)
+    assert not member.run("consumer_renew", CONSUMER, after=600_000)
+    assert sorted(member.ids("waiting")) == [1002, 1003, 1004]
+
+
+def test_the_structs_in_commands_and_results_keep_their_fields():
+    structs = Report, Taken, Batch, Messages, Page, Listed, History
+    assert [" ".join(each.__struct_fields__) for each in structs] == [
+        "queue token outcome job delay error",
+        "token item attempt queue job",
+        "messages jobs is_complete",
+        "first items",
+        "time jobs next",
+        "state item priority attempts history",
+        "job created ready key worker consumer started error failed reported",
+    ]

@@ -17,6 +17,7 @@ from oarlock.library.named import queue_kind
 from oarlock.library.named.job_messages import ERROR_BYTES_MAX
 from oarlock.library.named.structures import Structures
 from tests.polling import PATIENCE, until
+from tests.remote.test_guides import output_of, programs
 
 
 @dataclass
@@ -262,3 +263,11 @@ def test_wrong_arguments_are_refused_at_once(cluster):
         with pytest.raises(oarlock.UsageError, match=text):
             call()
     assert cluster.structures() == []
+
+
+async def test_the_guide(oarlock_member):
+    assert [await output_of(each) for each in programs("jobs")] == [
+        "True",
+        "sent ann@example.org",
+        "nobody 1 oarlock.errors.Reject: not an address|bob@example.org True",
+    ]

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 import subprocess
 import sys
 import urllib.request
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -141,6 +142,47 @@ class ReadyCluster(Cluster):
             await client.dict("events", Event).set("a", Refund(1))
             assert await client.dict("events", Event).get("a") == Refund(1)
 
+    async def build_backlog(self):
+        """Leave items in each state, using only what members of 0.3 know."""
+        async with oarlock.connect(self.directory / "client.toml", request_timeout=PATIENCE) as client:
+            queue = client.queue("backlog", str)
+            for item, error in (("dead", oarlock.Reject()), ("retried", oarlock.Retry(delay=7200))):
+                assert await queue.put(item) == 0
+                with suppress(type(error)):
+                    async with queue.take():
+                        raise error
+            await queue.put("delayed", delay=3600)
+            await queue.put("waiting")
+
+    async def refuses_jobs(self):
+        async with oarlock.connect(self.directory / "client.toml", request_timeout=PATIENCE) as client:
+            queue = client.queue("backlog", str)
+            for call in (
+                lambda: queue.put("x", key="k"),
+                lambda: anext(queue.jobs("dead")),
+                lambda: client.consumer(queue),
+                lambda: client.channel("news").broadcast(1),
+            ):
+                with pytest.raises(oarlock.WrongVersion, match="oarlock replica upgrade"):
+                    await call()
+            assert await client.queue("other").put(1) == 0
+
+    async def check_backlog(self):
+        async with oarlock.connect(self.directory / "client.toml", request_timeout=PATIENCE) as client:
+            queue = client.queue("backlog", str)
+            jobs = [job for state in ("waiting", "delayed", "dead") async for job in queue.jobs(state)]
+            assert [(each.item, each.attempts, math.ceil(each.due_in / 3600)) for each in jobs] == [
+                ("waiting", 0, 0),
+                ("delayed", 0, 1),
+                ("retried", 1, 2),
+                ("dead", 1, 0),
+            ]
+            assert [await queue.retry(each.id) for each in jobs] == [False, True, True, True]
+            ids = [*(each.id for each in jobs), await queue.put("new")]
+            async with await client.consumer(queue, prefetch=5) as consumer:
+                assert [each.id for each in await consumer.take()] == ids
+            assert len(set(ids)) == 5
+
     async def refuses_subclasses(self, reason, count=None):
         async with oarlock.connect(self.directory / "client.toml", request_timeout=PATIENCE) as client:
             events, refund = client.dict("events", Event), Refund(1)
@@ -179,13 +221,19 @@ async def test_a_rolling_upgrade_from_0_3_under_load_from_clients_of_both_releas
             await cluster.check()
             if kind is ReadyCluster:
                 await cluster.refuses_subclasses("upgrade all members")
+                await cluster.build_backlog()
+                await cluster.refuses_jobs()
             await cluster.deploy(MEMBERS, NEW)
             await cluster.deploy("c", old)
             if kind is ReadyCluster:
                 assert "are not enabled: these members are down or run 0.3: " in await cluster.run_upgrade()
                 await cluster.refuses_subclasses("0.3 would lose", 1)
             await cluster.deploy("c", NEW)
+            if kind is ReadyCluster:
+                await cluster.refuses_jobs()
             await cluster.upgrade()
+            if kind is ReadyCluster:
+                await cluster.check_backlog()
             await cluster.check()
             for name in (*CLIENTS, "c"):
                 await cluster.stop(name)

@@ -91,7 +91,7 @@ class Consumer(ConsumerCalls[V], _Blocks):
         self, timeout: Duration | None = None, *, ack: Iterable[Delivery[V] | int] = ()
     ) -> list[Delivery[V]]:
         """Wait for deliveries, and return them: see `oarlock.Consumer.take`."""
-        return self._block(partial(self._take, timeout, ack))
+        return self._hand_over() if self._block(partial(self._take, timeout, ack)) else []
 
     def __enter__(self) -> Self:
         return self

@@ -251,7 +251,8 @@ class ConsumerCalls(Generic[V]):
 
     # ---- Taking
 
-    async def _take(self, timeout: Duration | None, ack: Iterable[Delivery[V] | int]) -> list[Delivery[V]]:
+    async def _take(self, timeout: Duration | None, ack: Iterable[Delivery[V] | int]) -> bool:
+        """Return whether there is something to hand over."""
         self._check_open()
         if (timeout := in_seconds(timeout)) is not None and not timeout >= 0:
             raise UsageError(f"timeout must be None or a number of seconds from 0, not {timeout}")
@@ -271,15 +272,16 @@ class ConsumerCalls(Generic[V]):
                 if self._unsent or self._lease.needs_undo:
                     self._notify(self._overdue)
 
-    async def _take_until(self, timeout: float | None) -> list[Delivery[V]]:
+    async def _take_until(self, timeout: float | None) -> bool:
         deadline = math.inf if timeout is None else self._loop.time() + timeout
         while True:
             self._unpack()
-            if (self._ready or self._missed) and not self._needs_resuming and (ready := self._hand_over()):
-                return ready
+            self._drop_lost()
+            if (self._ready or self._missed) and not self._needs_resuming:
+                return True
             if self._is_woken or self._is_closed:
                 self._is_woken = False
-                return []
+                return False
             try:
                 is_last = await self._advance(deadline, once=timeout == 0)
             except OUTAGE as error:
@@ -288,7 +290,7 @@ class ConsumerCalls(Generic[V]):
                 await relay(self._loop, partial(pause_after, error))
             else:
                 if is_last and self._arrival is None:
-                    return []
+                    return False
 
     async def _advance(self, deadline: float, *, once: bool) -> bool:
         """Take the next step towards a delivery. Return whether the time is up."""
@@ -385,14 +387,19 @@ class ConsumerCalls(Generic[V]):
         self._held[taken.token] = delivery = Delivery(queue, item, taken, _Holder(self, arrival.lease))
         return delivery
 
-    def _hand_over(self) -> list[Delivery[V]]:
-        if self._missed:
-            names, self._missed = list(self._missed), {}
-            raise MessagesMissed(names)
+    def _drop_lost(self) -> None:
+        """Forget the jobs that were lost before the caller has seen them."""
         for each in self._ready:
             if each._holder is not None and each._holder.lease.is_lost:
                 self._held.pop(each.token, None)
-        ready, self._ready = [each for each in self._ready if not each.token or each.token in self._held], []
+        self._ready = [each for each in self._ready if not each.token or each.token in self._held]
+
+    def _hand_over(self) -> list[Delivery[V]]:
+        """Return the deliveries. This is the last step of `take`, so that an interruption loses none."""
+        if self._missed:
+            error, self._missed = MessagesMissed(list(self._missed)), {}
+            raise error
+        ready, self._ready = self._ready, []
         return ready
 
     async def _wait(self, seconds: float) -> bool:
@@ -675,7 +682,7 @@ class Consumer(ConsumerCalls[V]):
             RequestTimeout, OutcomeUnknown, Busy: An outage has lasted until the timeout. Call again.
             Stopped: The consumer or its client was closed.
         """
-        return await self._take(timeout, ack)
+        return self._hand_over() if await self._take(timeout, ack) else []
 
     async def __aenter__(self) -> Self:
         return self

@@ -50,6 +50,7 @@ LEVEL = 3
   with the checksums of what they omit, and with the decimal context.
   The details of logged arguments go by name.
   Named structures have transactions and budgets, count keys in bytes, and accept all writes that do not grow.
+  Their queues have jobs with histories, and there are consumers and channels.
 """
 RELEASES = {1: "0.2", 2: "0.3", 3: "0.4"}
 """The release that has introduced each feature level."""
