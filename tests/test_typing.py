@@ -182,6 +182,19 @@ async def use_named() -> None:
     async with cluster.queue("mail", int).take() as job:
         text = job.item  # E: assignment
     text = await anext(cluster.dict("flags", bool).watch("a"))  # E: assignment|arg-type
+    flags = cluster.dict("flags", bool)
+    many: dict[str, bool] = await flags.get_many(["a"])
+    text = await flags.add("a", True, ttl=60)  # E: assignment
+    async for key, flag in flags.scan():
+        text = flag  # E: assignment
+    async with cluster.transaction() as tx, cluster.lock("door") as lock:
+        tx.require(lock)
+        tx.require("door")  # E: arg-type
+        read, count = tx.on(flags).get("a"), tx.on(cluster.counter("hits")).add("a")
+        tx.on(flags).require("a", "yes")  # E: arg-type
+        tx.on(cluster.queue("mail", int)).put("5")  # E: arg-type
+    flag = read.result
+    text = count.result  # E: assignment
 
 def use_named_in_a_thread() -> None:
     cluster = sync.connect()
@@ -189,6 +202,16 @@ def use_named_in_a_thread() -> None:
     text: str | None = cluster.dict("flags", bool).get("a")  # E: assignment
     cluster.dict("flags", bool).set("a", "yes")  # E: arg-type
     cluster.queue("mail", int).put("5")  # E: arg-type
+    flags = cluster.dict("flags", bool)
+    seconds: float | None = flags.ttl("a")
+    pairs: list[tuple[str, bool]] = list(flags.scan())
+    numbers: list[int] = list(cluster.set("seen").scan())  # E: arg-type|assignment
+    with cluster.transaction() as tx, cluster.queue("mail", int).take() as held:
+        tx.acknowledge(held)
+        read = tx.on(flags).pop("a")
+        tx.on(flags).set("a", "yes")  # E: arg-type
+    flag = read.result
+    text = read.result  # E: assignment
     with cluster.queue("mail", int).take() as job:
         text = job.item  # E: assignment
     client = sync.connect(Shop)

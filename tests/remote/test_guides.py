@@ -129,7 +129,24 @@ async def test_django(oarlock_member: Any, tmp_path: Path) -> None:
 
 
 def test_the_structures(oarlock_member: Any, capsys: Any) -> None:
-    program, test = blocks(ROOT / "docs/guide/library/structures.md", "python")
+    program, keys, test = blocks(ROOT / "docs/guide/library/structures.md", "python")
     exec(program, {"__name__": __name__})
     assert capsys.readouterr().out == "1\nTrue\nann@example.org\n"
+    exec(keys, {})
+    assert re.fullmatch(r"3\d{3}\.\d+ {'order:17': 'paid'}\norder:17 paid\n", capsys.readouterr().out)
     exec(test + "test_expiry_and_loss(member)", {"member": oarlock_member})
+
+
+def test_the_transactions(oarlock_member: Any, capsys: Any) -> None:
+    cluster, names = oarlock_member.client, {}
+    for program in programs("transactions"):
+        exec(program, own := {})
+        names |= own
+    assert capsys.readouterr().out == "1\n"
+    assert (cluster.queue("orders").size(), cluster.queue("mail").size()) == (0, 1)
+    names["stock"].set("oar", 2)
+    assert [names["ship"]("oar") for _ in range(3)] == [True, True, False]
+    for part, reports in (("a", 0), ("a", 0), ("b", 1), ("b", 1), ("a", 1)):
+        names["finish_part"]("group", part, 5, 2)
+        assert cluster.queue("reports").size() == reports
+    assert list(names["parts"].scan("group/")) == [("group/a", 5), ("group/b", 5)]

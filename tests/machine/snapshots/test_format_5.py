@@ -38,7 +38,7 @@ def test_a_snapshot_of_named_structures_opens_with_its_schemas():
     assert NAMED.read_bytes().count(b"subclasses") == 2  # The dictionary and the queue have one schema.
     items = machine.dict_copy("events")
     assert (Values(int).decode(items.pop("number"), ""), items.pop("opaque")) == (5, b"\xc1")
-    assert (machine.counter_copy("hits"), machine.set_copy("seen")) == ({"ann": 2}, {"ann"})
+    assert (machine.counter_copy("hits"), machine.set_copy("seen")) == ({"ann": 2}, {"ånn"})
     jobs = apply(adapter, call("queue_get", "jobs")).item, *machine.queue_dead_letters("jobs")
     values = *items.values(), *(each[STAMP.size :] for each in jobs)
     assert [repr(events.decode(each, "")) for each in values] == [repr(EVENT)] * 4
@@ -48,4 +48,5 @@ def test_a_snapshot_of_named_structures_opens_with_its_schemas():
     for key in machine.dict_keys("events"):
         assert key != "b"
         apply(adapter, call("dict_pop", "events", key), seconds=61)
-    assert [each.bytes for each in machine.structures()] == [0, 203, 0, 203]
+    assert [each.bytes for each in machine.structures()] == [0, 203, 0, 204]
+    assert [each.budget for each in machine.structures()] == [None, None, None, 300]

@@ -20,6 +20,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
+from oarlock.library.named.job_level import require_jobs
 from oarlock.library.named.registry import check_name
 from oarlock.library.named.structures import Structures, check_keys
 from oarlock.library.named.values import values_of
@@ -141,6 +142,7 @@ class Named:
     @Either
     async def budget(self, total_bytes: int | None) -> None:
         """Limit the size of this structure in bytes. With None, only the limit on all structures applies."""
+        await require_jobs(self._requests, "a budget")
         await self._requests.submit(Structures.budget, self.name, self._kind, total_bytes)
 
     def _with(self, requests: Requests[Any]) -> Self:
@@ -198,6 +200,7 @@ class KeyCalls(Named):
     @Either
     async def expire(self, key: str, ttl: Duration | None) -> bool:
         """Make a key expire after `ttl` from now, or never. Return whether the key exists."""
+        await require_jobs(self._requests, "`expire`")
         return bool(await self._submit("expire", key, in_seconds(ttl)))
 
     def _get_many(self, keys: Iterable[str]) -> Awaitable[Any]:
@@ -232,6 +235,7 @@ class DictCalls(KeyCalls, Generic[V]):
     async def add(self, key: str, value: V, ttl: Duration | None = None) -> bool:
         """Set a key only if it is missing, and return whether it was."""
         encoded = self._encode(value)
+        await require_jobs(self._requests, "`add`")
         return bool(await self._store([encoded], "add", key, encoded, in_seconds(ttl)))
 
     @Either
@@ -241,6 +245,8 @@ class DictCalls(KeyCalls, Generic[V]):
         With `keep_ttl`, a key that has a TTL keeps it, and `ttl` only applies to any other.
         """
         encoded = self._encode(value)
+        if keep_ttl:
+            await require_jobs(self._requests, "`keep_ttl`")
         if self._values.is_outdated:
             await self._check_overwrite(key, value)
         await self._store([encoded], "set_keeping_ttl" if keep_ttl else "set", key, encoded, in_seconds(ttl))
@@ -255,6 +261,8 @@ class DictCalls(KeyCalls, Generic[V]):
     async def replace(self, key: str, expected: V | None, value: V | None, *, keep_ttl: bool = False) -> bool:
         """Store `value` if the key's value equals `expected`, and return whether it did. None: no key."""
         method = "replace_keeping_ttl" if keep_ttl else "replace"
+        if keep_ttl:
+            await require_jobs(self._requests, "`keep_ttl`")
         stored = None if expected is None else self._values.encode(expected, self.name)
         while not await self._replace(method, key, stored, value):
             # Members compare bytes, but an equal value may have another encoding. The read cannot be stale.
