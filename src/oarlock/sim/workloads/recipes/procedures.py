@@ -3,6 +3,7 @@
 A restore loses acknowledged writes, so the history is no longer linearizable. Instead:
 
 - fencing tokens never fall, and no lock has too many holders;
+- the books of `transfers` still balance;
 - after each procedure, every client completes every kind of operation;
 - a consumer continues, is told of missed messages, and never sees a job's ID again;
 - a lock with a long TTL survives a rolling restart, but is lost and free again after a restore or recovery;
@@ -183,6 +184,7 @@ class Procedures(Accidents):
 
     async def _work(self, client: Client) -> None:
         handle, operations = self._workload.connect(client)
+        transfers = self._workload.transfers(client, handle)
         self._rounds[client.number] = 0
         consumers = self._workload.consumers(client, handle, _LONG_TTL)
         while not self._over:
@@ -193,6 +195,8 @@ class Procedures(Accidents):
                     await client.think()
                     if kind == "take" and not self._idle:
                         await operations.perform("put")  # a restore may have undone the last one
+            if transfers is not None:
+                await transfers.perform_all(client.think, lambda: self._idle)
             self._rounds[client.number] += 1
         await handle.close()
 

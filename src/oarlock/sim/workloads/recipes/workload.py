@@ -32,6 +32,7 @@ from oarlock.sim.workloads.recipes.history import Operation, problems
 from oarlock.sim.workloads.recipes.operations import Operations
 from oarlock.sim.workloads.recipes.streams import Stream
 from oarlock.sim.workloads.recipes.targets import Workshop
+from oarlock.sim.workloads.recipes.transfers import Transfers
 from oarlock.sim.workloads.workload import CLIENTS, Client, MemberResponse, padded_close
 from oarlock.tls import Certificates
 from oarlock.transport import Address
@@ -40,6 +41,7 @@ _CONSUMER_SECONDS = 0.03
 _COMPARE_EVERY = 16
 """Number of entries between comparisons of the members' states. Frequent comparisons are too slow."""
 _STALE_READ_SECONDS = 0.1
+_TRANSFER_SECONDS = 0.05
 _STALLS = 0.03
 """The share of operations during which a client is cut off, often for longer than its leases last."""
 
@@ -80,6 +82,7 @@ class RecipesWorkload:
         self._diverged: set[str] = set()
         """The hosts whose state has ever been wrong."""
         self._problem: str | None = None
+        self._placed: dict[str, bool] = {}
         self._streams: list[Stream] = []
         """The server-side ends of the client connections."""
         self._stalled_until: dict[int, float] = {}
@@ -140,8 +143,20 @@ class RecipesWorkload:
             self._work(client, operations),
             self._read_stale(client, operations),
             self._consume(client, handle),
+            self._transfer(client, self.transfers(client, handle)),
         )
         await handle.close()
+
+    def transfers(self, client: Client, handle: RemoteClient[Any]) -> Transfers | None:
+        """Return a client's transactions, if it has named structures."""
+        if not isinstance(handle, NamedClient):
+            return None
+        return Transfers(handle, f"c{client.number}", client.random, self._placed)
+
+    async def _transfer(self, client: Client, transfers: Transfers | None) -> None:
+        while transfers is not None and not client.stopping:
+            await asyncio.sleep(client.random.expovariate(1 / _TRANSFER_SECONDS))
+            await transfers.perform()
 
     async def _read_stale(self, client: Client, operations: Operations) -> None:
         """Keep reading, also while the client is cut off and its other calls hang."""
@@ -177,6 +192,8 @@ class RecipesWorkload:
         if (consumers := self.consumers(client, handle, 0.8)) is not None:
             await consumers.finish()
         await operations.finish()
+        if (transfers := self.transfers(client, handle)) is not None:
+            await transfers.finish()
         await handle.close()
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
