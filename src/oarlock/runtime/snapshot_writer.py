@@ -97,7 +97,7 @@ class SnapshotWriter:
         self._writing: asyncio.Task[None] | None = None
         self._pruning: asyncio.Task[None] | None = None
         self._closed = False
-        self._capacity = math.inf
+        self._capacity = self._stuck_since = math.inf
         self._loop = asyncio.get_running_loop()
         self._served = ServedSnapshots(self._clock, self._on_damage)
         self._space_timer: asyncio.TimerHandle | None = None
@@ -120,10 +120,18 @@ class SnapshotWriter:
         is_steady = self._writing is None and self.raft.snapshots.fetching is None
         if is_steady and hasattr(log, "make_room"):
             with suppress(DiskFailure):  # The next write finds out whether the disk has failed.
-                log.lacks(size)
+                if self._failed:
+                    log.release_reserve()
+                else:
+                    log.lacks(size)
                 self._capacity = log.make_room(size, 0 if self.newest is None else self.newest.size)
-            if log.blocked and not self._entries:  # No snapshot is going to shorten the log.
-                log.lift_limit()
+            # A log that waits for room while nothing is applied will not be shortened by a snapshot.
+            is_stuck = log.blocked and not self._entries
+            self._stuck_since = min(self._stuck_since, self._clock()) if is_stuck else math.inf
+            if self._clock() - self._stuck_since > self.policy.retry_after:
+                log.raise_limit()
+        else:
+            self._stuck_since = math.inf
         return self._capacity
 
     # ---- Scheduling

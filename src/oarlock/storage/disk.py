@@ -216,10 +216,15 @@ class DiskStorage:
         except OSError as error:
             raise disk_failure(error, self._directory) from error
 
-    def lift_limit(self) -> None:
-        """Let the log use the room that `make_room` has kept."""
+    def raise_limit(self) -> None:
+        """Let the log use a little of the room that `make_room` has kept."""
         if self._space is not None:
-            self._space.lift_limit()
+            self._space.raise_limit(self.size)
+
+    def release_reserve(self) -> None:
+        """Free the reserved disk space, until `lacks` is called again."""
+        if self._space is not None:
+            self._space.release()
 
     async def close(self) -> None:
         """Flush queued appends, run their callbacks, mark the log as closed cleanly, and close the files."""

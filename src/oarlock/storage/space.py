@@ -43,6 +43,8 @@ SEGMENTS_MIN = 64
 RESERVE_BYTES_MAX = 64 << 20
 _GROWTH_BYTES = 128 << 20
 """How much a state may grow between two calls of `make_room`."""
+_STEP_SEGMENTS = 3
+"""Even the smallest segments then hold the largest command."""
 _USABLE = 0.9
 """The rest of a snapshot's room is for the client sessions, and for writes that are admitted together."""
 
@@ -130,9 +132,11 @@ class DiskSpace:
         self.log_bytes_max = min(max(limit, short_log), self._half) if fits else self._half
         return int(capacity * _USABLE)
 
-    def lift_limit(self) -> None:
-        """Undo `make_room`."""
-        self.log_bytes_max = self._half
+    def raise_limit(self, log: int) -> None:
+        """Let a log of this size grow a little, until the next `make_room`."""
+        self.log_bytes_max = min(
+            max(self.log_bytes_max, log + _STEP_SEGMENTS * self.segment_bytes), self._half
+        )
 
     def refill(self) -> bool:
         """Create the ballast file, if the free disk space is at least twice the file's size.

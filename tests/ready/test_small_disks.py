@@ -1,0 +1,44 @@
+"""Ready members refuse growth before their disks are full."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.transport.test_ack_timeout import NAMESPACES
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.mark.parametrize(
+    ("sizes", "said"),
+    [
+        ("16m", "refused: OutOfSpace: the structures have"),
+        ("500m 16m 16m", "refused: OutOfSpace: the structures have"),
+        ("500m 500m 16m", "never refused"),
+    ],
+    ids=["one member", "two members of three", "one member of three"],
+)
+def test_a_backlog_on_a_small_disk_can_be_drained_and_deleted(tmp_path: Path, sizes: str, said: str) -> None:
+    mount = (*NAMESPACES, "--mount", "mount", "-t", "tmpfs", "tmpfs", str(tmp_path))
+    if not shutil.which("unshare") or subprocess.run(mount, capture_output=True).returncode:
+        pytest.skip("takes the right to make mount namespaces")
+    script = Path(__file__).with_name("small_disks.py")
+    command = (*NAMESPACES, "--mount", sys.executable, "-u", str(script), *sizes.split())
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with subprocess.Popen(command, cwd=tmp_path, start_new_session=True, **pipes) as program:
+        try:
+            output, _ = program.communicate(timeout=240)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(program.pid, signal.SIGKILL)
+    assert program.returncode == 0, output[-5000:]
+    assert output.count(said) == 2, output[-5000:]
+    assert "the disk is nearly full" in output
