@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -13,7 +14,7 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Full
-from oarlock.library.named import queue_kind
+from oarlock.library.named import job_level, queue_kind
 from oarlock.library.named.job_messages import ERROR_BYTES_MAX
 from oarlock.library.named.structures import Structures
 from tests.polling import PATIENCE, until
@@ -226,7 +227,8 @@ async def test_a_block_goes_on_after_a_transaction_has_acknowledged_its_job(clie
             tx.acknowledge(job)
             following = tx.on(queue).put("second")
         job._renewed_at -= 1800
-        await until(lambda: job._until_renewal() > 0)
+        job._overdue_at -= 3600
+        await until(lambda: isinstance(job._renewing, asyncio.Task))
         job.check()
     assert [each.id async for each in queue.jobs("waiting")] == [following.result]
 
@@ -245,6 +247,34 @@ def test_a_job_whose_transaction_has_failed_is_not_acknowledged_late(cluster, oa
     with pytest.raises(oarlock.LockLost):
         work()
     assert states(queue)["running"] == ["transfer"]
+
+
+async def test_concurrent_puts_keep_their_order_while_the_client_asks_for_the_level(client):
+    queue, puts = client.queue("q", int), []
+    for number in range(200):
+        if number % 20 == 0:  # as if the answer were outdated, as it is every second in an older cluster
+            job_level._level_of(client).until = 0.0
+        puts.append(asyncio.ensure_future(queue.put(number)))
+        await asyncio.sleep(0.0002)
+    ids = await asyncio.gather(*puts)
+    assert ids == sorted(ids)
+
+
+async def test_a_block_that_has_noticed_its_loss_does_not_end_the_job_of_another_worker(oarlock_member):
+    async with oarlock.connect() as client:
+        queue = client.queue("q", str)
+        await queue.put("half done")
+
+        async def work():
+            async with queue.take(ttl=600) as job:
+                oarlock_member.advance(601)
+                assert await client.submit(Structures.queue_get, "q")
+                with suppress(oarlock.LockLost):
+                    job.check()
+
+        with pytest.raises(oarlock.LockLost):
+            await work()
+        assert await queue.size() == 1
 
 
 def test_wrong_arguments_are_refused_at_once(cluster):

@@ -21,7 +21,7 @@ from typing import Any, Literal, cast
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.batteries import PriorityQueue
+from oarlock.batteries import Full, PriorityQueue
 from oarlock.batteries.intake import Pending
 from oarlock.batteries.queue import DEAD, due_after
 from oarlock.library.named.schemas import reference_of
@@ -150,6 +150,12 @@ class JobQueue(PriorityQueue[bytes]):
         for token, id_ in self._started.starting_at(FIRST):
             if consumer := self._entries[id_].past().consumer:
                 self.held.setdefault(consumer, {})[token] = None
+
+    def _full(self) -> Full:
+        return Full(
+            f"the queue has {len(self):,} items, and its limit is {self._maxsize:,}: remove some, or raise "
+            "the limit with its `limit`"
+        )
 
     # ---- Commands
 

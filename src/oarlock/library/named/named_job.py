@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
 
 from oarlock.batteries.queue import Queue, Task
-from oarlock.errors import UsageError
+from oarlock.errors import LockLost, UsageError
 from oarlock.library.named.failures import error_text, this_worker
 from oarlock.library.named.handles import Named
 from oarlock.library.named.job_level import has_jobs
@@ -82,6 +83,17 @@ class NamedJob(Job[V]):
     def _note_taken(self, task: Task[V]) -> None:
         self.id = getattr(task, "job", 0)
 
+    def check(self) -> None:
+        try:
+            super().check()
+        except LockLost:
+            self._may_end_late = False  # A block that knows of the loss may return early.
+            raise
+
+    async def _cancel_block_when_lost(self) -> None:
+        await super()._cancel_block_when_lost()
+        self._may_end_late = False
+
     async def _done(self, handle: Handle) -> bool:
         if not (self.id and self._may_end_late):
             return await super()._done(handle)
@@ -102,10 +114,13 @@ class NamedJob(Job[V]):
     # ---- After a transaction has acknowledged the job, its block goes on without a lease
 
     async def _renew(self, handle: Handle) -> bool:
-        if self._acknowledgement is not _Acknowledgement.APPLIED and not await super()._renew(handle):
+        if not await super()._renew(handle):
             self._was_gone = True
             return self._acknowledgement is not _Acknowledgement.NONE
         return True
+
+    def _until_renewal(self) -> float:
+        return math.inf if self._acknowledgement is _Acknowledgement.APPLIED else super()._until_renewal()
 
     def _why_lost(self) -> str:
         if self._acknowledgement is _Acknowledgement.APPLIED:
