@@ -172,6 +172,29 @@ def call_remotely_in_a_thread() -> None:
         text: str = client.lock("a").run(lambda held: held.token)  # E: assignment|arg-type|return-value
     sync.connect(Counter, "http://h:1").submit(Counter.add, "5")  # E: arg-type
 
+async def use_jobs(cluster: oarlock.Cluster) -> None:
+    mail, news = cluster.queue("mail", int), cluster.channel("news", int)
+    job_id: int = await mail.put(5, key="a")
+    await mail.put_many(["5"])  # E: list-item
+    async for listed in mail.jobs("dead"):
+        text: str = listed.item  # E: assignment
+    mail.jobs("done")  # E: arg-type
+    await news.broadcast("5")  # E: arg-type
+    consumer = await cluster.consumer(mail, news)
+    for delivery in await consumer.take():
+        text = delivery.item  # E: assignment
+        is_done: bool = await consumer.ack(delivery)
+    await cluster.consumer(cluster.dict("flags", int))  # E: arg-type
+
+def use_jobs_in_a_thread(cluster: sync.Cluster) -> None:
+    mail = cluster.queue("mail", int)
+    ids: list[int] = mail.put_many([5])
+    text: str = next(mail.jobs("dead")).item  # E: assignment
+    with cluster.consumer(mail) as consumer:
+        text = consumer.take()[0].item  # E: assignment
+        is_done: bool = consumer.ack(1)
+    cluster.consumer(mail, cluster.channel("news", str)).take()
+
 async def use_named() -> None:
     cluster = oarlock.connect("client.toml")
     flag: bool | None = await cluster.dict("flags", bool).stale(1).get("a")
