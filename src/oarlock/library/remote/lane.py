@@ -26,7 +26,7 @@ from oarlock.library.access import claiming
 from oarlock.library.exactly_once import Attempts
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.failover import FailoverLink
-from oarlock.library.remote.messages import REQUEST_BYTES_MAX, Request, Wait
+from oarlock.library.remote.messages import HEARTBEAT_SECONDS, REQUEST_BYTES_MAX, Request, Wait
 from oarlock.library.remote.protocol.caller import Caller
 from oarlock.library.remote.protocol.conversation import SILENCE_SECONDS, Conversation, Deadlines
 from oarlock.library.remote.protocol.failover import Superseded, as_heartbeat, objection
@@ -35,6 +35,8 @@ from oarlock.machine import encode_in_session, encode_keep_alive
 _CHECK_SECONDS = 0.1
 """How often a waiting call checks whether the link has left the member, or was closed. On Windows, Ctrl-C
 takes effect only then."""
+_FRESH_SECONDS = HEARTBEAT_SECONDS / 100
+"""A socket that has delivered a response so recently is not checked for heartbeats before the next call."""
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 1.0, 60.0
 """How long lanes leave it to the link after they got no connection or no session. The pause doubles."""
 
@@ -98,6 +100,8 @@ class BlockingChannel:
         """Process the heartbeats that have arrived since the last call. Return whether it can be used."""
         if not self._is_clean or self.model.is_closed:
             return False
+        if monotonic() < self.conversation.received_at + _FRESH_SECONDS:
+            return True
         self._is_clean, before = False, None
         while before != self.conversation.received_at and not self.is_closed:
             before = self.conversation.received_at
