@@ -5,8 +5,8 @@
     python -m tests.integration.web_reloads
     python -m tests.integration.web_reloads --uwsgi "uwsgi --plugin python3" uwsgi
 
-The web server is one of three members. The other two run in this process. uWSGI has to be built for the
-version of Python that runs this.
+The web server is one of three members, or a remote client. Two members run in this process. uWSGI has to be
+built for the version of Python that runs this.
 """
 
 from __future__ import annotations
@@ -37,11 +37,15 @@ import os
 from flask import Flask
 from oarlock import RequestError
 from oarlock.batteries import Counter
-from oarlock.sync import Replica
+from oarlock.sync import Replica, connect
 
-peers, shared = os.environ["PEERS"], os.environ["SHARED"] == "True"
-counts = Replica(Counter[str](), name="a", data_dir="a", initial_cluster=peers, shared=shared)
-counts.start()
+peers, role = os.environ["PEERS"], os.environ["ROLE"]
+if role == "client":
+    counts = connect(Counter[str], os.environ["URLS"])
+    counts.query(Counter.size)  # A server that preloads the program forks with an open lane.
+else:
+    counts = Replica(Counter[str](), name="a", data_dir="a", initial_cluster=peers, shared=role == "shared")
+    counts.start()
 app = Flask(__name__)
 
 @app.post("/<key>")
@@ -70,7 +74,7 @@ SERVERS = {
     "uwsgi": f"{_UWSGI} --lazy-apps",
     "uwsgi-preload": _UWSGI,
 }
-"""Those that import the program before they fork need a shared member."""
+"""Those that import the program before they fork need a shared member, or a client."""
 
 
 class Load:
@@ -107,24 +111,29 @@ class Load:
         insist(has_answered)
 
 
-def trial(server: str, shared: bool, reloads: int, uwsgi: str) -> bool:
+def trial(server: str, role: str, reloads: int, uwsgi: str) -> bool:
     """Run one web server through reloads, print what happened, and return whether all was well."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         ports = stack.enter_context(closing(PortReservation()))
         peers = ",".join(f"{name}=http://{HOST}:{ports.take()}" for name in "abc")
+        urls = {name: f"http://{HOST}:{ports.take()}" for name in "bc"}
         others = [
-            Replica(Counter[str](), name=name, data_dir=directory / name, initial_cluster=peers)
-            for name in "bc"
+            Replica(Counter[str](), name=name, data_dir=directory / name, initial_cluster=peers, serve=url)
+            for name, url in urls.items()
         ]
         for other in others:
             stack.enter_context(other)
         (directory / "app.py").write_text(APP)
         load = Load(address := f"{HOST}:{ports.take()}")
         command = SERVERS[server].format(
-            python=sys.executable, prefix=sys.prefix, uwsgi=uwsgi, address=address, workers=3 if shared else 1
+            python=sys.executable,
+            prefix=sys.prefix,
+            uwsgi=uwsgi,
+            address=address,
+            workers=1 if role == "member" else 3,
         )
-        environment = {**os.environ, "PEERS": peers, "SHARED": str(shared)}
+        environment = {**os.environ, "PEERS": peers, "ROLE": role, "URLS": ",".join(urls.values())}
         log = stack.enter_context((directory / "log").open("w+"))
         process = subprocess.Popen(
             shlex.split(command), cwd=directory, env=environment, stdin=subprocess.DEVNULL, stderr=log
@@ -150,7 +159,7 @@ def trial(server: str, shared: bool, reloads: int, uwsgi: str) -> bool:
         lost = sum(key not in counts for key in load.answered)
         doubled = sum(count > 1 for count in counts.values())
         print(
-            f"{server}, shared={shared}: {done} reloads, {len(load.answered)} acknowledged, {lost} lost, "
+            f"{server}, {role}: {done} reloads, {len(load.answered)} acknowledged, {lost} lost, "
             f"{doubled} doubled, {len(load.failed)} failed, longest {load.longest:.1f} s",
             *set(load.failed),
             flush=True,
@@ -175,10 +184,10 @@ def main() -> None:
     parser.add_argument("--uwsgi", default="uwsgi", help="the command that starts uWSGI")
     given = parser.parse_args()
     results = [
-        trial(server, shared, given.reloads, given.uwsgi)
+        trial(server, role, given.reloads, given.uwsgi)
         for server in given.servers
-        for shared in (True, False)
-        if shared or "preload" not in server
+        for role in ("shared", "member", "client")
+        if role != "member" or "preload" not in server
     ]
     sys.exit(not all(results))
 
