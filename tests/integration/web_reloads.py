@@ -116,7 +116,9 @@ def trial(server: str, role: str, reloads: int, uwsgi: str) -> bool:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         ports = stack.enter_context(closing(PortReservation()))
-        peers = ",".join(f"{name}=http://{HOST}:{ports.take()}" for name in "abc")
+        peers = ",".join(
+            f"{name}=http://{HOST}:{ports.take()}" for name in ("bc" if role == "client" else "abc")
+        )
         urls = {name: f"http://{HOST}:{ports.take()}" for name in "bc"}
         others = [
             Replica(Counter[str](), name=name, data_dir=directory / name, initial_cluster=peers, serve=url)

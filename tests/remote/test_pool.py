@@ -11,10 +11,11 @@ import pytest
 
 import oarlock
 from oarlock import sync
-from oarlock.batteries import Queue
+from oarlock.batteries import Dict, Queue
 from oarlock.host.concurrency.background import soon
 from oarlock.library.member import listener
 from oarlock.library.remote import lane, pool
+from oarlock.library.remote.messages import Submit
 from oarlock.library.remote.protocol import conversation
 from oarlock.tls.authority import Authority
 from tests.polling import PATIENCE, until
@@ -153,6 +154,61 @@ async def test_a_lost_response_is_fetched_on_another_socket(members, connect, mo
     assert await asyncio.to_thread(lambda: (add(client), add(client))) == (2, 3)
 
 
+@pytest.mark.parametrize("first", ["a lane", "the link"])
+async def test_a_command_that_has_timed_out_is_not_applied_after_the_next(
+    members, connect, monkeypatch, first
+):
+    member, client = await members.start(), connect()
+    settings, frontend = client.part(client.machine.settings), member._access.frontend
+    await asyncio.to_thread(add, client)
+    lanes, start, delayed = pool_of(client), frontend.start, []
+
+    def delay_one(call, *rest):
+        if call.name == "settings.set" and not delayed:
+            delayed.append((call, *rest))
+        else:
+            start(call, *rest)
+
+    async def set_without(places, *call):
+        turns = [pool._Turn(1e18) for _ in places]
+        for place, turn in zip(places, turns, strict=True):
+            await until(lambda place=place, turn=turn: lanes._take(place, turn))
+        try:
+            return await asyncio.to_thread(*call)
+        finally:
+            for turn in turns:
+                lanes._give_back(turn)
+
+    def time_out():
+        while not delayed:  # On a busy machine, the call may time out before it has sent the command.
+            with pytest.raises(oarlock.RequestTimeout):
+                settings.within(0.2).submit(Dict.set, "key", 1)
+
+    monkeypatch.setattr(frontend, "start", delay_one)
+    await set_without(range(pool.LANES_MAX if first == "the link" else 0), time_out)
+    await set_without([0], settings.submit, Dict.set, "key", 2)
+    start(*delayed[0])
+    await member.submit(member.machine.hits.add, "a")
+    assert await asyncio.to_thread(settings.query, Dict.get, "key") == 2
+
+
+async def test_a_timeout_beside_a_transfer_causes_no_failover(members, connect, monkeypatch):
+    member, client = await members.start(), connect()
+    await asyncio.to_thread(add, client)
+    link, lanes = client._client._access.link, pool_of(client)
+    await until(lambda: lanes._take(0, pool._Turn(1e18)))
+    lanes._lanes[0].channel.conversation.begin(Submit(bytes(conversation.LARGE_BYTES), 1.0), 1 << 20)
+    await asyncio.to_thread(add, client)
+    before = link.channel
+    with monkeypatch.context() as patch:
+        patch.setattr(member._access.frontend, "start", lambda *_: None)
+        with pytest.raises(oarlock.RequestTimeout, match="in transit"):
+            await asyncio.to_thread(client.within(0.2).submit, Office.spend, "a", 0)
+    await asyncio.to_thread(add, client)
+    assert link.channel is before
+    lanes._give_back(lanes._turns[0])
+
+
 async def test_idle_lanes_are_closed_but_the_first_stays_ready(members, connect, monkeypatch):
     monkeypatch.setattr(pool, "_SWEEP_SECONDS", 0.02)
     member, client = await members.start(), connect()
@@ -217,6 +273,34 @@ with cluster.lock("door", timeout=30):
 @pytest.mark.processes
 def test_greenlets_use_the_lanes_and_release_their_locks_when_killed(oarlock_member, tmp_path):
     assert output_of(GEVENT + GREENLETS, tmp_path, oarlock_member.url) == ["True", "True 0", "True"]
+
+
+FORK = """
+import os, sys, time
+import oarlock.sync
+
+hits = oarlock.sync.connect(sys.argv[1], request_timeout=3600).counter("hits")
+hits.add("a")
+
+def add():
+    try:
+        return hits.add("a")
+    except oarlock.Stopped as error:
+        return error.outcome_unknown
+
+adding = gevent.spawn(add)
+gevent.sleep(0)
+if not (child := os.fork()):
+    print(adding.get() in (True, 2), flush=True)
+    os._exit(0)
+os.waitpid(child, 0)
+print(adding.get(), hits.get("a"))
+"""
+
+
+@pytest.mark.processes
+def test_a_call_that_gevent_copies_into_a_forked_child_ends_there(oarlock_member, tmp_path):
+    assert output_of(GEVENT + FORK, tmp_path, oarlock_member.url) == ["True", "2 2"]
 
 
 AT_EXIT = """

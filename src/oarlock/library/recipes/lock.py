@@ -121,6 +121,7 @@ class Lock(Lease):
                     self._count_stale_grant(self._now() - sent_at)
                 if token is None and waits:
                     token, outage = await self._on_loop(partial(self._await_turn, deadline))
+                self._check_wanted()
                 if token and token < self._handle.epoch:
                     continue  # granted before a restore: `acquire` replaces the token
                 if token and self._is_fresh:  # a grant inherits the lease of the place in the wait queue

@@ -12,7 +12,7 @@ from weakref import WeakSet
 
 import msgspec
 
-from oarlock.errors import UsageError
+from oarlock.errors import OarlockError, UsageError
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.relay import is_inline
 from oarlock.library.access import Decode
@@ -59,12 +59,15 @@ class RemoteAccess(LinkAccess[PooledLink]):
             return decode(await self._submit_on_link(command, timeout, timeout))
         deadline = monotonic() + timeout
         link = await self._connected_link(timeout)
+        with suppress(Detour):
+            return decode(await link.pool.submit(command, timeout, deadline))
         try:
-            encoded = await link.pool.submit(command, timeout, deadline)
-        except Detour:
-            encoded = None  # An error of the link must not name this exception as its context.
-        if encoded is None:
             encoded = await self._submit_on_link(command, timeout, deadline - monotonic())
+        except OarlockError:
+            raise
+        except BaseException:  # This thread's next command may begin before the link notes the interruption.
+            link.unanswered = object()
+            raise
         return decode(encoded)
 
     async def _read(self, request: Callable[[float], Request], timeout: float) -> bytes:

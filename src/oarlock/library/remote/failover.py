@@ -123,7 +123,7 @@ class FailoverLink(Link):
         rejects = isinstance(error, UsageError | WireError | ssl.SSLError) and not interrupted and not in_use
         failover.end_attempt(address, error, describe_problem(error), rejects=rejects)
         if in_use:
-            _log.info("failing over from the member at %s: %s", address, failover.problems[address])
+            _log.info("failing over from the member at %s: %s", address, describe_problem(error))
         if self._survey is not None:
             self._survey.record(address, None)
             self._judge_survey()

@@ -14,11 +14,11 @@ from __future__ import annotations
 import math
 import os
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from oarlock.errors import Busy, OutcomeUnknown, UsageError, WireError
+from oarlock.errors import Busy, Stopped, UsageError, WireError
 from oarlock.host.blocking_streams import Broken, Stream
 from oarlock.host.clock import monotonic, suspended
 from oarlock.host.concurrency.relay import relay
@@ -136,17 +136,17 @@ class BlockingChannel:
             now = monotonic()  # It is read before the socket, in case this process is frozen in between.
             if (response := self._read(min(until - now, _CHECK_SECONDS), number)) is not None:
                 return response
-            if now >= conversation.silent_at() or self._has_link_left():
+            if now >= conversation.silent_at() or self._has_link_left(now):
                 self.abort()
             elif now >= (until := conversation.gives_up_at(deadlines)):
                 break
         return None
 
-    def _has_link_left(self) -> bool:
-        """Whether the link has given the member up, which it may notice first."""
+    def _has_link_left(self, now: float) -> bool:
+        """Whether the link has given the member up, which it may notice first. A transfer continues."""
         closed = self.model.closed
-        is_closing = self._link.is_closing
-        return is_closing or (closed.done() and not isinstance(closed.result(), Superseded))
+        has_failed = closed.done() and not isinstance(closed.result(), Superseded)
+        return self._link.is_closing or (has_failed and not self.conversation.is_busy(now))
 
     def _read(self, seconds: float, number: int = 0) -> object:
         """Process what arrives within some seconds. Return the response to a request, if it is complete."""
@@ -196,13 +196,16 @@ class Lane(Caller[BlockingChannel, Serials]):
     has_other_members = True
     time = staticmethod(monotonic)
 
-    def __init__(self, link: FailoverLink, backoff: Backoff) -> None:
+    def __init__(
+        self, link: FailoverLink, backoff: Backoff, is_transferring: Callable[[float], bool]
+    ) -> None:
         super().__init__(link.find_class, link.seen)
         self.channel: BlockingChannel | None = None
         self.unfinished: bytes | None = None
         self.used_at = 0.0
         self._link = link
         self._backoff = backoff
+        self._is_pool_transferring = is_transferring
         self._current: bytes | None = None
 
     def elapsed(self) -> float:
@@ -231,7 +234,7 @@ class Lane(Caller[BlockingChannel, Serials]):
         self.disconnect()
         link, began = self._link, monotonic()
         if link.process != os.getpid():  # gevent copies all greenlets into a forked child.
-            raise OutcomeUnknown(f"this call belongs to process {link.process}, which forked this one")
+            raise Stopped(f"this call belongs to process {link.process}, which forked this one", True)
         if (model := link.channel) is None or model.is_closed:
             model = await relay(link.loop, partial(link.connected, timeout, left))
         if model.conversation.level < 3:  # compat: 0.3 would count each lane against its limits.
@@ -257,6 +260,9 @@ class Lane(Caller[BlockingChannel, Serials]):
         connection.abort()
         if not isinstance(request, Wait):  # A lane's waits are too short to say anything about the member.
             self._link.loop.call_soon_threadsafe(connection.model.abort, error or TimeoutError())
+
+    def _is_transferring(self, connection: BlockingChannel) -> bool:
+        return self._is_pool_transferring(monotonic())
 
     def _after_call(self, connection: BlockingChannel) -> None:
         if self._link.note_call():
@@ -303,5 +309,4 @@ class Lane(Caller[BlockingChannel, Serials]):
         if (session := self.session) is not None:
             sent_at = self.elapsed()
             await self._link.send(encode_keep_alive(session.id), timeout)
-            if session is self.session:
-                self.confirmed_at = sent_at
+            self.confirm(session, sent_at)

@@ -14,7 +14,7 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Any
 
-from oarlock.errors import OarlockError, RequestTimeout, Stopped
+from oarlock.errors import OarlockError, RequestError, RequestTimeout, Stopped
 from oarlock.host.clock import suspended
 from oarlock.library.access import CLOSED, claiming
 from oarlock.library.changes import StateChange
@@ -41,6 +41,8 @@ class Link(Caller[Channel, Session[Any]]):
 
     Attributes:
         channel: The connection in use. It may just have ended.
+        unanswered: Stands for a command in the session that was given up, and may still be on its way. It is
+            None once a later command has been applied, after which the earlier one cannot be.
         callers: How many requests are in progress.
         changes: The pending requests for a state change, keyed by the log index after which the change must
             occur.
@@ -51,6 +53,7 @@ class Link(Caller[Channel, Session[Any]]):
         self.process = os.getpid()
         self.loop = loop = asyncio.get_running_loop()
         self.channel: Channel | None = None
+        self.unanswered: object = None
         self.callers = 0
         self.was_connected = False
         self._opening_session = asyncio.Lock()
@@ -130,6 +133,22 @@ class Link(Caller[Channel, Session[Any]]):
     def needs_session(self) -> bool:
         """Whether the next command would have to open a session first."""
         return self.session is None
+
+    async def submit(self, command: bytes, timeout: float, deadline: float) -> bytes:
+        earlier = self.unanswered
+        try:
+            result = await super().submit(command, timeout, deadline)
+        except (RequestError, asyncio.CancelledError) as error:
+            if isinstance(error, asyncio.CancelledError) or error.outcome_unknown:
+                self.unanswered = object()
+            raise
+        if self.unanswered is earlier:
+            self.unanswered = None
+        return result
+
+    def trusted_session(self) -> Session[Any] | None:
+        # A command in another session could overtake the unanswered one.
+        return super().trusted_session() if self.unanswered is None else self.session
 
     async def open_session(self, timeout: float, deadline: float) -> Session[Any]:
         """Return the session, and open it if necessary. Raises `RequestTimeout` at the deadline."""

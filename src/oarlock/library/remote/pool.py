@@ -3,8 +3,10 @@
 The pool is small, and nobody waits for it: a call that finds no free lane goes through the link, which takes
 any number of calls at once. So a process with many threads or greenlets opens few sockets and sessions.
 
-If a signal handler interrupts a command that may have been sent, the link finishes it. Later commands wait
-for that, so that they cannot overtake it.
+A command that its caller has given up, after a timeout or a signal, may still be on its way. It must not be
+applied after the caller's next one. Within a session, serial numbers see to that. So the session of a lane
+with such a command is closed before any other command runs, and after such a command on the link, the next
+ones use the link too.
 """
 
 from __future__ import annotations
@@ -15,24 +17,27 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from oarlock.errors import OarlockError
+from oarlock.errors import Busy, OarlockError, OutcomeUnknown, RequestError, RequestTimeout
 from oarlock.host.clock import monotonic
 from oarlock.library.access import Claim, claiming
-from oarlock.library.exactly_once import Attempts
+from oarlock.library.exactly_once import ATTEMPT_SECONDS, Attempts
+from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.failover import FailoverLink
-from oarlock.library.remote.failures import FindClass
+from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.lane import Backoff, Detour, Lane
 from oarlock.library.remote.protocol.caller import SESSION_SECONDS
 from oarlock.library.remote.protocol.seen import Seen
+from oarlock.machine import encode_close
 
 LANES_MAX = 8
-"""Limit on the lanes of one process. 250 processes with that many fill what a member allows their host."""
+"""Limit on the lanes of one process."""
 _SWEEP_SECONDS = SESSION_SECONDS / 6
 _IDLE_SECONDS = SESSION_SECONDS / 3
 """After this long without a call, the first lane's session is renewed, and any other lane is closed."""
 _FINISH_SECONDS = 1.0
-"""The least time that the link gets to finish an interrupted command."""
+"""The least time that the link gets to finish an interrupted claim."""
+_PAUSE_SECONDS = 0.05
 
 
 class _Turn:
@@ -55,24 +60,24 @@ class Pool:
 
     Attributes:
         is_used: Whether a blocking call was ever made.
+        abandoned: The IDs of the sessions that have to be closed before the next command.
     """
 
     def __init__(self, link: FailoverLink) -> None:
         self.is_used = False
+        self.abandoned: set[int] = set()
         self._link = link
         self._backoff = Backoff()
-        self._lanes = [Lane(link, self._backoff) for _ in range(LANES_MAX)]
+        self._lanes = [self._new_lane() for _ in range(LANES_MAX)]
         self._turns: dict[int, _Turn] = {}
         """Who has each lane. `setdefault` is atomic, and unlike a lock, it records the owner in one step."""
-        self._interrupted: dict[_Turn, asyncio.Event] = {}
-        """The commands that the link is finishing, each with an event for its end."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._sweeping: asyncio.TimerHandle | None = None
         self._is_closed = False
 
     async def submit(self, command: bytes, timeout: float, deadline: float) -> bytes:
         """Run a command exactly once, and return the encoded result. Also raises `Detour`."""
-        if self._interrupted:
+        if self.abandoned or self._link.unanswered is not None:
             raise Detour
         turn = _Turn(deadline, claiming.get())
         return await self._lend(turn, lambda lane: lane.submit(command, timeout, deadline))
@@ -81,14 +86,24 @@ class Pool:
         """Make a request that has no effect. Also raises `Detour`."""
         return await self._lend(_Turn(deadline), request)
 
+    def is_transferring(self, now: float) -> bool:
+        """Whether large data is in transit on any connection, which delays the others on a slow link."""
+        channels = self._link.channel, *(each.channel for each in self._lanes)
+        return any(each and not each.is_closed and each.conversation.is_busy(now) for each in channels)
+
+    def _new_lane(self) -> Lane:
+        return Lane(self._link, self._backoff, self.is_transferring)
+
     async def _lend(self, turn: _Turn, call: Callable[[Lane], Awaitable[bytes]]) -> bytes:
         # A signal can interrupt a `finally` block. Here, the second `_give_back` makes up for the first.
         try:
             lane = self._borrow(turn)
             try:
                 result = await call(lane)
-            except (OarlockError, Detour):
-                lane.unfinished = None
+            except (OarlockError, Detour) as error:
+                turn.claim = None  # Its caller knows what has happened.
+                if not (isinstance(error, RequestError) and error.outcome_unknown):
+                    lane.unfinished = None
                 raise
             if turn.claim is not None:
                 turn.claim.result = result
@@ -118,12 +133,16 @@ class Pool:
         return turn.lane
 
     def _give_back(self, turn: _Turn) -> None:
-        """End a turn, or pass it to the link if its command has no outcome yet. Idempotent."""
+        """End a turn, or pass it to the link if an interrupted claim has no result yet. Idempotent."""
         lane = turn.lane
         if lane is not None and lane.unfinished is not None:
-            self._interrupted.setdefault(turn, asyncio.Event())
-            self._link.loop.call_soon_threadsafe(self._finish, turn, lane, lane.unfinished)
-            return
+            lane.disconnect()
+            if turn.claim is not None:
+                self._link.loop.call_soon_threadsafe(self._finish, turn, turn.claim, lane, lane.unfinished)
+                return
+            if lane.session is not None:
+                self.abandoned.add(lane.session.id)
+            lane.session = lane.unfinished = None
         if lane is not None and self._is_closed:
             lane.disconnect()
         turn.lane = None
@@ -132,16 +151,21 @@ class Pool:
 
     # ---- On the link's loop
 
-    async def await_interrupted(self, deadline: float) -> None:
-        """Wait until the interrupted commands are finished, or until the deadline."""
-        for ended in self._interrupted.copy().values():
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(deadline):
-                    await ended.wait()
+    async def close_abandoned(self) -> None:
+        """Try once to close each abandoned session. Raises like `send`, unless another try may succeed."""
+        for id_ in sorted(self.abandoned.copy()):
+            try:
+                await self._link.send(encode_close(id_), ATTEMPT_SECONDS)
+                self.abandoned.discard(id_)
+            except (RequestTimeout, OutcomeUnknown, Busy) as error:
+                if isinstance(error, Busy) and error._lasting:
+                    raise
+                return await asyncio.sleep(_PAUSE_SECONDS)
 
     def sessions(self) -> list[int]:
         """Return the IDs of the open sessions."""
-        return [session.id for lane in self._lanes if (session := lane.session) is not None]
+        in_use = [session.id for lane in self._lanes if (session := lane.session) is not None]
+        return [*in_use, *self.abandoned.copy()]
 
     def close(self) -> None:
         """Close the sockets. One that is in use is closed by its caller."""
@@ -152,27 +176,21 @@ class Pool:
             if self._take(place, turn := _Turn(monotonic())) is not None:
                 self._give_back(turn)
 
-    def _finish(self, turn: _Turn, lane: Lane, command: bytes) -> None:
-        """Send an interrupted command again, with the same serial number, and then free its lane."""
-        link, claim = self._link, turn.claim
-        send = partial(link.send, command, overtime=0.0 if claim is None else claim.seconds)
+    def _finish(self, turn: _Turn, claim: Claim, lane: Lane, command: bytes) -> None:
+        """Send an interrupted claim again, with the same serial number, and then free its lane."""
+        send = partial(self._link.send, command, overtime=claim.seconds)
         seconds = max(turn.deadline - monotonic(), _FINISH_SECONDS)
 
         async def finish() -> bytes:
             try:
-                return await Attempts(seconds, monotonic() + seconds).run(send, link)
-            finally:
+                result = await Attempts(seconds, monotonic() + seconds).run(send, self._link)
                 lane.unfinished = None
+                return result
+            finally:
+                turn.claim = None
                 self._give_back(turn)
-                self._end_interruption(turn)
 
-        task = self._spawn(finish())
-        if claim is not None:
-            claim.finishing = task
-
-    def _end_interruption(self, turn: _Turn) -> None:
-        if (ended := self._interrupted.pop(turn, None)) is not None:
-            ended.set()
+        claim.finishing = self.spawn(finish())
 
     def _start_sweeping(self) -> None:
         if self._sweeping is None and not self._is_closed:
@@ -187,9 +205,8 @@ class Pool:
                 self._tidy(lane, is_first=not place)
                 self._give_back(turn)
             elif (owner := self._turns.get(place)) is not None and now > owner.deadline + SESSION_SECONDS:
-                self._lanes[place] = Lane(self._link, self._backoff)  # A second exception has hit its caller.
+                self._lanes[place] = self._new_lane()  # A second exception has hit its caller.
                 self._turns.pop(place, None)
-                self._end_interruption(owner)
 
     def _tidy(self, lane: Lane, *, is_first: bool) -> None:
         is_wanted = is_first or monotonic() < lane.used_at + _IDLE_SECONDS
@@ -200,18 +217,19 @@ class Pool:
             return
         if not is_wanted or lane.trusted_session() is None:
             lane.session = None
-            self._spawn(self._link.close_session(session.id))
+            self.spawn(self._link.close_session(session.id))
         elif lane.elapsed() >= lane.confirmed_at + _IDLE_SECONDS:
-            self._spawn(lane.keep_alive(_SWEEP_SECONDS))
+            self.spawn(lane.keep_alive(_SWEEP_SECONDS))
 
-    def _spawn(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Start a task whose outcome may be of no interest to anybody."""
         self._tasks.add(task := self._link.loop.create_task(coroutine))
         task.add_done_callback(self._forget)
         return task
 
     def _forget(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
-        with suppress(OarlockError, asyncio.CancelledError):  # Nobody is waiting for the outcome.
+        with suppress(OarlockError, asyncio.CancelledError):
             task.result()
 
 
@@ -221,15 +239,25 @@ class PooledLink(FailoverLink):
     def __init__(self, endpoints: Endpoints, find_class: FindClass, seen: Seen) -> None:
         super().__init__(endpoints, find_class, seen)
         self.pool = Pool(self)
+        self._closing_abandoned: asyncio.Task[None] | None = None
 
     @property
     def needs_session(self) -> bool:
         return super().needs_session and not self.pool.is_used
 
     async def submit(self, command: bytes, timeout: float, deadline: float) -> bytes:
-        if self.pool.is_used:
-            await self.pool.await_interrupted(deadline)
+        while self.pool.abandoned:
+            if (left := deadline - self.time()) <= 0:
+                raise self._no_session(timeout)
+            if (closing := self._closing_abandoned) is None or closing.done():
+                closing = self._closing_abandoned = self.pool.spawn(self.pool.close_abandoned())
+            await asyncio.wait([closing], timeout=left)
+            if closing.done() and (error := closing.exception()) is not None:
+                raise Failure.of(error).exception()  # a copy, because callers in many threads may get it
         return await super().submit(command, timeout, deadline)
+
+    def _is_transferring(self, connection: Channel) -> bool:
+        return self.pool.is_transferring(self.time())
 
     def _own_sessions(self) -> list[int]:
         return [*super()._own_sessions(), *self.pool.sessions()]

@@ -10,7 +10,7 @@ from typing import Generic, Protocol, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.errors import OutcomeUnknown, RequestTimeout, SessionExpired, Stopped
+from oarlock.errors import CommandFailed, OutcomeUnknown, RequestTimeout, SessionExpired, Stopped
 from oarlock.library.access import CLOSED
 from oarlock.library.exactly_once import TOO_SLOW
 from oarlock.library.remote.failures import Failure, FindClass
@@ -129,6 +129,10 @@ class Caller(ABC, Generic[C, S]):
     def _run(self, session: S, command: bytes, timeout: float, deadline: float) -> Awaitable[bytes]:
         """Give a command the next serial number, and pass it to `send_in_session` until it has a result."""
 
+    def _is_transferring(self, connection: C) -> bool:
+        """Whether data in transit may explain that a response is missing."""
+        return connection.conversation.is_busy(self.time())
+
     # ---- Requests
 
     async def ask(
@@ -208,7 +212,7 @@ class Caller(ABC, Generic[C, S]):
             del error  # Its traceback refers to this frame, which would close a cycle.
 
     def _on_timeout(self, connection: C, request: Request, timeout: float, repeat: bool) -> RequestTimeout:
-        is_busy = connection.conversation.is_busy(self.time())
+        is_busy = self._is_transferring(connection)
         if self.has_other_members and not is_busy:
             self._leave(connection, request, None)
         return RequestTimeout(timeout, not repeat, TOO_SLOW if is_busy else "")
@@ -256,10 +260,18 @@ class Caller(ABC, Generic[C, S]):
     ) -> bytes:
         """Like `send`, for a command or a keepalive of `session`."""
         session, sent_at = self.session, self.elapsed()
-        result = await self.send(command, timeout, patience, overtime)
+        try:
+            result = await self.send(command, timeout, patience, overtime)
+        except CommandFailed:
+            self.confirm(session, sent_at)
+            raise
+        self.confirm(session, sent_at)
+        return result
+
+    def confirm(self, session: S | None, sent_at: float) -> None:
+        """Note that a request which was sent at some time has renewed a session."""
         if session is self.session:
             self.confirmed_at = max(self.confirmed_at, sent_at)
-        return result
 
     async def submit(self, command: bytes, timeout: float, deadline: float) -> bytes:
         """Run a command exactly once, and return the encoded result.

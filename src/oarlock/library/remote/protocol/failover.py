@@ -23,6 +23,8 @@ _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.02, 0.5
 """Delay between two rounds over all endpoints. The delay doubles with each round."""
 _UNREACHABLE_SECONDS = 3.0
 """How long a client that some members reject waits for the unreachable ones, before it reports this."""
+_SILENT = "no response"
+"""What a client says of an endpoint until an attempt to use it has failed."""
 
 
 class Unavailable(ConnectionError):
@@ -92,7 +94,7 @@ class Failover:
     def obstacle(self, addresses: Sequence[Address]) -> str:
         if (conflict := self.conflict) is not None:
             return str(conflict)
-        return "; ".join(f"{each}: {self.problems.get(each, 'no response')}" for each in addresses)
+        return "; ".join(f"{each}: {self.problems.get(each, _SILENT)}" for each in addresses)
 
     # ---- Rounds
 
@@ -113,7 +115,7 @@ class Failover:
             problem: The error in words.
             rejects: Whether the error means that this client and the member do not accept each other.
         """
-        self.problems[address] = problem
+        self.problems[address] = _SILENT if isinstance(error, Superseded) else problem
         (self._rejections.add if rejects else self._rejections.discard)(address)
         responds = isinstance(error, Unavailable | RequestError)
         (self._unreachable.discard if responds else self._unreachable.add)(address)
