@@ -20,10 +20,11 @@ from typing import Any, get_args
 import msgspec
 from harness.report import machine, print_table, rounded
 
-from oarlock.library.named.job_messages import BATCH_MAX, Report
+from oarlock.library.methods import Methods
+from oarlock.library.named.job_messages import BATCH_MAX
 from oarlock.library.named.job_queue import JobState
 from oarlock.library.named.structures import Structures
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command, MachineAdapter, encode_call, encode_query
 from oarlock.machine.clock import QueryClock
 
 RATIO_MAX = 1.5
@@ -37,6 +38,7 @@ class Backlog:
     def __init__(self, state: str, jobs: int) -> None:
         self.adapter, self.index, self.random = MachineAdapter(Structures()), 0, Random(1)
         self.adapter.extensions.enable(3)
+        self.methods = Methods(self.adapter)
         self.state, self.jobs, self.serial, self.cursor = state, jobs, 0, None
         self.consumer = self.run(Structures.consumer_open, "worker", 3600.0)
         for _ in range(jobs // BATCH_MAX):
@@ -44,26 +46,31 @@ class Backlog:
             self.run(Structures.queue_add_all, "q", [ITEM] * BATCH_MAX, [None] * BATCH_MAX, 0, delay)
             if state in ("running", "dead"):
                 taken = self.take(BATCH_MAX, [])
-                if state == "dead":
-                    self.take(0, [Report("q", each.token, "bury", error="failed") for each in taken])
+                for each in taken if state == "dead" else ():
+                    self.apply(
+                        msgspec.msgpack.encode(("job_report", [["q", each.token, "bury", 0, None, "failed"]]))
+                    )
 
     def run(self, command: Callable[..., Any], *arguments: Any) -> Any:
+        return self.apply(encode_call(command, arguments, {}))
+
+    def apply(self, call: bytes) -> Any:
         self.index += 1
-        logged = Command(self.index, 1, encode_call(command, arguments, {}), True, 0)
+        logged = Command(self.index, 1, call, True, 0)
         [result] = self.adapter.apply([logged], self.index)
         if isinstance(result, Exception):
             raise result
         return result
 
     def ask(self, query: Callable[..., Any], *arguments: Any) -> Any:
-        result = self.adapter.read(lambda: query(self.adapter.machine, *arguments), QueryClock(0.0))
-        msgspec.msgpack.encode(result)
-        return result
+        """Encode, run and decode a query, as a client and a member do."""
+        prepared = self.methods.prepare_query(encode_query(self.adapter.machine, query, arguments, {}), None)
+        return self.methods.decoder(query.__name__)(self.adapter.read(prepared.run, QueryClock(0.0)))
 
-    def take(self, count: int, reports: list[Report]) -> Any:
+    def take(self, count: int, done: list[tuple[str, int, int]]) -> Any:
         self.serial += 1
         return self.run(
-            Structures.consumer_take, ["q"], self.consumer, self.serial, count, None, reports, {}
+            Structures.consumer_take, ["q"], self.consumer, self.serial, count, None, done, {}
         ).jobs
 
     def page(self) -> None:
@@ -74,7 +81,7 @@ class Backlog:
 
     def cycle(self) -> None:
         self.run(Structures.queue_add, "q", ITEM)
-        self.take(0, [Report("q", each.token, "done") for each in self.take(1, [])])
+        self.take(0, [("q", each.token, each.job) for each in self.take(1, [])])
 
     def retry_and_delete(self) -> None:
         self.run(Structures.queue_retry, "q", job := self.random.randrange(self.jobs))
@@ -101,9 +108,11 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--jobs", type=int, default=1_000_000)
-    jobs, rows, worst = parser.parse_args().jobs, [], 0.0
+    parser.add_argument("--states", nargs="+", choices=get_args(JobState), default=get_args(JobState))
+    options = parser.parse_args()
+    jobs, rows, worst = options.jobs, [], 0.0
     gc.disable()  # A full collection would be charged to whichever call it interrupts.
-    for state in get_args(JobState):
+    for state in options.states:
         backlogs = Backlog(state, jobs // 10), Backlog(state, jobs)
         for name, (call, count) in CASES.items():
             rounds = [[microseconds(call, each, count) for each in backlogs] for _ in range(ROUNDS)]

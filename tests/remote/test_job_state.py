@@ -113,8 +113,20 @@ class Calls:
                 *(self.of_0_3(), rare, ("queue_retry", "q", job), ("queue_delete", "q", job)),
                 ("queue_add_all", "q", [b"x"] * 4, keys, choose((0, 1)), choose((0.0, 0.5))),
                 ("queue_take", "q", 0.3, choose((1, 3)), "w"),
-                *[("job_report", report)] * 2,
-                *[("consumer_take", ["q"], consumer, self.serial, 3, 1, [report], cursors)] * 2,
+                *[("job_report", report)] * 3,
+                *[
+                    (
+                        "consumer_take",
+                        ["q"],
+                        consumer,
+                        self.serial,
+                        3,
+                        1,
+                        [("q", taken.token, report.job)],
+                        cursors,
+                    )
+                ]
+                * 2,
                 choose((("consumer_open", "w", 1.0), ("consumer_renew", consumer))),
                 ("consumer_undo", consumer, self.serial - self.random.randrange(3)),
                 (choose(("consumer_subscribe", "consumer_subscribe", "consumer_unsubscribe")), consumer, "c"),

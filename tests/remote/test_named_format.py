@@ -15,7 +15,7 @@ consumer_close(consumer: int, refund: bool) -> None
 consumer_open(worker: str, ttl: float) -> int
 consumer_renew(consumer: int) -> bool
 consumer_subscribe(consumer: int, name: str) -> int | None
-consumer_take(queues: list[str], consumer: int, serial: int, count: int, attempts: int | None, reports: list[Report], cursors: dict[str, int]) -> Batch | None
+consumer_take(queues: list[str], consumer: int, serial: int, count: int, attempts: int | None, done: list[tuple[str, int, int]], cursors: dict[str, int]) -> Batch | None
 consumer_undo(consumer: int, serial: int) -> None
 consumer_unsubscribe(consumer: int, name: str) -> None
 counter_add(name: str, key: str, amount: int = 1, ttl: float | None = None) -> int
@@ -46,6 +46,7 @@ queue_clear_dead(name: str) -> int
 queue_delete(name: str, job: int) -> bool
 queue_done(name: str, token: int) -> bool
 queue_extend(name: str, token: int, seconds: float = 60.0) -> bool
+queue_finish(name: str, token: int, job: int) -> bool
 queue_get(name: str, seconds: float = 60.0, attempts: int | None = None) -> Task[bytes] | None
 queue_give_back(name: str, token: int, delay: float | None = None, refund: bool = False) -> bool
 queue_limit(name: str, maxsize: int) -> None

@@ -316,13 +316,14 @@ class ConsumerCalls(Generic[V]):
 
     async def _request(self, requests: Requests[Any]) -> None:
         """Send the reports and take a batch. If the response does not reach `_arrival`, it will be undone."""
+        await self._send_failures(requests)
         lease, queues, cursors = self._lease, self._queues.copy(), self._lease.cursors.copy()
-        reports = list(islice(self._unsent.copy().values(), BATCH_MAX))
+        done = self._unsent_done()
         names, count = list(queues), min(max(self._room, 0), BATCH_MAX)
         self._turn = turn = (self._turn + 1) % (len(names) or 1)  # Each queue is first in turn.
         lease.serial = serial = lease.serial + 1
         try:
-            arguments = names[turn:] + names[:turn], lease.id, serial, count, self._attempts, reports, cursors
+            arguments = names[turn:] + names[:turn], lease.id, serial, count, self._attempts, done, cursors
             # A large item may take longer than a request's timeout to arrive.
             batch = await Claim(self._ttl).during(requests.submit(Structures.consumer_take, *arguments))
             if batch is None:
@@ -335,8 +336,7 @@ class ConsumerCalls(Generic[V]):
             if self._arrival is None:
                 lease.abandoned = serial
             raise
-        for report in reports:
-            self._unsent.pop(report.token, None)
+        self._confirm(done)
 
     def _unpack(self) -> None:
         """Decode the latest batch. If this is interrupted, it can run again."""
@@ -505,7 +505,13 @@ class ConsumerCalls(Generic[V]):
     async def _settle(self, report: Report) -> bool:
         """Send a report. If that fails or is interrupted, the background task keeps trying."""
         try:
-            is_applied = await self._requests.submit(Structures.job_report, report)
+            if report.outcome == "done":
+                submit = self._requests.submit(
+                    Structures.queue_finish, report.queue, report.token, report.job
+                )
+            else:
+                submit = self._requests.submit(Structures.job_report, report)
+            is_applied = await submit
         except BaseException:
             self._unsent[report.token] = report
             self._notify(self._overdue)
@@ -595,11 +601,24 @@ class ConsumerCalls(Generic[V]):
         return math.inf if lease.is_lost else lease.renew_in
 
     async def _send_reports(self) -> None:
-        """Send reports in a take that belongs to no lease, and so takes nothing."""
-        reports = list(islice(self._unsent.copy().values(), BATCH_MAX))
-        await self._requests.submit(Structures.consumer_take, [], 0, 0, 0, None, reports, {})
-        for report in reports:
-            self._unsent.pop(report.token, None)
+        await self._send_failures(self._requests)
+        if done := self._unsent_done():  # A take that belongs to no lease takes nothing.
+            await self._requests.submit(Structures.consumer_take, [], 0, 0, 0, None, done, {})
+            self._confirm(done)
+
+    async def _send_failures(self, requests: Requests[Any]) -> None:
+        for report in self._unsent.copy().values():
+            if report.outcome != "done":
+                await requests.submit(Structures.job_report, report)
+                self._unsent.pop(report.token, None)
+
+    def _unsent_done(self) -> list[tuple[str, int, int]]:
+        done = (each for each in self._unsent.copy().values() if each.outcome == "done")
+        return [(each.queue, each.token, each.job) for each in islice(done, BATCH_MAX)]
+
+    def _confirm(self, done: list[tuple[str, int, int]]) -> None:
+        for _, token, _ in done:
+            self._unsent.pop(token, None)
 
     # ---- Closing
 

@@ -137,6 +137,13 @@ class ConsumerCommands(Registry):
         check_delay(report.delay or 0.0)
         return self._queue(report.queue) is not None and self._run("queue", report.queue, "report", report)
 
+    @command
+    @needs_level(3)
+    @topics(changes_all)
+    def queue_finish(self, name: str, token: int, job: int) -> bool:
+        """Like `job_report` with the outcome "done"."""
+        return self.job_report(Report(name, token, "done", job))
+
     def _queue(self, name: str) -> QueueKind | None:
         """Return a queue, or None even if another kind of structure has taken its name."""
         found = self._structures.get(name)
@@ -153,19 +160,24 @@ class ConsumerCommands(Registry):
         serial: int,
         count: int,
         attempts: int | None,
-        reports: list[Report],
+        done: list[tuple[str, int, int]],
         cursors: dict[str, int],
     ) -> Batch | None:
-        """Apply reports, and hand out messages and up to `count` jobs. Return None if the lease has ended.
+        """Acknowledge jobs, and hand out messages and up to `count` jobs. Return None if the lease has ended.
 
         Args:
             cursors: The number of the next message that the consumer needs from each channel.
+            done: The arguments of `queue_finish` for each job. Members would check a struct field by field.
         """
         self._touched = []
-        self._check_take(queues, count, attempts, reports, cursors)
-        for report in reports:
-            if self.job_report(report):
-                self._touch(report.queue)
+        check_sources(max(len(queues), len(cursors)))
+        check_batch(max(count, len(done)))
+        check_attempts(attempts)
+        for name in queues:
+            self._find("queue", name)
+        for name, token, job in done:
+            if self.queue_finish(name, token, job):
+                self._touch(name)
         if (record := self._consumers.records.get(consumer)) is None:
             return None
         if serial <= record.serial:
@@ -179,22 +191,6 @@ class ConsumerCommands(Registry):
         taken = [(each.queue, each.token) for each in jobs]
         self._consumers.change(consumer, queues=holding, serial=serial, taken=taken)
         return Batch(messages, jobs, is_complete)
-
-    def _check_take(
-        self,
-        queues: list[str],
-        count: int,
-        attempts: int | None,
-        reports: list[Report],
-        cursors: dict[str, int],
-    ) -> None:
-        check_sources(max(len(queues), len(cursors)))
-        check_batch(max(count, len(reports)))
-        check_attempts(attempts)
-        for name in queues:
-            self._find("queue", name)
-        for report in reports:
-            check_delay(report.delay or 0.0)
 
     def _take_jobs(
         self, record: Record, queues: list[str], count: int, attempts: int | None, room: int

@@ -97,10 +97,7 @@ class NamedJob(Job[V]):
     async def _done(self, handle: Handle) -> bool:
         if not (self.id and self._may_end_late):
             return await super()._done(handle)
-        queue = cast("AsBattery", handle).queue
-        return await queue._requests.submit(
-            Structures.job_report, Report(queue.name, self.token, "done", self.id)
-        )
+        return bool(await cast("AsBattery", handle).queue._submit("finish", self.token, self.id))
 
     async def _report(
         self, token: int, delay: float | None, error: BaseException | str, handle: Handle
