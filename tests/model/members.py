@@ -388,9 +388,9 @@ class Members:
         """Return a member that is not admitted, after it has heard from a leader for a long time."""
         with running({}) as loop:
             process = self._process(member, Context())
-            for _ in range(2):
+            for _ in range(int(GRACE_SECONDS) + 2):
                 process.admission.heard([AppendEntries(2, 0, member.disk.member, 0, 0, 0)])
-                loop.now += GRACE_SECONDS
+                loop.now += 1.0
         return self.suspect(member, process.suspicion.cause) if process.suspicion else member
 
     def earlier_rules(self, caller: Disk, listener: Disk, calling: Context, listening: Context) -> dict:

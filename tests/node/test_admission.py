@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 from random import Random
 
 import pytest
@@ -86,6 +87,20 @@ async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch
         await until(lambda: 9 in one.peer_status() and "lost its data" in one.peer_status()[9].last_error)
         admission.heard([message])
         assert [error.peer_urls for error in events] == [member_of(joined).peer_urls] * gives_up
+        await admission.close()
+
+
+async def test_a_founder_that_was_frozen_still_gets_time_to_ask_the_others():
+    one, admission = await member(1, (1, 2, 3))
+    async with closing(one):
+        events = await begin_without_data(admission, (1, 2, 3))
+        admission.heard([AppendEntries(5, 9, 1, 50, 5, 50)])
+        for gaps in range(1, 6):
+            with pytest.MonkeyPatch.context() as patch:
+                loop = asyncio.get_running_loop()
+                patch.setattr(loop, "time", partial(float, loop.time() + 60 * gaps))
+                admission.heard([AppendEntries(5, 9, 1, 50, 5, 50)])
+            assert len(events) == (gaps == 5)
         await admission.close()
 
 

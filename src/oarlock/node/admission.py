@@ -47,7 +47,10 @@ WARN_SECONDS = 2.0
 """Delay before logging what a member waits for. Warnings about missing members then back off."""
 WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
-"""How long an empty initial member waits for its confirmations once it has heard from a leader."""
+"""How long an empty initial member waits for its confirmations while it hears from a leader."""
+_GAP_SECONDS = 1.0
+"""A longer gap between a leader's messages counts as this long. The member may have been frozen or cut off,
+and so had no chance to ask the others."""
 YOUNG_SECONDS = 5.0
 """Within this time after a bootstrap, each running member of an earlier cluster has dialed its address."""
 _REASONS = {
@@ -150,8 +153,8 @@ class Admission(HandshakePolicy):
         self._deferred_to: set[NodeId] = set()
         self._missing: set[NodeId] = set()
         """The initial members whose confirmation this member waits for; empty if it needs none."""
-        self._grace_deadline = math.inf
-        """The time by which the other initial members must confirm that this member is new."""
+        self._grace_used, self._heard_leader_at = 0.0, math.inf
+        """For how long the other initial members have failed to confirm that this member is new."""
         self._has_asked = False
         """Whether each peer has had its time to reply."""
         self._changed = asyncio.Event()
@@ -227,8 +230,9 @@ class Admission(HandshakePolicy):
         # A leader proves that the others have a quorum, which they need to replace this member.
         if any(isinstance(message, AppendEntries | InstallSnapshot) for message in messages):
             now = asyncio.get_running_loop().time()
-            self._grace_deadline = min(self._grace_deadline, now + GRACE_SECONDS)
-            if self._missing and now >= self._grace_deadline:
+            self._grace_used += min(max(now - self._heard_leader_at, 0.0), _GAP_SECONDS)
+            self._heard_leader_at = now
+            if self._missing and self._grace_used >= GRACE_SECONDS:
                 reason = "this member has no data, and too few initial members confirm that it is new"
                 self._suspect(LossCause.EMPTY, reason)
 
