@@ -83,6 +83,7 @@ def test_a_single_seed_is_described_before_it_runs(oarlock: Oarlock) -> None:
         (["run", "--seeds", "5:5"], "'5:5' contains no seeds"),
         (["run", "--seeds", "x"], "'x' is not a range of seeds; write it like 17, 17:117 or 17:"),
         (["run", "--seeds", "5:"], "the seed range is unbounded: add --count or --seconds"),
+        (["run", "--workload", "safeguards"], "unknown workload 'safeguards'; use one of"),
         (["run", "--workload", "tetris"], "unknown workload 'tetris'; use one of"),
         (["run", "--seeds", "1:3", "--members", "99"], "no seed matches --workload and --members"),
         (["run", "--jobs", "0"], "0 is not in the range"),

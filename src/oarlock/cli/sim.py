@@ -145,11 +145,10 @@ def _plans(
 ) -> tuple[Iterator[Plan], int | None]:
     """Return the fault schedules to simulate, and their count if it is known in advance."""
     from oarlock.sim.campaigns.pool import plans_of
-    from oarlock.sim.plan import describe
-    from oarlock.sim.simulation import WORKLOADS
+    from oarlock.sim.plan import DRAWN_WORKLOADS, describe
 
-    if workload is not None and workload not in WORKLOADS:
-        known = ", ".join(sorted(WORKLOADS))
+    if workload is not None and workload not in DRAWN_WORKLOADS:  # The search for a seed would never end.
+        known = ", ".join(sorted(DRAWN_WORKLOADS))
         raise UsageError(f"unknown workload {workload!r}; use one of {known}")
     plans = plans_of(seeds, workload=workload, members=members, short=short)
     if number is not None:

@@ -61,6 +61,9 @@ PROCEDURES: tuple[Procedure, ...] = get_args(Procedure)
 """See `oarlock.sim.workloads.recipes.procedures`."""
 _RECIPES = {6: "recipes", 14: "named"}
 """The workloads with remote clients, by seed modulo 16. A fixed rule leaves the other seeds' plans alone."""
+_WITHOUT_RECIPES = ("kv", "etcd", "sessions")
+DRAWN_WORKLOADS = (*_WITHOUT_RECIPES, *_RECIPES.values())
+"""The workloads that some seeds select."""
 
 DivergenceKind = Literal["extra_lock", "lost_locks", "extra_key", "wrong_count"]
 DIVERGENCE_KINDS: tuple[DivergenceKind, ...] = get_args(DivergenceKind)
@@ -193,7 +196,7 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
     snapshots = rng.random() < 0.6
     parameters = Parameters(
         members=rng.choice((3, 3, 3, 4, 5, 5, 6, 7)),
-        workload=workload or rng.choice(("kv", "etcd", "sessions")),
+        workload=workload or rng.choice(_WITHOUT_RECIPES),
         clients=rng.randint(2, 6),
         keys=rng.randint(1, 6),
         think_seconds=rng.choice((0.01, 0.03, 0.1)),
