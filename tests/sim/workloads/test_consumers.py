@@ -11,6 +11,7 @@ from oarlock.library.named.job_queue import JobEntry, JobQueue
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.recipes.consumers import Consumers
+from oarlock.sim.workloads.recipes.workload import RecipesWorkload
 from tests.raft.mutation import Mutation, broken
 from tests.sim.planting import quiet
 
@@ -66,12 +67,18 @@ BUGS = {
 }
 
 
+@pytest.fixture(autouse=True)
+def without_transfers(monkeypatch) -> None:
+    """Leave out the transactions, which would only slow these tests down."""
+    monkeypatch.setattr(RecipesWorkload, "transfers", lambda *_: None)
+
+
 @pytest.mark.mutations
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name: str) -> None:
     function, old, new, plan, symptom = BUGS[name]
     with broken(Mutation(name, name, function, old, new)), quiet():
-        reports = (Simulation(replace(plan, seed=seed)).run() for seed in range(1, 16))
+        reports = (Simulation(replace(plan, seed=seed)).run() for seed in range(1, 31))
         assert any("consumers: " in each and symptom in each for each in (str(r.failure) for r in reports))
 
 
