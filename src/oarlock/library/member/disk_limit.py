@@ -35,12 +35,12 @@ from oarlock.runtime import Runtime
 _log = logging.getLogger("oarlock.library")
 
 _POLL_SECONDS = 0.5
-_REPORT_SECONDS = 5.0
-"""For how long another member's report counts, unless it is repeated."""
+_REPORT_SECONDS = 60.0
+"""For how long a report counts unless it is repeated. It outlasts a restart of its sender."""
 
 
 class Capacity(msgspec.Struct, frozen=True, tag="capacity"):
-    """Tells the other members the largest state for which the sender's disk has room, if that is small."""
+    """Tells the other members the largest state for which the sender's disk has room."""
 
     bytes: int
 
@@ -87,15 +87,17 @@ class DiskLimit:
 
     async def run(self) -> None:
         """Keep the limit up to date. Runs until it is cancelled, unless the machine does not take part."""
-        runtime = self._runtime
+        # The reports go on until the last small one has ended, which may be from before a restart.
+        runtime, report_until = self._runtime, self._clock() + _REPORT_SECONDS
         while hasattr(self._machine, "__oarlock_size__"):
             used, own_limit = self._machine.__oarlock_size__()
             capacity = self._capacity(used)
             if capacity < 2 * max(own_limit, used):  # A larger one cannot matter soon.
+                report_until = self._clock() + _REPORT_SECONDS
+            if capacity < math.inf and self._clock() < report_until:
                 self._note(runtime.node_id, capacity)
                 send(runtime, Capacity(int(capacity)), runtime.others)
             else:
-                self._reports.pop(runtime.node_id, None)
                 self._update()
             self._warn(used, capacity)
             await asyncio.sleep(_POLL_SECONDS)
