@@ -20,6 +20,8 @@ from oarlock.library.remote.client import Cluster
 
 _KINDS = ("order", "move", "consume", "audit", "use_keys", "budget")
 _ACCOUNTS = "ab"
+_BACKLOG_MAX = 3
+"""A longer queue could not be drained over a slow network in the time that the last client has."""
 _BUDGET = 900
 _KEY_SECONDS = 1000.0
 _JOB_SECONDS = 0.5
@@ -85,6 +87,8 @@ class Transfers:
             )
 
     async def _order(self) -> None:
+        if await self._orders.size() >= _BACKLOG_MAX:
+            return
         order = Order(self._new_id(), self._random.choice(_ACCOUNTS), self._random.randrange(1, 100))
         try:
             async with self._cluster.transaction() as tx:

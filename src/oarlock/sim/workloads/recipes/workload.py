@@ -191,9 +191,8 @@ class RecipesWorkload:
         handle, operations = self.connect(client)
         if (consumers := self.consumers(client, handle, 0.8)) is not None:
             await consumers.finish()
-        await operations.finish()
-        if (transfers := self.transfers(client, handle)) is not None:
-            await transfers.finish()
+        transfers = self.transfers(client, handle)
+        await asyncio.gather(operations.finish(), *([] if transfers is None else [transfers.finish()]))
         await handle.close()
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
