@@ -217,9 +217,10 @@ class DiskStorage:
             raise disk_failure(error, self._directory) from error
 
     def raise_limit(self) -> None:
-        """Let the log use a little of the room that `make_room` has kept."""
+        """Let the log write its first waiting append, even into the room that `make_room` has kept."""
         if self._space is not None:
-            self._space.raise_limit(self.size)
+            waiting = sum(len(entry.data) for append in self._held[:1] for entry in append.entries)
+            self._space.raise_limit(self.size + waiting)
 
     def release_reserve(self) -> None:
         """Free the reserved disk space, until `lacks` is called again."""

@@ -43,8 +43,6 @@ SEGMENTS_MIN = 64
 RESERVE_BYTES_MAX = 64 << 20
 _GROWTH_BYTES = 128 << 20
 """How much a state may grow between two calls of `make_room`."""
-_STEP_SEGMENTS = 3
-"""Even the smallest segments then hold the largest command."""
 _USABLE = 0.9
 """The rest of a snapshot's room is for the client sessions, and for writes that are admitted together."""
 
@@ -133,10 +131,8 @@ class DiskSpace:
         return int(capacity * _USABLE)
 
     def raise_limit(self, log: int) -> None:
-        """Let a log of this size grow a little, until the next `make_room`."""
-        self.log_bytes_max = min(
-            max(self.log_bytes_max, log + _STEP_SEGMENTS * self.segment_bytes), self._half
-        )
+        """Let the log grow to this size and one more segment, until the next `make_room`."""
+        self.log_bytes_max = min(max(self.log_bytes_max, log + self.segment_bytes), self._half)
 
     def refill(self) -> bool:
         """Create the ballast file, if the free disk space is at least twice the file's size.

@@ -24,7 +24,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.errors import OutOfSpace
+from oarlock.errors import Busy, OutOfSpace
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
 from oarlock.machine.clock import CommandClock
@@ -35,6 +35,8 @@ from oarlock.runtime import Runtime
 _log = logging.getLogger("oarlock.library")
 
 _POLL_SECONDS = 0.5
+_BATCH_BYTES = 1 << 20
+"""How many bytes of commands may be pending, however small the disks are."""
 _REPORT_SECONDS = 60.0
 """For how long a report counts unless it is repeated. It outlasts a restart of its sender."""
 
@@ -65,9 +67,14 @@ class DiskLimit:
         subscribe(runtime, Capacity, lambda sender, report: self._note(sender, report.bytes))
 
     def check(self, call: Call, size: int) -> None:
-        """Raise `OutOfSpace` if a valid command of this size would grow the state beyond the limit."""
+        """Raise `OutOfSpace` if a valid command of this size would grow the state beyond the limit.
+
+        Raises `Busy` if it would join a batch that the short log of a small disk could not take.
+        """
         if self._limit == math.inf:
             return
+        if (pending := self._runtime.pending) and (pending + 1) * size > max(self._limit / 8, _BATCH_BYTES):
+            raise Busy("the members' disks are small, and other large commands are waiting: try again")
         adapter = self._adapter
         used, _ = self._machine.__oarlock_size__()
         # The commands that are not applied yet are taken to be like this one.
