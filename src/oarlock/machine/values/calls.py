@@ -133,6 +133,8 @@ class MethodSignature:
             for gate, annotation in zip(self._gates, self.annotations, strict=True)
         ]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
+        self._exact_counts = self._counts if self._is_nameless and not self._has_code else (len(parameters),)
+        """The numbers of such values that make a call without a description of the other parameters."""
 
     def _loaded_classes(self) -> set[type]:
         trees = [each.codec.tree for each in (*self._gates, self.results.gate)]
@@ -160,7 +162,7 @@ class MethodSignature:
         name = prefix + self._logged_name
         if (
             not kwargs
-            and len(args) == len(self._exact)
+            and len(args) in self._exact_counts
             and all(map(operator.contains, self._exact, map(type, args)))
         ):
             try:
