@@ -397,12 +397,14 @@ class Retry(OarlockError):
     """Raised by a job's handler to fail the attempt, and to choose the delay before the next one.
 
     Attributes:
-        delay: The delay in seconds.
+        delay: The delay in seconds. None: the worker's `retry_delay` applies, as after any failure.
     """
 
-    def __init__(self, reason: str = "", *, delay: float | _Timedelta = 0.0) -> None:
-        self.delay = float(delay) if isinstance(delay, int | float) else delay.total_seconds()
-        if not 0 <= self.delay < math.inf:
+    def __init__(self, reason: str = "", *, delay: float | _Timedelta | None = None) -> None:
+        self.delay: float | None = None
+        if delay is not None:
+            self.delay = float(delay) if isinstance(delay, int | float) else delay.total_seconds()
+        if self.delay is not None and not 0 <= self.delay < math.inf:
             raise UsageError(f"a delay must be a finite number of seconds from 0, not {delay}")
         super().__init__(reason)
 

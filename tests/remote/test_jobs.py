@@ -8,6 +8,7 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from weakref import WeakKeyDictionary
 
 import pytest
 
@@ -17,6 +18,7 @@ from oarlock.batteries import Full
 from oarlock.library.named import job_level, queue_kind
 from oarlock.library.named.job_messages import ERROR_BYTES_MAX
 from oarlock.library.named.structures import Structures
+from oarlock.library.requests import Requests
 from tests.polling import PATIENCE, until
 from tests.remote.test_guides import output_of, programs
 
@@ -123,6 +125,14 @@ def test_a_handler_chooses_the_delay_of_its_retry_or_gives_up(cluster):
     assert (rejected.state, rejected.attempts, "no such user" in rejected.error) == ("dead", 1, True)
 
 
+def test_a_retry_without_a_delay_waits_as_after_any_failure(cluster):
+    queue = cluster.queue("q", str)
+    id_ = queue.put("later")
+    queue.take(timeout=0, retry_delay=3600).run(failing(oarlock.Retry("not ready")))
+    job = queue.job(id_)
+    assert (job.state, job.attempts, job.due_in > 3000) == ("delayed", 1, True)
+
+
 def test_a_hung_handler_fails_at_its_time_limit_while_it_still_runs(cluster):
     queue, lost = cluster.queue("q", str), threading.Event()
     id_ = queue.put("hangs")
@@ -135,6 +145,22 @@ def test_a_hung_handler_fails_at_its_time_limit_while_it_still_runs(cluster):
     with pytest.raises(oarlock.LockLost, match=r"time limit of 0\.05 s"):
         hang()
     assert "time limit of 0.05 s" in queue.job(id_).error
+
+
+async def test_a_time_limit_also_cancels_the_block_while_a_renewal_hangs(client, members):
+    queue = client.queue("q", str)
+    await queue.put("hangs")
+
+    async def work():
+        async with queue.take(ttl=3600, time_limit=3600) as job:
+            await members.stop("a")
+            job._handle = job._handle.within(0.05)  # for the report of the failure
+            job._renewed_at -= 1800  # A renewal is due,
+            job._overdue_at = job._now() + 0.7  # and begins before the limit.
+            await asyncio.Event().wait()
+
+    with pytest.raises(oarlock.LockLost, match="time limit"):
+        await asyncio.wait_for(work(), PATIENCE)
 
 
 async def test_a_time_limit_cancels_the_block_and_counts_as_an_attempt(client):
@@ -258,6 +284,21 @@ async def test_concurrent_puts_keep_their_order_while_the_client_asks_for_the_le
         await asyncio.sleep(0.0002)
     ids = await asyncio.gather(*puts)
     assert ids == sorted(ids)
+
+
+def test_a_client_of_an_older_cluster_asks_for_the_level_again_with_one_query(cluster, monkeypatch):
+    queue, asked = cluster.queue("q", int), []
+
+    async def answer_as_at_level_2(self, query):
+        asked.append(query.__name__)
+        return False
+
+    monkeypatch.setattr(Requests, "query", answer_as_at_level_2)
+    monkeypatch.setattr(job_level, "_ASK_SECONDS", 0.0)
+    monkeypatch.setattr(job_level, "_levels", WeakKeyDictionary())
+    assert queue.put(1) == 0
+    asked.clear()
+    assert (queue.put(2), asked) == (0, ["has_jobs"])
 
 
 async def test_a_block_that_has_noticed_its_loss_does_not_end_the_job_of_another_worker(oarlock_member):

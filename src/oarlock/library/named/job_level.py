@@ -37,6 +37,10 @@ class _Level:
         self.callers: set[object] = set()
         self.turn = asyncio.Lock()
 
+    def was_asked(self, requests: Requests[Any]) -> bool:
+        """Return whether the cluster has answered since its last restore, however long ago."""
+        return self.epoch == requests.epoch and self.until > 0
+
     def is_known(self, requests: Requests[Any]) -> bool:
         return self.epoch == requests.epoch and monotonic() < self.until
 
@@ -90,17 +94,17 @@ async def require_jobs(requests: Requests[Any], what: str) -> None:
 
 
 async def _find_out(requests: Requests[Any], timeout: float) -> bool:
-    access = requests._access
+    access, level = requests._access, _level_of(requests)
     fresh = Requests(access, requests.machine, timeout, fail_fast=requests._fail_fast)
     try:
-        if not (answer := await fresh.query(Structures.has_jobs)):
+        answer = await fresh.query(Structures.has_jobs)
+        if not (answer or level.was_asked(requests)):
             await access.wait_for_leader(timeout)  # A new cluster may not have logged its level yet.
             answer = await fresh.query(Structures.has_jobs)
     except UsageError as error:
         if "has_jobs" not in str(error):
             raise
         answer = False  # compat: 0.3, which lacks the query
-    level = _level_of(requests)
     level.has_jobs, level.epoch = answer, requests.epoch
     level.until = math.inf if answer else monotonic() + _ASK_SECONDS
     return answer

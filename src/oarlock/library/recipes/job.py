@@ -216,6 +216,10 @@ class Job(Lease, Generic[T]):
     def _until_renewal(self) -> float:
         return min(super()._until_renewal(), self._overdue_at - self._now())
 
+    @property
+    def _renewal_deadline(self) -> float:
+        return min(self._expires, self._overdue_at)
+
     async def _keep_alive(self) -> None:
         await super()._keep_alive()
         if self._ended == self._overdue:  # The block may never end, so the failure is reported beside it.
@@ -394,7 +398,9 @@ class Job(Lease, Generic[T]):
         return self._fail(self.token, self.attempt, error)
 
     async def _fail(self, token: int, attempt: int, error: BaseException | str) -> None:
-        delay: float | None = error.delay if isinstance(error, Retry) else backoff(self._retry_delay, attempt)
+        delay: float | None = backoff(self._retry_delay, attempt)
+        if isinstance(error, Retry) and error.delay is not None:
+            delay = error.delay
         if isinstance(error, Reject) or (self._attempts is not None and attempt >= self._attempts):
             delay = None
         await self._attempt(partial(self._report, token, delay, error))

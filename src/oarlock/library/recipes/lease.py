@@ -202,6 +202,11 @@ class Lease(ABC):
         return self._renewed_at + TRUSTED * self._ttl
 
     @property
+    def _renewal_deadline(self) -> float:
+        """When to give up a renewal that the cluster does not answer."""
+        return self._expires
+
+    @property
     def _is_fresh(self) -> bool:
         """Whether the lease has enough time left to enter the `async with` block."""
         return self._now() < self._renewed_at + 2 * RENEW_AFTER * self._ttl
@@ -289,11 +294,12 @@ class Lease(ABC):
                 if (seconds := self._next_check()) > _TIMER_SECONDS:
                     await asyncio.sleep(seconds)
                 elif is_held := await self._retry(
-                    self._renew, self._loop.time() + self._expires - self._now()
+                    self._renew, self._loop.time() + self._renewal_deadline - self._now()
                 ):
                     self._renewed_at = self._sent_at
                 elif is_held is None:
-                    self._ended = self._ended or "it could not be renewed in time"
+                    if self._renewal_deadline >= self._expires:  # Otherwise, `_why_lost` has the reason.
+                        self._ended = self._ended or "it could not be renewed in time"
                 else:
                     self._ended = self._why_lost() or "it has expired or was revoked"
             self._ended = why
