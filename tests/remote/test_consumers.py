@@ -9,11 +9,13 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from decimal import Decimal
 
 import pytest
 
 import oarlock
 from oarlock import sync
+from oarlock.host.concurrency.relay import relay
 from oarlock.library.named import channels, consumer_commands
 from oarlock.library.named.structures import Structures
 from oarlock.library.requests import Requests
@@ -92,6 +94,19 @@ def test_a_job_is_requeued_rejected_or_acknowledged_once(cluster, oarlock_member
     assert consumer.ack(first)
     assert consumer.requeue(third, error="still busy")
     assert (queue.job(a), queue.job(c).state) == (None, "dead")
+
+
+class Seconds(float):
+    """Like NumPy's `float64`."""
+
+
+@pytest.mark.parametrize("delay", [Seconds(60), Decimal(60), 10**30])
+def test_a_delay_of_any_numeric_type_leaves_the_consumer_working(cluster, delay):
+    queue = cluster.queue("q", str)
+    later, _ = queue.put_many(["later", "next"])
+    with cluster.consumer(queue) as consumer:
+        assert consumer.requeue(consumer.take()[0], delay=delay)
+        assert (queue.job(later).state, items(consumer.take())) == ("delayed", ["next"])
 
 
 async def test_a_wait_covers_all_sources_and_follows_changes_from_other_tasks(client, members, submitted):
@@ -188,6 +203,45 @@ def test_a_subscriber_is_told_of_an_overflow_an_unreadable_message_and_a_lost_le
         assert (events.broadcast(7), items(slow.take())) == (1, [7])
 
 
+def test_a_subscription_that_is_renewed_during_a_take_skips_no_message(cluster, monkeypatch):
+    replies = cluster.channel("replies", str)
+    consumer, decode = cluster.consumer(replies), replies._item
+
+    def decode_while_another_thread_subscribes_again(stored):
+        with ThreadPoolExecutor() as pool:
+            pool.submit(consumer.remove, replies).result()
+            pool.submit(consumer.add, replies).result()
+        return decode(stored)
+
+    replies.broadcast("old")
+    with monkeypatch.context() as patch:
+        patch.setattr(replies, "_item", decode_while_another_thread_subscribes_again)
+        assert items(consumer.take()) == ["old"]
+    assert replies.broadcast("new") == 1
+    assert items(consumer.take(0)) == ["new"]
+
+
+def test_a_take_keeps_its_deliveries_while_another_thread_ends_a_subscription(cluster, monkeypatch):
+    queue, news = cluster.queue("q", str), cluster.channel("news", str)
+    consumer, decode = cluster.consumer(queue, news, prefetch=2), queue._item
+    advance = consumer._advance
+
+    # These are the two halves of `remove`, at the moments at which another thread may run them.
+    def decode_while_the_channel_is_removed(stored):
+        consumer._channels.clear()
+        return decode(stored)
+
+    async def advance_after_the_subscription_has_ended(*args, **options):
+        await relay(consumer._loop, consumer._resume)
+        return await advance(*args, **options)
+
+    monkeypatch.setattr(queue, "_item", decode_while_the_channel_is_removed)
+    monkeypatch.setattr(consumer, "_advance", advance_after_the_subscription_has_ended)
+    monkeypatch.setattr(consumer_commands, "BATCH_BYTES", 1)
+    queue.put_many(["first", "second"])
+    assert [items(consumer.take(0)) for _ in range(2)] == [["first"], ["second"]]
+
+
 async def test_one_renewal_keeps_all_jobs_for_many_ttls(client, submitted):
     queue = client.queue("q", int)
     await queue.put_many(range(200))
@@ -268,6 +322,19 @@ async def test_a_consumer_outlasts_an_outage_and_completes_its_ack(client, membe
     await queue.put("after")
     assert items(await consumer.take()) == ["after"]
     await consumer.close()
+
+
+async def test_closing_in_an_outage_warns_of_the_jobs_that_may_run_again(client, members, caplog):
+    queue = client.queue("q", str)
+    await queue.put("done")
+    consumer = await client.consumer(queue, ttl=3600)
+    done = await consumer.take()
+    consumer._requests = consumer._requests.within(0.05)
+    await members.stop("a")
+    consumer.wake()
+    assert await consumer.take(ack=done) == []
+    await consumer.close()
+    assert "could not settle 1 of its jobs" in caplog.text
 
 
 def test_an_unreadable_job_fails_with_that_reason_and_the_others_arrive(cluster):

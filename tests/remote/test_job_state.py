@@ -276,6 +276,17 @@ def test_the_largest_channel_drops_messages_when_all_together_are_at_their_limit
     assert (member.machine._consumers.channels.by_name, member.machine._consumers.channels._bytes) == ({}, 0)
 
 
+def test_a_channel_does_not_reuse_a_number_after_it_had_no_subscriber():
+    member, cursors = Member(), []
+    consumer = member.run("consumer_open", "w", 5.0)
+    for _ in range(2):
+        cursors.append(member.run("consumer_subscribe", consumer, "c"))
+        member.run("channel_broadcast", "c", b"m")
+        member.run("consumer_unsubscribe", consumer, "c")
+        member.restart()
+    assert cursors == [0, 1]
+
+
 def test_a_batch_beyond_the_capacity_adds_nothing_but_a_duplicate_is_accepted():
     member = Member()
     member.run("queue_limit", "q", 2)

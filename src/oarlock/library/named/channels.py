@@ -27,7 +27,7 @@ class Channel:
         cursors: How many subscribers are at each number. Those that have missed messages count as at `first`.
     """
 
-    def __init__(self, first: int = 0) -> None:
+    def __init__(self, first: int) -> None:
         self.first = first
         self.messages: deque[bytes] = deque()
         self.cursors: Counter[int] = Counter()
@@ -43,15 +43,21 @@ class Channel:
 
 
 class Channels:
-    """The channels that have subscribers, by name. Their size counts against no budget."""
+    """The channels that have subscribers, by name. Their size counts against no budget.
+
+    Attributes:
+        start: The number at which a new channel begins. It is above all numbers of the deleted channels,
+            because a client that still has one of those would skip messages without seeing a gap.
+    """
 
     def __init__(self) -> None:
+        self.start = 0
         self.by_name: dict[str, Channel] = {}
         self.subscriptions = self._bytes = 0
 
     def subscribe(self, name: str, cursor: int | None = None) -> int:
         """Add a subscriber, by default after the last message, and return its cursor."""
-        channel = self.by_name.setdefault(name, Channel())
+        channel = self.by_name.setdefault(name, Channel(self.start))
         cursor = channel.end if cursor is None else cursor
         channel.cursors[max(cursor, channel.first)] += 1
         channel.subscribers += 1
@@ -69,6 +75,7 @@ class Channels:
             self._drop_first(channel)
         if not channel.subscribers:
             del self.by_name[name]
+            self.start = max(self.start, channel.end)
 
     def advance(self, name: str, cursor: int, to: int) -> None:
         self.subscribe(name, to)

@@ -107,7 +107,10 @@ class Delivery(Generic[V_co]):
         return cast("V_co", self._item)
 
     def check(self) -> None:
-        """Raise `LockLost` if the job was settled, or its lease may have ended. This sends no request."""
+        """Raise `LockLost` if the job was settled, or its lease may have ended.
+
+        This sends no request, so it does not notice that another client has ended the job.
+        """
         if self._holder is not None:
             consumer, lease = self._holder
             consumer._check_process()
@@ -298,7 +301,8 @@ class ConsumerCalls(Generic[V]):
         requests = self._requests
         if not once and left < requests.timeout:
             requests = requests.within(max(left, _REQUEST_SECONDS_MIN))
-        if self._needs_resuming:
+        # Another thread may have resumed just now. A new batch would replace what is ready to be handed over.
+        if self._needs_resuming or self._ready or self._missed:
             await relay(self._loop, partial(self._resume, requests))
             return False
         if self._lease.needs_undo:
@@ -344,6 +348,7 @@ class ConsumerCalls(Generic[V]):
             return
         ready: list[Delivery[V]] = []
         cursors = arrival.lease.cursors
+        # A channel with another cursor has been removed, and perhaps added again, since the request.
         current = {
             name: each
             for name, each in arrival.batch.messages.items()
@@ -407,7 +412,7 @@ class ConsumerCalls(Generic[V]):
         self._changed.clear()
         self._is_full = True  # This comes first, so that another thread cannot make room unnoticed.
         self._is_full = self._room <= 0
-        if self._is_woken or self._is_closed or self._unsent or self._needs_resuming:
+        if self._is_woken or self._is_closed or self._unsent or self._missed or self._needs_resuming:
             return False
         lease, watch = self._lease, self._requests.watch
         # One wait for each queue lets the member wake only as many workers as that queue has items.
@@ -469,6 +474,7 @@ class ConsumerCalls(Generic[V]):
         """
         if (seconds := in_seconds(delay)) is not None:
             check_delay(seconds)
+            seconds = float(seconds)  # A report that cannot be encoded would be retried for ever.
         if (found := self._find(delivery)) is None:
             return False
         if error is None:
@@ -646,6 +652,10 @@ class ConsumerCalls(Generic[V]):
                     await self._send_reports()
                 await lease.undo(self._requests)
                 await self._requests.submit(Structures.consumer_close, lease.id, refund)
+        if self._unsent:
+            _log.warning(
+                "a closed consumer could not settle %d of its jobs, which may run again", len(self._unsent)
+            )
 
     def _check_process(self) -> None:
         if os.getpid() != self._process:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
@@ -87,7 +87,7 @@ class ConsumerTable:
         if not self.last_token:
             return []
         channels = self.channels.by_name
-        head = [self.last_token, len(channels)]
+        head = [self.last_token, len(channels), self.channels.start]
         rows: list[Any] = [Header("", CONSUMERS, 0, head, len(self.records), 0, 0)]
         for name, channel in channels.items():
             rows.append((name, channel.first, len(channel.messages)))
@@ -97,9 +97,9 @@ class ConsumerTable:
     @classmethod
     def load(cls, header: Header, rows: Iterator[bytes]) -> ConsumerTable:
         """Restore a table from the rows that follow its header."""
-        head: Sequence[int] = header.head
-        table = cls(head[0])
-        for _ in range(head[1]):
+        table = cls()
+        table.last_token, channels, table.channels.start = header.head
+        for _ in range(channels):
             name, first, count = msgspec.msgpack.decode(next(rows))
             channel = table.channels.by_name[name] = Channel(first)
             for message in map(msgspec.msgpack.decode, islice(rows, count)):
