@@ -7,4 +7,7 @@ track of the values that a client with older classes has read.
 
 A client collects a `transaction` with `step_handles` and `queue_steps`. A member runs its `steps` after a
 `rehearsal`, which also tells whether a write fits into a budget. `ordered_keys` is the index for pages.
+
+`job_queue` is the battery with a history, and `named_job` a worker's side of it. `consumer` is the client of
+`consumer_commands`, whose state is in `consumer_table` and `channels`.
 """

@@ -133,8 +133,11 @@ class MethodSignature:
             for gate, annotation in zip(self._gates, self.annotations, strict=True)
         ]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
-        self._exact_counts = self._counts if self._is_nameless and not self._has_code else (len(parameters),)
-        """The numbers of such values that make a call without a description of the other parameters."""
+        self._exact_counts = self._plain_counts()
+
+    def _plain_counts(self) -> tuple[int, ...]:
+        """Return the argument counts with which a call needs no description of the omitted parameters."""
+        return self._counts if self._is_nameless and not self._has_code else (len(self.names),)
 
     def _loaded_classes(self) -> set[type]:
         trees = [each.codec.tree for each in (*self._gates, self.results.gate)]
