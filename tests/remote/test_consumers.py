@@ -368,6 +368,27 @@ def test_a_transaction_acknowledges_puts_and_broadcasts_or_does_nothing(cluster,
     assert (consumer.ack(second), items(queue.jobs("waiting"))) == (False, ["second"])
 
 
+def test_a_job_that_a_transaction_finds_lost_no_longer_counts_against_the_prefetch(cluster):
+    queue, flags = cluster.queue("q", str), cluster.dict("flags", bool)
+    queue.put_many(["deleted", "next"])
+    consumer = cluster.consumer(queue)
+    [delivery] = consumer.take()
+
+    def finish():
+        with cluster.transaction() as tx:
+            tx.on(flags).require("open", True)
+            tx.acknowledge(delivery)
+            tx.acknowledge(delivery)  # This fails although the job is held.
+
+    with pytest.raises(oarlock.ConditionFailed):
+        finish()
+    delivery.check()
+    assert (consumer.take(0), queue.delete(delivery.id)) == ([], True)
+    with pytest.raises(oarlock.ConditionFailed):
+        finish()
+    assert items(consumer.take(0)) == ["next"]
+
+
 def test_the_attempts_count_if_an_error_closes_the_consumer(cluster):
     queue = cluster.queue("q", str)
     id_ = queue.put("poison")

@@ -154,6 +154,9 @@ class _InTransaction(NamedTuple):
         if applied:
             self.consumer._forget(self.token)
 
+    def found_lost(self) -> None:
+        self.consumer._forget(self.token)  # Otherwise, it would count against the prefetch for ever.
+
 
 class _Arrival(NamedTuple):
     """The response to a take, with what was asked."""

@@ -169,6 +169,9 @@ class _InTransaction(NamedTuple):
         elif self.job._acknowledgement is _Acknowledgement.SENT:
             self.job._acknowledgement = _Acknowledgement.UNKNOWN if applied is None else _Acknowledgement.NONE
 
+    def found_lost(self) -> None:
+        """Do nothing, because the next renewal or the end of the block finds that too."""
+
 
 async def _nothing() -> None:
     pass

@@ -43,7 +43,7 @@ class Step(Generic[R_co]):
 
 
 class HeldJob(Protocol):
-    """A job, as a transaction sees it. Any thread may call the methods."""
+    """A job, as a transaction sees it. Any thread may call the methods. Two of one job are equal."""
 
     @property
     def requests(self) -> Requests[Any]:
@@ -60,6 +60,9 @@ class HeldJob(Protocol):
 
     def acknowledged(self, applied: bool | None) -> None:
         """Note whether that acknowledgement was applied. None means that the outcome is unknown."""
+
+    def found_lost(self) -> None:
+        """Note that the acknowledgement has failed because the job is no longer held."""
 
 
 @dataclass

@@ -62,7 +62,8 @@ class TransactionCalls:
         """Called by `Cluster`."""
         self._requests = requests if timeout is None else requests.within(timeout)
         self._plan = Plan(requests.machine)
-        self._jobs: list[HeldJob] = []
+        self._jobs: dict[HeldJob, int] = {}
+        """The position of the first step that acknowledges each job."""
         self._used = False
 
     @overload
@@ -100,7 +101,7 @@ class TransactionCalls:
         """Require that a job is still held, and end it. Its own block then has nothing left to do."""
         found = self._job(job)
         step = self._plan.require(f"the job {job.token} is held", True, *found.done())
-        self._jobs.append(found)
+        self._jobs.setdefault(found, len(self._plan.steps) - 1)
         return step
 
     def _job(self, job: Any) -> HeldJob:
@@ -145,7 +146,10 @@ class TransactionCalls:
             for job in self._jobs:
                 job.acknowledging()
             outcome = await self._send([each.logged for each in self._plan.steps])
-            applied = not outcome.unmet
+            applied, unmet = not outcome.unmet, dict(outcome.unmet)
+            for job, place in self._jobs.items():
+                if place in unmet:
+                    job.found_lost()
             return outcome
         except RequestError as error:
             applied = None if error.outcome_unknown else False
