@@ -53,6 +53,15 @@ def test_a_shared_disk_has_enough_space_if_the_log_and_a_snapshot_fit(
         assert not space.awaits_snapshot
 
 
+@pytest.mark.parametrize(("free", "least", "most"), [(250 * MIB, MIB, 16 * MIB), (0, 0, 0)])
+def test_a_large_disk_with_little_free_space_has_room_for_a_small_state(
+    monkeypatch: pytest.MonkeyPatch, free: int, least: int, most: int
+) -> None:
+    files = disk(0)
+    monkeypatch.setattr(files, "space", lambda path: DiskUsage(1 << 40, free))
+    assert least <= DiskSpace(files, SNAPSHOTS).make_room(0, 0, 64 * MIB) <= most
+
+
 async def test_the_log_never_takes_more_than_half_of_the_disk_and_continues_after_compaction() -> None:
     files = disk(40 * MIB)
     storage = DiskStorage(DATA / "wal", files=files, worker=LoopWorker(), space=DiskSpace(files, SNAPSHOTS))

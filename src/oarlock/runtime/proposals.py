@@ -167,6 +167,11 @@ class Proposals:
         return self._count
 
     @property
+    def size(self) -> int:
+        """The total size of the pending proposals in bytes."""
+        return self._bytes
+
+    @property
     def queued(self) -> bool:
         return bool(self._queue)
 

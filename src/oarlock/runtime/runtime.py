@@ -770,6 +770,11 @@ class Runtime:
         return len(self._proposals)
 
     @property
+    def pending_bytes(self) -> int:
+        """The total size of those proposals."""
+        return self._proposals.size
+
+    @property
     def halted(self) -> OarlockError | None:
         """The error that halted this member, or None."""
         return None if self._ready_loop is None else self._applier.halted

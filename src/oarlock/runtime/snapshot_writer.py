@@ -97,7 +97,12 @@ class SnapshotWriter:
         self._writing: asyncio.Task[None] | None = None
         self._pruning: asyncio.Task[None] | None = None
         self._closed = False
-        self._capacity = self._stuck_since = math.inf
+        self._capacity = math.inf
+        """The latest result of `disk_capacity`."""
+        self._stuck_since = math.inf
+        """Since when the log has been waiting for room that no snapshot can make."""
+        self._replace_after = -math.inf
+        """When `_replace_if_oversized` may act again. It cannot be sure that the snapshot will be smaller."""
         self._loop = asyncio.get_running_loop()
         self._served = ServedSnapshots(self._clock, self._on_damage)
         self._space_timer: asyncio.TimerHandle | None = None
@@ -125,6 +130,7 @@ class SnapshotWriter:
                 else:
                     log.lacks(size)
                 self._capacity = log.make_room(size, 0 if self.newest is None else self.newest.size)
+            self._replace_if_oversized(size)
             # A log that waits for room while nothing is applied will not be shortened by a snapshot.
             is_stuck = log.blocked and not self._entries
             self._stuck_since = min(self._stuck_since, self._clock()) if is_stuck else math.inf
@@ -133,6 +139,16 @@ class SnapshotWriter:
         else:
             self._stuck_since = math.inf
         return self._capacity
+
+    def _replace_if_oversized(self, size: int) -> None:
+        """Write a snapshot if the state has shrunk, and the newest snapshot takes the room that it needs.
+
+        A deletion is only a short entry. While growth is refused, the log may never make a snapshot due.
+        """
+        stored = 0 if self.newest is None else self.newest.size
+        if self._entries and stored > max(2 * size, self._capacity) and self._clock() >= self._replace_after:
+            self._replace_after = self._clock() + self.policy.retry_after
+            self.take()
 
     # ---- Scheduling
 

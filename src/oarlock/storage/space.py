@@ -118,17 +118,20 @@ class DiskSpace:
             log: current size of the log.
         """
         short_log = min(self._usual_log + 2 * self.segment_bytes, LONG_LOG_SEGMENTS * SEGMENT_BYTES)
-        reserve = 0 if self.has_reserve else self.reserve_bytes
-        room = self.free + log - short_log - reserve
+        spare = self.free + self.reserve_bytes * self.has_reserve
+        for_next = spare + log - short_log - self.reserve_bytes
         # A snapshot's file is sparse, so deleting it may free less than its size.
-        both = min(room + snapshot, 2 * self._half - short_log - self.reserve_bytes)
-        capacity = max(min(room, both // 2), 0)
+        for_both = min(for_next + snapshot, 2 * self._half - short_log - self.reserve_bytes)
+        capacity = max(min(for_next, for_both // 2), 0)
+        # The log gets what is left by two snapshots of the size that the state may soon have.
         soon = max(state, min(capacity, state + _GROWTH_BYTES))
-        limit = short_log + both - max(snapshot, soon) - soon
+        limit = short_log + for_both - max(snapshot, soon) - soon
         # If no snapshot fits anyway, the log may use the space, because only a deletion can help.
         fits = limit + self.reserve_bytes >= short_log
         self.log_bytes_max = min(max(limit, short_log), self._half) if fits else self._half
-        return int(capacity * _USABLE)
+        # A state that is small beside the reserve is not what fills the disk, so refusing it helps nobody.
+        small = min(self.reserve_bytes, spare) // 4
+        return max(int(capacity * _USABLE), small)
 
     def raise_limit(self, log: int) -> None:
         """Let the log grow to this size and one more segment, until the next `make_room`."""

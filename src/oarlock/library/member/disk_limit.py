@@ -36,7 +36,7 @@ _log = logging.getLogger("oarlock.library")
 
 _POLL_SECONDS = 0.5
 _BATCH_BYTES = 1 << 20
-"""How many bytes of commands may be pending, however small the disks are."""
+"""About how many bytes of commands may be pending, however small the disks are."""
 _REPORT_SECONDS = 60.0
 """For how long a report counts unless it is repeated. It outlasts a restart of its sender."""
 
@@ -73,18 +73,20 @@ class DiskLimit:
         """
         if self._limit == math.inf:
             return
-        if (pending := self._runtime.pending) and (pending + 1) * size > max(self._limit / 8, _BATCH_BYTES):
+        adapter, pending_bytes = self._adapter, self._runtime.pending_bytes
+        batch_bytes = max(self._limit / 8, _BATCH_BYTES)
+        # Small commands, such as renewals, neither wait for large ones nor make them wait.
+        if pending_bytes > batch_bytes / 2 and (self._runtime.pending + 1) * size > batch_bytes:
             raise Busy("the members' disks are small, and other large commands are waiting: try again")
-        adapter = self._adapter
         used, _ = self._machine.__oarlock_size__()
-        # The commands that are not applied yet are taken to be like this one.
-        if used + (self._runtime.pending + 1) * size <= self._limit:
+        room = self._limit - used - pending_bytes  # Each pending command may turn out to grow the state.
+        if size <= room:
             return
         if adapter.has_outcome(call.session, call.serial):  # A retry only fetches the outcome.
             return
         with CommandClock(round(adapter.time * 1000), adapter.extensions):
             growth = self._machine.__oarlock_growth__(call)
-        if growth > 0 and used + (self._runtime.pending + 1) * growth > self._limit:
+        if growth > max(room, 0):
             error = OutOfSpace(
                 f"the structures have {used:,} bytes, and the members' disks have room for "
                 f"{int(self._limit):,}, so this write was refused: remove items, or free disk space"

@@ -197,7 +197,7 @@ class Registry(StateMachine, CopyOnWriteMachine):
         self._bytes = sum(each.size(self._shared) for each in self._structures.values())
 
     def __oarlock_size__(self) -> tuple[int, int]:
-        return self._bytes, self._bytes_max
+        return self._bytes + self._consumers.channels._bytes, self._bytes_max
 
     def __oarlock_named__(self, name: str) -> Any:
         """Return the battery that a call's first argument selects, or None."""

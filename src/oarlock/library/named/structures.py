@@ -8,6 +8,7 @@ them. Values are opaque bytes, so members never need the code of their clients.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Hashable, Sequence
 from typing import Any, cast
 
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import OarlockError, UsageError
 from oarlock.library.named.consumer_commands import ConsumerCommands
-from oarlock.library.named.kinds import DictKind, Keyed, StructureInfo
+from oarlock.library.named.kinds import ITEM_BYTES, DictKind, Keyed, StructureInfo
 from oarlock.library.named.queue_commands import QueueCommands
 from oarlock.library.named.registry import changes_all, changes_key, reads_all, reads_key
 from oarlock.library.named.schemas import completed
@@ -45,6 +46,8 @@ KEYS_MAX = 10_000
 """Limit on the keys that one call reads by name."""
 _TTL_SECONDS = 0.1
 """How far a TTL that is read may lag behind the clock."""
+_UNREAD_BYTES = 64 << 10
+"""How much a channel may hold even on a full disk, so that workers can still be sent instructions."""
 
 
 def _size_of(kind: str) -> Any:
@@ -162,12 +165,21 @@ class Structures(QueueCommands, ConsumerCommands):
         try:
             if call.name == "transaction":
                 [steps] = spec_of(Structures.transaction, self).arguments_of(call)
-                rehearse_all(prepare_all(self, steps), draft)
-            elif is_step(self, call.name):
-                prepare(self, call).rehearse(draft)
+                prepared = prepare_all(self, steps)
+            else:
+                prepared = [prepare(self, call)] if is_step(self, call.name) else []
+            rehearse_all(prepared, draft)
         except (OarlockError, OverflowError, ValueError):  # The command itself reports this.
             return 0
-        return draft.growth
+        return draft.growth + self._backlog_added_by(prepared)
+
+    def _backlog_added_by(self, steps: list[Prepared]) -> int:
+        """Return the size of the messages that steps broadcast to channels with many unread bytes."""
+        channels, added = self._consumers.channels.by_name, Counter[str]()
+        for name, message in (each.arguments for each in steps if each.spec.name == "channel_broadcast"):
+            if name in channels:
+                added[name] += ITEM_BYTES + len(message)
+        return sum(size for name, size in added.items() if channels[name].bytes + size > _UNREAD_BYTES)
 
     @command
     @needs_level(3)
