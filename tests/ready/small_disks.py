@@ -9,14 +9,17 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import oarlock.sync
 
-PATIENCE = 60
-ITEM_BYTES, BLOB_BYTES, TOTAL_BYTES = 100_000, 500_000, 16 << 20
+PATIENCE, REPORT_SECONDS = 60, 0.5
+ITEM_BYTES, BLOB_BYTES = 200_000, 500_000
+TOTAL_BYTES = 10 << 20
+"""More than half of a small disk, which is the most that its log or a snapshot can take."""
 OARLOCK = (sys.executable, "-m", "oarlock", "replica")
 
 
@@ -28,8 +31,21 @@ def start(sizes: list[str], stack: ExitStack) -> None:
         Path(disk := f"disk{number}").mkdir()
         subprocess.run(("mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", disk), check=True)
         command = (*OARLOCK, "serve", "--config", f"files/m{number}.toml", "--data-dir", f"{disk}/data")
-        member = stack.enter_context(subprocess.Popen(command))
+        with Path(f"m{number}.log").open("w") as log:
+            member = stack.enter_context(subprocess.Popen(command, stderr=log))
         stack.callback(member.kill)
+    if len(sizes) > 1:
+        await_reports(len(sizes))
+
+
+def await_reports(members: int) -> None:
+    """Wait until the members know each other's disks. Until then, they go by those that they can reach."""
+    deadline = time.monotonic() + PATIENCE
+    logs = [Path(f"m{number}.log") for number in range(members)]
+    while any(log.read_text().count(": connected") < members - 1 for log in logs):
+        assert time.monotonic() < deadline, "the members have not connected"
+        time.sleep(0.05)
+    time.sleep(2 * REPORT_SECONDS)  # Nothing shows that a report has arrived.
 
 
 def fill(queue: oarlock.sync.NamedQueue[bytes]) -> int:
@@ -45,9 +61,9 @@ def fill(queue: oarlock.sync.NamedQueue[bytes]) -> int:
 
 
 def overwrite(blobs: oarlock.sync.NamedDict[bytes]) -> None:
-    """Write the size of a small disk to the log, as quickly as possible, without growing the state."""
+    """Write `TOTAL_BYTES` to the log, as quickly as possible, without growing the state."""
     value = os.urandom(BLOB_BYTES)
-    with ThreadPoolExecutor(16) as pool:
+    with ThreadPoolExecutor(10) as pool:
         list(pool.map(lambda _: blobs.set("blob", value), range(TOTAL_BYTES // BLOB_BYTES)))
 
 

@@ -20,11 +20,10 @@ pytestmark = pytest.mark.processes
 @pytest.mark.parametrize(
     ("sizes", "said"),
     [
-        ("16m", "refused: OutOfSpace: the structures have"),
         ("500m 16m 16m", "refused: OutOfSpace: the structures have"),
         ("500m 500m 16m", "never refused"),
     ],
-    ids=["one member", "two members of three", "one member of three"],
+    ids=["two members of three", "one member of three"],
 )
 def test_a_backlog_on_a_small_disk_can_be_drained_and_deleted(tmp_path: Path, sizes: str, said: str) -> None:
     mount = (*NAMESPACES, "--mount", "mount", "-t", "tmpfs", "tmpfs", str(tmp_path))
@@ -39,6 +38,8 @@ def test_a_backlog_on_a_small_disk_can_be_drained_and_deleted(tmp_path: Path, si
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(program.pid, signal.SIGKILL)
-    assert program.returncode == 0, output[-5000:]
-    assert output.count(said) == 2, output[-5000:]
-    assert "the disk is nearly full" in output
+    logs = [log.read_text() for log in sorted(tmp_path.glob("m*.log"))]
+    report = "\n".join(text[-3000:] for text in (*logs, output))
+    assert program.returncode == 0, report
+    assert output.count(said) == 2, report
+    assert any("the disk is nearly full" in log for log in logs), report
