@@ -317,6 +317,20 @@ def test_values_are_compared_as_by_replace(oarlock_member):
         tx.on(anything).require("nan", 1.0)
 
 
+def test_a_count_is_compared_as_a_number(oarlock_member):
+    hits.add("a", 2)
+    with cluster.transaction() as tx:
+        tx.on(hits).require("a", 4 / 2)
+    with pytest.raises(ConditionFailed, match="has the count '2'"), cluster.transaction() as tx:
+        tx.on(hits).require("a", "2")
+
+
+@pytest.mark.parametrize("call", ["require", "acknowledge"])
+def test_only_a_lock_or_a_job_can_be_held(oarlock_member, call):
+    with pytest.raises(oarlock.UsageError, match="is not a job"), cluster.transaction() as tx:
+        getattr(tx, call)("door")
+
+
 def test_unknown_fields_are_not_erased(oarlock_member):
     new, old = cluster.dict("users", NewUser), cluster.dict("users", User)
     new.set("ann", whole := NewUser("ann", "gold"))

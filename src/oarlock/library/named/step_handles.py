@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from operator import eq
 from typing import Any, Generic, Protocol, TypeVar
 
 from oarlock.errors import UsageError
@@ -215,7 +216,7 @@ class CounterSteps(KeySteps[CounterCalls]):
 
     def require(self, key: str, count: int) -> Step[None]:
         """Require that a key has this count. A missing key has the count 0."""
-        return self._require(f"has the count {count}", count, "get", key)
+        return self._require(f"has the count {count!r}", count, "get", key, accepts=partial(eq, count))
 
     def get(self, key: str) -> Step[int]:
         return self._add("get", key)

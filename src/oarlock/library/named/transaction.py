@@ -93,7 +93,8 @@ class TransactionCalls:
         """Require that a lock, a permit of a semaphore or a job is still held."""
         lock = getattr(held, "_lease", held)  # A blocking lock wraps one for asyncio.
         if not isinstance(lock, Lock):
-            return self._plan.require(f"the job {held.token} is held", True, *self._job(held).held())
+            job = self._job(held)
+            return self._plan.require(f"the job {held.token} is held", True, *job.held())
         self._check_client(lock._handle, lock._what)
         return self._plan.require(f"{lock._what} is held", True, Structures.lock_held, lock.name, lock.owner)
 
