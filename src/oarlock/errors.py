@@ -233,12 +233,12 @@ class Busy(RequestError):
     """
 
     _lasting = False
-    """Whether the limit is on waiting callers, so that a retry may never succeed. This is no subclass,
-    because clients of 0.2 would not recognize one."""
+    """Whether a retry may never succeed, as at the limits on waiting callers and on disk space. This is no
+    subclass, because clients of 0.2 would not recognize one."""
 
 
 class OutOfSpace(Busy):
-    """This member's disk is full, so it cannot write to its log. Nothing was done."""
+    """This member's disk is full, or the members' disks have no room for more data. Nothing was done."""
 
 
 NoRoom = OutOfSpace  # compat: 0.1
