@@ -17,9 +17,11 @@ from oarlock.library.member import listener
 from oarlock.library.remote import lane, pool
 from oarlock.library.remote.messages import Submit
 from oarlock.library.remote.protocol import conversation
+from oarlock.machine import encode_close
+from oarlock.machine.values.calls import Call, decode_call, encode_call, encode_decoded, encode_in_session
 from oarlock.tls.authority import Authority
 from tests.polling import PATIENCE, until
-from tests.remote.office import Office
+from tests.remote.office import Office, Overdrawn
 from tests.sync.test_hosts import GEVENT, output_of
 
 
@@ -142,15 +144,15 @@ async def test_the_lanes_follow_the_link_to_the_leader_and_through_a_failover(me
 
 async def test_a_lost_response_is_fetched_on_another_socket(members, connect, monkeypatch):
     await members.start()
-    client, exchange = connect(), lane.BlockingChannel.exchange
+    client, exchange = connect(), lane.BlockingChannel.exchange_now
     await asyncio.to_thread(add, client)
 
-    async def lose_the_response(channel, *arguments):
-        monkeypatch.setattr(lane.BlockingChannel, "exchange", exchange)
-        await exchange(channel, *arguments)
+    def lose_the_response(channel, *arguments):
+        monkeypatch.setattr(lane.BlockingChannel, "exchange_now", exchange)
+        exchange(channel, *arguments)
         channel.abort()
 
-    monkeypatch.setattr(lane.BlockingChannel, "exchange", lose_the_response)
+    monkeypatch.setattr(lane.BlockingChannel, "exchange_now", lose_the_response)
     assert await asyncio.to_thread(lambda: (add(client), add(client))) == (2, 3)
 
 
@@ -207,6 +209,25 @@ async def test_a_timeout_beside_a_transfer_causes_no_failover(members, connect, 
     await asyncio.to_thread(add, client)
     assert link.channel is before
     lanes._give_back(lanes._turns[0])
+
+
+async def test_the_first_attempt_on_an_open_socket_follows_the_rules_of_any_other(members, connect):
+    member, client = await members.start(), connect()
+    await asyncio.to_thread(add, client)
+    first = pool_of(client)._lanes[0]
+    with pytest.raises(oarlock.CommandFailed) as failed:
+        await asyncio.to_thread(client.submit, Office.spend, "a", 5)
+    assert isinstance(failed.value.__cause__, Overdrawn)
+
+    closed = first.session
+    await member._access.send(encode_close(closed.id), PATIENCE)
+    assert await asyncio.to_thread(add, client) == 2
+    assert first.session is not closed
+
+    client._client._access._seen.view.note(1 << 40)
+    with pytest.raises(oarlock.UsageError, match="has seen index"):
+        await asyncio.to_thread(add, client)
+    assert await member.query(Office.total) == 2
 
 
 async def test_idle_lanes_are_closed_but_the_first_stays_ready(members, connect, monkeypatch):
@@ -327,3 +348,10 @@ def test_what_daemon_threads_hold_is_released_at_exit(oarlock_member, tmp_path):
     client = oarlock_member.client
     with client.lock("door", timeout=0), client.queue("jobs", int).take(timeout=0) as job:
         assert job.attempt == 1
+
+
+def test_a_call_that_is_numbered_without_decoding_it_has_the_usual_encoding():
+    plain = encode_call(Office.spend, ("a" * 300, 1 << 40), {})
+    for numbers in ((1, 1, 1), (1 << 52, 300, 70_000)):
+        expected = Call("spend", decode_call(plain).arguments, *numbers)
+        assert encode_in_session(plain, *numbers) == encode_decoded(expected)

@@ -124,7 +124,7 @@ async def test_a_command_in_flight_has_an_unknown_outcome_and_is_not_repeated(me
     hits, sent = client.part(client.machine.hits), asyncio.Event()
     await hits.submit(Counter.add, "a")
     await replica.backup(members.directory / "backup")
-    replica._access.frontend.proposer.flush = sent.set
+    replica._access.frontend.proposer.propose = lambda *_: sent.set()
     adding = asyncio.create_task(hits.submit(Counter.add, "a"))
     await sent.wait()
     await restore(members)

@@ -61,7 +61,11 @@ class Stream:
         self._socket.setblocking(False)
         self._socket.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
         self._socket.connect_ex(address)  # A failure shows at the first write.
-        self._poll = None if sys.platform == "win32" else unpatched("select", "poll")()
+        self._poll = None
+        """Waits until the socket is readable, unless that needs `_wait`."""
+        if sys.platform != "win32" and not has_greenlets():
+            self._poll = unpatched("select", "poll")()
+            self._poll.register(self._socket, select.POLLIN)
 
     def close(self) -> None:
         self._socket.close()
@@ -70,37 +74,42 @@ class Stream:
         """Send as much as possible without waiting. `read` sends the rest."""
         if self._is_shaking:
             self._early += data
-        elif self._tls is None:
-            self._unsent += data
-        else:
-            try:
+            return
+        try:
+            if self._tls is not None:
                 self._tls.write(data)
-            except ssl.SSLError as error:
-                raise Broken(str(error)) from None
-            self._unsent += self._outgoing.read()
-        self._flush()
+                data = self._outgoing.read()
+            if self._is_connected and not self._unsent:
+                data = data[self._socket.send(data) :]
+        except BlockingIOError:
+            pass
+        except ssl.SSLError as error:
+            raise Broken(str(error)) from None
+        except OSError as error:
+            raise _from_system(error) from None
+        if data:
+            self._unsent += data
 
     def read(self, seconds: float) -> bytes:
         """Wait at most so long for the socket, and return what has arrived, which may be nothing."""
-        if seconds > 0 and self._wait(seconds, writes=bool(self._unsent) or not self._is_connected):
+        writes = bool(self._unsent) or not self._is_connected
+        if seconds > 0 and self._poll is not None and not writes:
+            self._poll.poll(seconds * 1000)
+        elif seconds > 0 and self._wait(seconds, writes=writes):
             self._is_connected = True
         if not self._is_connected:
             return b""
-        data = self._receive()
-        if self._tls is not None and (data or self._is_shaking):
-            data = self._decrypt(self._tls, data)
-        self._flush()
-        return data
-
-    def _receive(self) -> bytes:
         try:
-            data = self._socket.recv(_READ_BYTES)
+            if not (data := self._socket.recv(_READ_BYTES)):
+                raise Broken("it closed the connection")
         except BlockingIOError:
-            return b""
+            data = b""
         except OSError as error:
             raise _from_system(error) from None
-        if not data:
-            raise Broken("it closed the connection")
+        if self._tls is not None and (data or self._is_shaking):
+            data = self._decrypt(self._tls, data)
+        if self._unsent:
+            self._flush()
         return data
 
     def _decrypt(self, tls: ssl.SSLObject, data: bytes) -> bytes:
@@ -141,7 +150,8 @@ class Stream:
             except _Quiet:
                 return False
             return True
-        if self._poll is None:
+        if sys.platform == "win32":
             return any(select.select([descriptor], [descriptor] * writes, [descriptor], seconds))
-        self._poll.register(descriptor, select.POLLIN | (select.POLLOUT if writes else 0))
-        return bool(self._poll.poll(seconds * 1000))
+        poll = unpatched("select", "poll")()
+        poll.register(descriptor, select.POLLIN | (select.POLLOUT if writes else 0))
+        return bool(poll.poll(seconds * 1000))

@@ -41,6 +41,11 @@ class Clock(Protocol):
     def sleep(self, seconds: float, /) -> Awaitable[None]: ...
 
 
+def attempt_seconds(timeout: float, left: float) -> float:
+    """Return the timeout of one attempt, given that of the call and how much of it is left."""
+    return min(left, max(ATTEMPT_SECONDS, timeout / 5))
+
+
 class Attempts:
     """The attempts to get the result of one command, all of which have the same serial number.
 
@@ -57,17 +62,21 @@ class Attempts:
         self._timeout = timeout
         self._deadline = deadline
 
-    async def run(self, send: SendOnce, clock: Clock) -> bytes:
+    async def run(self, send: SendOnce, clock: Clock, first: Callable[[], bytes] | None = None) -> bytes:
         """Send the command until there is an answer, and return the encoded result.
+
+        Args:
+            first: If the first attempt has been made already: returns or raises its outcome.
 
         Raises:
             Refused: The command was not executed. It can be retried with a new serial number.
             RequestError: See `Session.submit`.
         """
         pause, why = _PAUSE_SECONDS, ""
-        while (left := self._deadline - clock.time()) > 0:
+        while (left := self._deadline - clock.time()) > 0 or first is not None:
+            made, first = first, None
             try:
-                return await send(min(left, max(ATTEMPT_SECONDS, self._timeout / 5)), left)
+                return made() if made else await send(attempt_seconds(self._timeout, left), left)
             except RequestTimeout as error:
                 self.maybe_applied |= error.outcome_unknown
                 why = TOO_SLOW if str(error).endswith(TOO_SLOW) else ""

@@ -109,6 +109,8 @@ class Proposer:
         """Propose a command after at most `delay` seconds: see `Runtime.propose`. Raises `Busy`."""
         if not self.is_open:
             return self._hold(command, on_done, request, timeout)
+        if not (delay or self.batch):
+            return self._runtime.propose(command, on_done, request, timeout)
         self.batch.append((command, on_done, request, timeout))
         if not delay:
             self.flush()

@@ -58,9 +58,11 @@ class RemoteAccess(LinkAccess[PooledLink]):
         if not is_inline():
             return decode(await self._submit_on_link(command, timeout, timeout))
         deadline = monotonic() + timeout
-        link = await self._connected_link(timeout)
-        with suppress(Detour):
+        link = self._usable_link() or await self._connected_link(timeout)
+        try:
             return decode(await link.pool.submit(command, timeout, deadline))
+        except Detour:
+            pass
         try:
             encoded = await self._submit_on_link(command, timeout, deadline - monotonic())
         except OarlockError:
@@ -74,23 +76,26 @@ class RemoteAccess(LinkAccess[PooledLink]):
         if not is_inline():
             return await self.ask(request, timeout, repeat=True)
         deadline = monotonic() + timeout
-        link = await self._connected_link(timeout)
+        link = self._usable_link() or await self._connected_link(timeout)
         with suppress(Detour):
             return await link.pool.read(
                 lambda lane: lane.ask(request, timeout, repeat=True, deadline=deadline), deadline
             )
         return await self._on_link(lambda link: link.ask(request, timeout, repeat=True, deadline=deadline))
 
+    def _usable_link(self) -> PooledLink | None:
+        """Return the link, whose member the lanes use, if it has one."""
+        link = self._link
+        if link is None or link.process != os.getpid() or self._closed or link.is_closing:
+            return None
+        return None if link.channel is None else link
+
     async def _connected_link(self, timeout: float) -> PooledLink:
-        """Return the link, whose member the lanes use, once it has one."""
 
         async def connect(link: PooledLink) -> PooledLink:
             await link.connected(timeout)
             return link
 
-        self.check()
-        if (link := self.link) is not None and link.is_connected and not link.is_closing:
-            return link
         return await self._on_link(connect)
 
     async def redirect(self, endpoints: Endpoints) -> None:

@@ -18,16 +18,23 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from oarlock.errors import Busy, Stopped, UsageError, WireError
+from oarlock.errors import Busy, CommandFailed, RequestTimeout, Stopped, UsageError, WireError
 from oarlock.host.blocking_streams import Broken, Stream
 from oarlock.host.clock import monotonic, suspended
 from oarlock.host.concurrency.relay import relay
 from oarlock.library.access import claiming
-from oarlock.library.exactly_once import Attempts
+from oarlock.library.exactly_once import Attempts, attempt_seconds
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.failover import FailoverLink
-from oarlock.library.remote.messages import HEARTBEAT_SECONDS, REQUEST_BYTES_MAX, Request, Wait
-from oarlock.library.remote.protocol.caller import Caller
+from oarlock.library.remote.messages import (
+    HEARTBEAT_SECONDS,
+    REQUEST_BYTES_MAX,
+    Request,
+    Result,
+    Submit,
+    Wait,
+)
+from oarlock.library.remote.protocol.caller import GRACE_SECONDS, TRUSTED_SECONDS, Caller
 from oarlock.library.remote.protocol.conversation import SILENCE_SECONDS, Conversation, Deadlines
 from oarlock.library.remote.protocol.failover import Superseded, as_heartbeat, objection
 from oarlock.machine import encode_in_session, encode_keep_alive
@@ -114,6 +121,9 @@ class BlockingChannel:
         self._stream.close()
 
     async def exchange(self, request: Request, deadlines: Deadlines, bytes_max: int) -> object:
+        return self.exchange_now(request, deadlines, bytes_max)
+
+    def exchange_now(self, request: Request, deadlines: Deadlines, bytes_max: int) -> object:
         """Send a request, and return the response; None if the connection ends or the time is up first."""
         conversation, self._is_clean = self.conversation, False
         try:
@@ -180,8 +190,8 @@ class Serials:
 
     def number(self, command: bytes) -> bytes:
         """Return a command with the next serial number. Once it is applied, no earlier one can be."""
-        self._serial += 1
-        return encode_in_session(command, self.id, serial=self._serial, lowest=self._serial)
+        self._serial = serial = self._serial + 1
+        return encode_in_session(command, self.id, serial, serial)
 
 
 class Lane(Caller[BlockingChannel, Serials]):
@@ -281,8 +291,54 @@ class Lane(Caller[BlockingChannel, Serials]):
     def _use_session(self, id_: int, timeout: float) -> Serials:
         return Serials(id_)
 
-    async def _run(self, session: Serials, command: bytes, timeout: float, deadline: float) -> bytes:
-        numbered, claim, link = session.number(command), claiming.get(), self._link
+    def begin(
+        self, command: bytes, timeout: float, deadline: float, overtime: float
+    ) -> bytes | Awaitable[bytes]:
+        """Do the same as `submit`. Return the result itself if the first attempt on an open socket gets it.
+
+        A caller is descheduled during each call, and returns to cold caches. So the general path, with its
+        nested coroutines, costs it much more than this one.
+        """
+        channel, session, view, now = self.channel, self.session, self.seen.view, monotonic()
+        sent_at = now + suspended()
+        is_ready = (
+            now < deadline
+            and sent_at < self.confirmed_at + TRUSTED_SECONDS
+            and view.rollback is None
+            and channel is not None
+            and channel.refresh()
+            and channel.conversation.schema_checksum == self.seen.guard.checksum
+        )
+        if not is_ready or channel is None or session is None:
+            return self.submit(command, timeout, deadline)
+        seconds, limit = attempt_seconds(timeout, deadline - now), deadline + GRACE_SECONDS
+        self.unfinished = numbered = session.number(command)
+        request = Submit(numbered, seconds, view.index)
+        deadlines = Deadlines(now + seconds + GRACE_SECONDS, limit, limit + overtime)
+        response = channel.exchange_now(request, deadlines, REQUEST_BYTES_MAX)
+        if isinstance(response, Result):
+            self.confirmed_at = sent_at
+            view.note(response.index)
+            self._after_call(channel)
+            return response.value
+
+        def outcome() -> bytes:
+            try:
+                self._on_mishap(channel, request, response, view, seconds, repeat=False)
+            except CommandFailed:
+                self.confirmed_at = sent_at
+                raise
+            raise RequestTimeout(seconds, outcome_unknown=False)  # The next attempt reports the rollback.
+
+        return self.submit(command, timeout, deadline, self._retry(numbered, timeout, deadline, outcome))
+
+    def _run(self, session: Serials, command: bytes, timeout: float, deadline: float) -> Awaitable[bytes]:
+        return self._retry(session.number(command), timeout, deadline)
+
+    async def _retry(
+        self, numbered: bytes, timeout: float, deadline: float, first: Callable[[], bytes] | None = None
+    ) -> bytes:
+        claim, link = claiming.get(), self._link
         overtime = 0.0 if claim is None else claim.seconds
 
         async def send(seconds: float, patience: float) -> bytes:
@@ -294,7 +350,7 @@ class Lane(Caller[BlockingChannel, Serials]):
 
         self._current = numbered
         try:
-            return await Attempts(timeout, deadline).run(send, self)
+            return await Attempts(timeout, deadline).run(send, self, first)
         finally:
             self._current = None
 

@@ -134,10 +134,12 @@ class Link(Caller[Channel, Session[Any]]):
         """Whether the next command would have to open a session first."""
         return self.session is None
 
-    async def submit(self, command: bytes, timeout: float, deadline: float) -> bytes:
+    async def submit(
+        self, command: bytes, timeout: float, deadline: float, begun: Awaitable[bytes] | None = None
+    ) -> bytes:
         earlier = self.unanswered
         try:
-            result = await super().submit(command, timeout, deadline)
+            result = await super().submit(command, timeout, deadline, begun)
         except (RequestError, asyncio.CancelledError) as error:
             if isinstance(error, asyncio.CancelledError) or error.outcome_unknown:
                 self.unanswered = object()

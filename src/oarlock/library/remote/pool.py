@@ -75,16 +75,17 @@ class Pool:
         self._sweeping: asyncio.TimerHandle | None = None
         self._is_closed = False
 
-    async def submit(self, command: bytes, timeout: float, deadline: float) -> bytes:
+    def submit(self, command: bytes, timeout: float, deadline: float) -> Awaitable[bytes]:
         """Run a command exactly once, and return the encoded result. Also raises `Detour`."""
         if self.abandoned or self._link.unanswered is not None:
             raise Detour
-        turn = _Turn(deadline, claiming.get())
-        return await self._lend(turn, lambda lane: lane.submit(command, timeout, deadline))
+        claim = claiming.get()
+        overtime = 0.0 if claim is None else claim.seconds
+        return self._lend(_Turn(deadline, claim), Lane.begin, command, timeout, deadline, overtime)
 
-    async def read(self, request: Callable[[Lane], Awaitable[bytes]], deadline: float) -> bytes:
+    def read(self, request: Callable[[Lane], Awaitable[bytes]], deadline: float) -> Awaitable[bytes]:
         """Make a request that has no effect. Also raises `Detour`."""
-        return await self._lend(_Turn(deadline), request)
+        return self._lend(_Turn(deadline), request)
 
     def is_transferring(self, now: float) -> bool:
         """Whether large data is in transit on any connection, which delays the others on a slow link."""
@@ -94,12 +95,15 @@ class Pool:
     def _new_lane(self) -> Lane:
         return Lane(self._link, self._backoff, self.is_transferring)
 
-    async def _lend(self, turn: _Turn, call: Callable[[Lane], Awaitable[bytes]]) -> bytes:
+    async def _lend(
+        self, turn: _Turn, call: Callable[..., bytes | Awaitable[bytes]], *arguments: Any
+    ) -> bytes:
         # A signal can interrupt a `finally` block. Here, the second `_give_back` makes up for the first.
         try:
             lane = self._borrow(turn)
             try:
-                result = await call(lane)
+                outcome = call(lane, *arguments)
+                result = outcome if isinstance(outcome, bytes) else await outcome
             except (OarlockError, Detour) as error:
                 turn.claim = None  # Its caller knows what has happened.
                 if not (isinstance(error, RequestError) and error.outcome_unknown):
@@ -245,7 +249,9 @@ class PooledLink(FailoverLink):
     def needs_session(self) -> bool:
         return super().needs_session and not self.pool.is_used
 
-    async def submit(self, command: bytes, timeout: float, deadline: float) -> bytes:
+    async def submit(
+        self, command: bytes, timeout: float, deadline: float, begun: Awaitable[bytes] | None = None
+    ) -> bytes:
         while self.pool.abandoned:
             if (left := deadline - self.time()) <= 0:
                 raise self._no_session(timeout)
@@ -254,7 +260,7 @@ class PooledLink(FailoverLink):
             await asyncio.wait([closing], timeout=left)
             if closing.done() and (error := closing.exception()) is not None:
                 raise Failure.of(error).exception()  # a copy, because callers in many threads may get it
-        return await super().submit(command, timeout, deadline)
+        return await super().submit(command, timeout, deadline, begun)
 
     def _is_transferring(self, connection: Channel) -> bool:
         return self.pool.is_transferring(self.time())

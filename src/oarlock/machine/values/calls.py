@@ -461,6 +461,8 @@ class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 decode_call = msgspec.msgpack.Decoder(Call).decode
+_ARRAY_OF_2, _ARRAY_OF_5 = b"\x92", b"\x95"
+"""The headers of such arrays in MessagePack."""
 
 
 def encode_decoded(call: Call) -> bytes:
@@ -514,6 +516,8 @@ def encode_query(
 
 def encode_in_session(call: bytes, session: int, serial: int, lowest: int) -> bytes:
     """Add a session ID and serial numbers to a call that was encoded without a session. See `Call`."""
+    if call[:1] == _ARRAY_OF_2:  # Most calls have only a name and arguments, and need not be decoded.
+        return _ARRAY_OF_5 + call[1:] + encode_value((session, serial, lowest))[1:]
     return encode_decoded(
         msgspec.structs.replace(decode_call(call), session=session, serial=serial, lowest=lowest)
     )

@@ -32,9 +32,9 @@ from oarlock.wire.framing import FRAME_BYTES_MAX
 
 SESSION_SECONDS = 60.0
 """How long the cluster keeps the session of a client that has exited or is disconnected."""
-_TRUSTED_SECONDS = 0.75 * SESSION_SECONDS
+TRUSTED_SECONDS = 0.75 * SESSION_SECONDS
 """A session that was not renewed for this long may expire before a retry, so it gets no new commands."""
-_GRACE_SECONDS = 0.5
+GRACE_SECONDS = 0.5
 """Grace period after a timeout, in which the member can still report whether the outcome is unknown."""
 _PAUSE_SECONDS = 0.05
 """Delay before a rejected command is retried."""
@@ -159,7 +159,7 @@ class Caller(ABC, Generic[C, S]):
         """
         began = self.time()
         deadline = began + timeout if deadline is None else deadline
-        limit = max(deadline, began + patience) + _GRACE_SECONDS
+        limit = max(deadline, began + patience) + GRACE_SECONDS
         while True:
             view = self.seen.view
             connection = await self.connected(timeout, max(deadline - self.time(), 0.0))
@@ -170,17 +170,11 @@ class Caller(ABC, Generic[C, S]):
             if view.rollback is not None:
                 raise view.rollback.exception()
             sent_at = self.elapsed() if type(message) is Query else 0.0
-            deadlines = Deadlines(now + left + _GRACE_SECONDS, limit, limit + overtime)
+            deadlines = Deadlines(now + left + GRACE_SECONDS, limit, limit + overtime)
             response = await self._exchange(connection, message, deadlines)
             if isinstance(response, Result):
                 return self._on_result(connection, message, response, view, sent_at)
-            if isinstance(response, Failure):
-                if not self._on_failure(connection, message, response, view):
-                    continue
-            elif not connection.is_closed:
-                raise self._on_timeout(connection, message, timeout, repeat)
-            if not repeat:
-                raise OutcomeUnknown("the connection to the member ended before it responded")
+            self._on_mishap(connection, message, response, view, timeout, repeat=repeat)
 
     def _on_result(
         self, connection: C, request: Request, result: Result, view: View, sent_at: float
@@ -195,6 +189,18 @@ class Caller(ABC, Generic[C, S]):
         elif isinstance(request, (Submit, Query)):
             self._after_call(connection)
         return result.value
+
+    def _on_mishap(
+        self, connection: C, request: Request, response: object, view: View, timeout: float, *, repeat: bool
+    ) -> None:
+        """Raise the exception for a request that has no result, unless it can simply be sent again."""
+        if isinstance(response, Failure):
+            if not self._on_failure(connection, request, response, view):
+                return
+        elif not connection.is_closed:
+            raise self._on_timeout(connection, request, timeout, repeat)
+        if not repeat:
+            raise OutcomeUnknown("the connection to the member ended before it responded")
 
     def _on_failure(self, connection: C, request: Request, failure: Failure, view: View) -> bool:
         """Raise the member's exception, unless a retry may do better. Return whether it may have acted."""
@@ -273,18 +279,24 @@ class Caller(ABC, Generic[C, S]):
         if session is self.session:
             self.confirmed_at = max(self.confirmed_at, sent_at)
 
-    async def submit(self, command: bytes, timeout: float, deadline: float) -> bytes:
+    async def submit(
+        self, command: bytes, timeout: float, deadline: float, begun: Awaitable[bytes] | None = None
+    ) -> bytes:
         """Run a command exactly once, and return the encoded result.
 
         Args:
             timeout: The timeout of the call in seconds, which expires at the deadline.
+            begun: Takes the place of the first `_run`, if the command has been sent in `session` already.
         """
         while True:
-            if self.is_closing:
-                raise Stopped(CLOSED)
-            session = self.trusted_session() or await self.open_session(timeout, deadline)
+            session, running, begun = self.session, begun, None
+            if running is None:
+                if self.is_closing:
+                    raise Stopped(CLOSED)
+                session = self.trusted_session() or await self.open_session(timeout, deadline)
+                running = self._run(session, command, timeout, deadline)
             try:
-                return await self._run(session, command, timeout, deadline)
+                return await running
             except Refused:  # perhaps because this process receives many large results concurrently
                 if self.time() + _PAUSE_SECONDS >= deadline:
                     raise
@@ -304,7 +316,7 @@ class Caller(ABC, Generic[C, S]):
 
         If the first response to a command in an expired session got lost, its outcome would be unknown.
         """
-        return self.session if self.elapsed() < self.confirmed_at + _TRUSTED_SECONDS else None
+        return self.session if self.elapsed() < self.confirmed_at + TRUSTED_SECONDS else None
 
     async def open_session(self, timeout: float, deadline: float) -> S:
         """Open a new session. Raises `RequestTimeout` at the deadline."""

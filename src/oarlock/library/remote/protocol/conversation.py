@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import NamedTuple
+
+import msgspec
 
 from oarlock.errors import DECODE_ERRORS, WireError
 from oarlock.library.remote.messages import (
@@ -24,7 +25,7 @@ LARGE_BYTES = 64 << 10
 """Fewer bytes than this cross any usable link within one attempt."""
 
 
-class Deadlines(NamedTuple):
+class Deadlines(msgspec.Struct, frozen=True, gc=False):
     """When a driver stops waiting for a response."""
 
     idle: float
@@ -80,19 +81,20 @@ class Conversation:
         Raises:
             WireError: The connection has to be closed.
         """
-        self.received_at = now
+        self.received_at, messages = now, []
         try:
-            messages = [(each.group, self._decode(each.payload)) for each in self._frames.feed(data)]
+            for each in self._frames.feed(data):
+                message = self._decode(each.payload)
+                messages.append((each.group, message))
+                if each.group == 0:
+                    self.schema_checksum = getattr(message, "schema", self.schema_checksum)
+                    self.level = getattr(message, "level", self.level)
+                elif self._pending_bytes >= LARGE_BYTES:  # The requests behind it have only just arrived.
+                    self._transfer_at = now
         except (WireError, *DECODE_ERRORS) as error:
             raise WireError(f"it does not speak the client protocol of this version: {error}") from None
         if self._frames.buffered_bytes:
             self._transfer_at = now
-        for number, message in messages:
-            if number == 0:
-                self.schema_checksum = getattr(message, "schema", self.schema_checksum)
-                self.level = getattr(message, "level", self.level)
-            elif self._pending_bytes >= LARGE_BYTES:  # The requests behind it have only just arrived.
-                self._transfer_at = now
         return messages
 
     def silent_at(self) -> float:
