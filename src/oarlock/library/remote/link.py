@@ -121,7 +121,8 @@ class Link(Caller[Channel, Session[Any]]):
             if error := ready.exception():
                 raise Failure.of(error).exception()  # a copy, because callers in many threads may get it
             channel = ready.result()
-            if self.has_other_members:  # A command on a dead connection would have an unknown outcome.
+            # A command on a dead connection would have an unknown outcome.
+            if self.has_other_members and channel.conversation.silent_at() <= self.loop.time():
                 await channel.abort_if_silent()
             if not channel.is_closed:
                 return channel
