@@ -18,7 +18,8 @@ from oarlock import Busy, CommandFailed, RequestTimeout, UsageError
 from oarlock.batteries import Dict, Locks, Parts, Queue
 from oarlock.batteries import locks as lock_battery
 from oarlock.library.member import listener, service, waits
-from oarlock.library.named import registry
+from oarlock.library.named import consumer_commands, registry
+from oarlock.library.named.steps import STEPS_MAX, LoggedStep
 from oarlock.library.named.structures import Structures
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, VERSION, Connect, frame
 from oarlock.machine import encode_call
@@ -251,6 +252,43 @@ async def named_structures(cluster: Cluster) -> Provoke:
     cluster.patch.setattr(registry, "NAMES_MAX", 1)
     await cluster.leader.submit(Structures.queue_put, "first", b"x")
     return provoke
+
+
+@TABLE.case("one named structure", "jobs", "consumers")
+async def budgets_jobs_and_consumers(cluster: Cluster) -> Provoke:
+    def command(text: str, method: Callable[..., Any], *arguments: Any) -> Provoke:
+        return cluster.everywhere(lambda c: c.submit(method, *arguments), CommandFailed, text)
+
+    await cluster.start(Structures)
+    cluster.patch.setattr(consumer_commands, "CONSUMERS_MAX", 0)
+    await cluster.leader.submit(Structures.budget, "small", "queue", 1)
+    return together(
+        command("budget", Structures.queue_add, "small", large()),
+        command("1,024 bytes", Structures.queue_add, "jobs", large(), "k" * 2000),
+        command("there are 0 consumers", Structures.consumer_open, large().decode(), 30.0),
+    )
+
+
+@TABLE.case("keys that `get_many` reads", "one [transaction](../guide/library/transactions.md#limits)")
+async def keys_and_steps(cluster: Cluster) -> Provoke:
+    keys, steps = [f"{number:050}" for number in range(10_001)], [LoggedStep(bytes(200))] * (STEPS_MAX + 1)
+    await cluster.start(Structures)
+    return together(
+        cluster.everywhere(lambda c: c.query(Structures.dict_get_many, "a", keys), UsageError, "use `scan`"),
+        cluster.everywhere(lambda c: c.submit(Structures.transaction, steps), CommandFailed, "2,000 steps"),
+    )
+
+
+@TABLE.case("named structures on one disk")
+async def disk_space(cluster: Cluster) -> Provoke:
+    await cluster.start(Structures)
+    for each in cluster.members.running.values():
+        limit = each._access.frontend.disk_limit
+        cluster.patch.setattr(limit, "_update", lambda: None)
+        limit._limit = 1
+    return lambda: refused(
+        cluster.remote.submit(Structures.queue_add, "jobs", large()), oarlock.OutOfSpace, "free disk space"
+    )
 
 
 @TABLE.case("connections to the monitoring port")

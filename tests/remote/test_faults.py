@@ -48,7 +48,7 @@ def test_simulated_seeds_pass_and_are_reproducible() -> None:
     ("owner", "name", "bug", "symptom", "first"),
     [
         (Sessions, "leave", lambda *_: None, "doubled", 32),
-        (lease, "_TRUSTED", 100.0, "at the same time", 1),
+        (lease, "TRUSTED", 100.0, "at the same time", 1),
     ],
     ids=["results are not cached", "a holder outlives its lease"],
 )

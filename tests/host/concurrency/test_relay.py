@@ -20,4 +20,4 @@ def test_an_inline_coroutine_catches_the_error_of_a_relayed_call_and_continues()
         except LookupError as error:
             return str(error), await relay(background_loop(), succeed)
 
-    assert run_inline(both(), lambda function: wait(function, "relay")) == ("first", "second")
+    assert run_inline(both, lambda function: wait(function, "relay")) == ("first", "second")
