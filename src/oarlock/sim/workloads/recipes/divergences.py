@@ -76,6 +76,8 @@ class Divergences:
 
     def _victim(self, divergence: Divergence) -> SimMember | None:
         """Choose a member in the wanted role that serves requests, and has granted a lock."""
+        if any(each.lost for each in self._cluster.members.values()):
+            return None  # With two faulty members, no quorum may be left to notice the damage.
         leader = self._cluster.leader()
         candidates = [
             member
