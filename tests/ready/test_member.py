@@ -191,7 +191,7 @@ def test_deleting_a_token_closes_its_connections_and_no_others(host: Host) -> No
                 raise AssertionError("the token still works")
 
         insist(is_rejected)
-        MEMBER.write_text("unfinished =")  # nobody can connect now, but connections stay
+        MEMBER.write_text("unfinished =")  # the member keeps the previous file
         for _ in range(2):
             assert admin.counter("n").add("b", ttl=HEARTBEAT_SECONDS) == 1
             assert 0 in admin.counter("n").watch("b")

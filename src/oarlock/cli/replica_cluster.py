@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -24,9 +25,7 @@ T = TypeVar("T")
 FILE = click.Path(dir_okay=False, path_type=Path)
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
 _CHANGE_SECONDS = 30.0
-_admin_file = click.option(
-    "--config", type=FILE, required=True, envvar="OARLOCK_CLUSTER", show_envvar=True, help="admin.toml."
-)
+_admin_file = click.option("--config", type=FILE, help="admin.toml. [OARLOCK_CLUSTER]")
 _days = click.option(
     "--days", type=click.IntRange(1, 36500), default=825, show_default=True, help="Lifetime of certificates."
 )
@@ -92,6 +91,9 @@ def _explain_start(path: Path, host: str) -> None:
 @click.argument("machine", required=False, metavar="[MODULE:CLASS]")
 @click.option("--config", type=FILE, help="The member's file from `oarlock replica init`.")
 @click.option("--data-dir", type=DIRECTORY, help="[NAME.data beside the file, or ./oarlock.data]")
+@click.option(
+    "--monitor", metavar="URL", help="Where to serve probes and metrics, instead of the file's monitor."
+)
 @click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]), default="info")
 @click.option(
     "--unsafe-skip-bootstrap-check", is_flag=True, help="See Replica. May lose acknowledged writes."
@@ -105,10 +107,12 @@ def _serve(
     it is a cluster of one on 127.0.0.1:7101, open to every process on this machine.
 
     The file may also set machine, election_timeout, heartbeat_interval, priority, auto_upgrade and
-    auto_replace. New certificates and tokens in the file take effect without a restart.
+    auto_replace. New certificates and tokens in the file take effect without a restart. If a new
+    file does not work, the member keeps the previous one, and `oarlock replica status` says why.
     """
     require_unix("a member")
     from oarlock.library.ready.member import run
+    from oarlock.monitoring.ready_advice import for_ready_member
     from oarlock.server.transient_errors import is_transient
 
     try:
@@ -116,13 +120,14 @@ def _serve(
     except OarlockError as error:
         if isinstance(error, IncompatibleCode):
             error.add_note("check that MODULE:CLASS is the same as in earlier starts, and on all members")
+        error.args = tuple(for_ready_member(each) if isinstance(each, str) else each for each in error.args)
         if is_transient(error):
             raise Failure(explained(error), 1) from None
         raise
 
 
 @command("status")
-@click.option("--config", type=FILE, help="admin.toml. [OARLOCK_CLUSTER]")
+@_admin_file
 @timeout_option(2)
 @json_option
 def _status(config: Path | None, timeout: float, write_out: str) -> int:
@@ -137,7 +142,7 @@ def _status(config: Path | None, timeout: float, write_out: str) -> int:
 @click.argument("host", metavar="NAME=HOST[:PORT]")
 @_admin_file
 @_days
-def _add(host: str, config: Path, days: int) -> None:
+def _add(host: str, config: Path | None, days: int) -> None:
     """Add a member, and write its file.
 
     admin.toml has to be in the directory that `init` wrote. The member votes once it has caught up.
@@ -145,22 +150,48 @@ def _add(host: str, config: Path, days: int) -> None:
     from oarlock.library.ready.membership import add_host
     from oarlock.library.remote.settings import find_endpoints
 
-    endpoints = find_endpoints(config)
-    _explain_start(
-        *with_cluster(endpoints, _CHANGE_SECONDS, lambda access: add_host(access, config, host, days))
+    if (admin := _admin_path(config)) is None:
+        raise UsageError("`add` needs the directory that `init` wrote: give --config DIRECTORY/admin.toml")
+    path, address, changed = with_cluster(
+        find_endpoints(admin), _CHANGE_SECONDS, lambda access: add_host(access, admin, host, days)
     )
+    _explain_start(path, address)
+    _explain_changes(changed)
+
+
+def _admin_path(config: Path | None) -> Path | None:
+    """Return the path of admin.toml; None if the environment has its content. Raises `UsageError`."""
+    from oarlock.library.remote.settings import is_content
+
+    if config is not None:
+        return config
+    if not (variable := os.environ.get("OARLOCK_CLUSTER")):
+        raise UsageError("give --config admin.toml, or set OARLOCK_CLUSTER")
+    return None if is_content(variable) else Path(variable)
+
+
+def _explain_changes(paths: list[Path]) -> None:
+    if paths:
+        click.echo(
+            f"Updated the peers in {', '.join(map(str, paths))}. Members update their own copies, unless "
+            "those are read-only."
+        )
 
 
 @command("remove")
 @click.argument("name")
 @_admin_file
-def _remove(name: str, config: Path) -> None:
+def _remove(name: str, config: Path | None) -> None:
     """Remove a member permanently."""
     from oarlock.library.ready.membership import remove_host
     from oarlock.library.remote.settings import find_endpoints
 
-    with_cluster(find_endpoints(config), _CHANGE_SECONDS, lambda access: remove_host(access, config, name))
+    admin = _admin_path(config)
+    changed = with_cluster(
+        find_endpoints(admin), _CHANGE_SECONDS, lambda access: remove_host(access, admin, name)
+    )
     click.echo(f"{name} was removed. Delete its file on its host: the certificate and the tokens stay valid.")
+    _explain_changes(changed)
 
 
 @command("renew")

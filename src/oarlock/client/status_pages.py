@@ -9,7 +9,7 @@ import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
+from http.client import BadStatusLine, HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
 from ssl import SSLContext, SSLError, create_default_context
 from typing import Any, TypeVar
 
@@ -22,6 +22,10 @@ from oarlock.tls import reason
 
 Page = TypeVar("Page")
 BYTES_MAX = 16 << 20
+_NOT_HTTP = (
+    "this port does not speak HTTP: use a server's client port or a member's monitor port, or, for ready "
+    "members, `oarlock replica status --config admin.toml`"
+)
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
@@ -143,6 +147,8 @@ def _read(reply: HTTPResponse, timeout: float) -> bytes:
 def _reason(error: object) -> str:
     if isinstance(error, TimeoutError):
         return "timed out"
+    if isinstance(error, BadStatusLine) and not isinstance(error, OSError):  # Its text is the raw reply.
+        return _NOT_HTTP
     if isinstance(error, SSLError):
         return reason(error)
     return (error.strerror or str(error)) if isinstance(error, OSError) else str(error)

@@ -14,7 +14,7 @@ class Address(NamedTuple):
     """The host and port of a peer URL."""
 
     host: str
-    """Name or IP address; IPv6 without brackets."""
+    """Name or IP address; IPv6 without brackets. To listen on all addresses of both families, ""."""
     port: int
     tls: bool
 
@@ -23,7 +23,7 @@ class Address(NamedTuple):
         return {"ssl": context, "server_hostname": self.host} if self.tls else {}
 
     def __str__(self) -> str:
-        return f"{'https' if self.tls else 'http'}://{format_host(self.host)}:{self.port}"
+        return f"{'https' if self.tls else 'http'}://{format_host(self.host) or '*'}:{self.port}"
 
 
 def parse_peer_url(url: str, what: str = "peer URL") -> Address:

@@ -1,23 +1,22 @@
 """Reads the files that `oarlock replica init` writes for members and clients.
 
-Each file is TOML, and also a valid PEM file, because OpenSSL skips the text around PEM blocks. So a private
-key is never copied to a temporary file, and a renewed file takes effect like any other certificate file.
+Each file is TOML. As written, it is also a valid PEM file for other tools, because OpenSSL skips the text
+around PEM blocks. Oarlock only uses the values, so any tool may write a file again.
 """
 
 from __future__ import annotations
 
 import os
 import tomllib
+from collections.abc import Callable
+from pathlib import Path
 from typing import TypeVar
 
 import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.host import read_text
-
-
-class ConfigPath(str):
-    """The path of a member's or client's file, where that of a plain token file is expected."""
+from oarlock.tls import pem
 
 
 class ClientFile(msgspec.Struct, frozen=True):
@@ -34,7 +33,8 @@ class MemberFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
     name: str
     data_dir: str
-    """Relative to the file, so that the working directory does not decide which data is used."""
+    """Relative to the file, so that the working directory does not decide which data is used. ``~`` is the
+    user's home."""
     machine: str = ""
     """The state machine as ``module:Class``; "" for named structures."""
     cluster_token: str = "oarlock"
@@ -58,16 +58,55 @@ class MemberFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 F = TypeVar("F", ClientFile, MemberFile)
 
 
+class Credentials(pem.Source):
+    """The tokens and certificates in a member's or client's file, where the path of a plain file is expected.
+
+    Attributes:
+        read: Returns the file's current content. Raises `UsageError`.
+    """
+
+    read: Callable[[], ClientFile | MemberFile]
+
+    @classmethod
+    def of(cls, name: str, read: Callable[[], ClientFile | MemberFile]) -> Credentials:
+        credentials = cls(name)
+        credentials.read = read
+        return credentials
+
+    @classmethod
+    def fixed(cls, name: str, file: ClientFile | MemberFile) -> Credentials:
+        return cls.of(name, lambda: file)
+
+    def pem(self) -> str:
+        return self.read().tls
+
+
 def read_file(path: str | os.PathLike[str], kind: type[F]) -> F:
     """Read and validate a file. Raises `UsageError`."""
+    return parse_file(read_text(path), path, kind)
+
+
+def parse_file(text: str, path: str | os.PathLike[str], kind: type[F]) -> F:
+    """Validate the text of the file `path`. Raises `UsageError`."""
     try:
-        content = tomllib.loads(read_text(path))
+        content = tomllib.loads(text)
         if kind is ClientFile and "serve" in content:
             raise UsageError(f"{path} is a member's file: a client needs client.toml or admin.toml")
         if kind is MemberFile and "endpoints" in content:
             raise UsageError(f"{path} is a client's file: a member needs the file that has its name")
+        if kind is MemberFile and isinstance(data_dir := content.get("data_dir"), str):
+            content["data_dir"] = expand_home(data_dir, Path(path).parent)
         return msgspec.convert(content, kind)
     except (ValueError, msgspec.ValidationError, RecursionError) as error:
         if isinstance(error, UsageError):
             raise
         raise UsageError(f"{path} is not a valid file from `oarlock replica init`: {error}") from None
+
+
+def expand_home(data_dir: str, base: Path) -> str:
+    """Expand ``~`` in a data directory that is relative to `base`. Raises `UsageError`."""
+    if not data_dir.startswith("~") or os.path.lexists(base / data_dir):
+        return data_dir  # Oarlock 0.3 took the name literally, and the member's data is still there.
+    if (expanded := os.path.expanduser(data_dir)) == data_dir:
+        raise UsageError(f"data_dir {data_dir!r}: that home directory is unknown: write an absolute path")
+    return expanded

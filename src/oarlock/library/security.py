@@ -16,7 +16,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.host import read_text
 from oarlock.host.addresses import Address, advertised_urls, is_loopback, parse_peer_url
-from oarlock.library.config_files import ClientFile, ConfigPath, MemberFile, read_file
+from oarlock.library.config_files import ClientFile, Credentials
 from oarlock.tls import Certificates
 
 TOKEN_LENGTHS = range(16, 1025)
@@ -29,10 +29,11 @@ def read_tokens(path: str, key: str = "") -> list[str]:
     """Return the lines of a token file, without blank lines and comment lines. Raises `UsageError`.
 
     Args:
-        key: For a `ConfigPath`: the list of tokens in a member's file, or "" for a client's file.
+        key: For the `Credentials` of a member: the list of tokens in its file.
     """
-    if isinstance(path, ConfigPath):
-        listed = getattr(read_file(path, MemberFile), key) if key else [read_file(path, ClientFile).token]
+    if isinstance(path, Credentials):
+        file = path.read()
+        listed: list[str] = [file.token] if isinstance(file, ClientFile) else getattr(file, key)
         if any(len(token) not in TOKEN_LENGTHS for token in listed):
             raise UsageError(f"{path}: a token has {TOKEN_LENGTHS[0]} to {TOKEN_LENGTHS[-1]} characters")
         return listed
@@ -53,8 +54,8 @@ def read_tokens(path: str, key: str = "") -> list[str]:
 
 def absolute(path: Path | str | None) -> str:
     """Return the absolute form of a path, which stays valid after `os.chdir`, or "" for None."""
-    if isinstance(path, ConfigPath):
-        return ConfigPath(os.path.abspath(path))
+    if isinstance(path, Credentials):
+        return path
     return "" if path is None else os.path.abspath(path)
 
 

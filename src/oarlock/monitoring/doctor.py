@@ -7,13 +7,17 @@ votes, uncommitted entries, disks, membership, and lagging members.
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cached_property, partial
+from functools import cached_property
 
-import msgspec
+from msgspec.structs import replace
 
 from oarlock.host.lookups import HANGS
+from oarlock.monitoring.findings import Finding as Finding
+from oarlock.monitoring.findings import Severity as Severity
+from oarlock.monitoring.findings import critical, info, warning
+from oarlock.monitoring.ready_advice import for_ready_member
+from oarlock.monitoring.ready_findings import member_findings, usage_findings
 from oarlock.raft.reasons import Reason
 from oarlock.runtime.status import (
     HISTORY_CONFLICT_ADVICE,
@@ -35,34 +39,7 @@ _RECENT_TIMEOUTS = 10.0
 """A rejected vote is reported for this many election timeouts."""
 _BACKLOG_TIMEOUTS = 4
 """A backlog on a link is reported once it has lasted this many election timeouts."""
-_CERTIFICATE_DAYS = 60
-"""A certificate is reported this long before it expires."""
 _NO_CONFIGURATION = ConfigurationStatus(index=0, committed=True, joint=False, voters=())
-
-
-class Severity(enum.IntEnum):
-    INFO = 1
-    """Good to know."""
-    WARNING = 2
-    """The cluster works, but something needs attention."""
-    CRITICAL = 3
-    """Writes or linearizable reads fail until the problem is fixed."""
-
-
-class Finding(msgspec.Struct, frozen=True):
-    """A cluster problem that `oarlock doctor` has found, and what to do about it."""
-
-    severity: Severity
-    text: str
-    """The problem in one sentence."""
-    advice: str
-    member: str = ""
-    """ID of the member that has the problem; "" if several members are affected."""
-
-
-critical = partial(Finding, Severity.CRITICAL)
-warning = partial(Finding, Severity.WARNING)
-info = partial(Finding, Severity.INFO)
 
 
 def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
@@ -92,9 +69,14 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _lagging,
         _lookups,
         _connections,
-        _certificates,
     )
     findings = [finding for check in checks for finding in check(view)]
+    if any(status.ready is not None or status.certificate_days is not None for status in view.answers):
+        findings = [
+            replace(each, text=for_ready_member(each.text), advice=for_ready_member(each.advice))
+            for each in findings
+        ]
+        findings += _ready_members(view)
     return sorted(findings, key=lambda finding: -finding.severity)
 
 
@@ -152,6 +134,19 @@ class _ClusterView:
     def names(self, ids: Iterable[str]) -> str:
         return ", ".join(self.name(member_id) for member_id in ids)
 
+    def follower_of_silent_leader(self) -> Status | None:
+        """Return a member that is in contact with a leader whose own status is missing.
+
+        That proves a quorum: a leader without one steps down, and its followers then forget it.
+        """
+        term = max((status.term for status in self.participating), default=0)
+        for status in self.participating:
+            links = [peer.connection for peer in status.peers if peer.id == status.leader]
+            is_connected = any(link is not None and link.connected for link in links)
+            if is_connected and status.term == term and status.leader not in self.by_id:
+                return status
+        return None
+
     def progressing(self) -> bool:
         """Return whether there is a leader in contact with a quorum."""
         leader = self.leader
@@ -192,15 +187,13 @@ def _not_queried(view: _ClusterView) -> Iterator[Finding]:
         )
 
 
-def _certificates(view: _ClusterView) -> Iterator[Finding]:
+def _ready_members(view: _ClusterView) -> Iterator[Finding]:
+    latest_first = sorted(view.participating, key=lambda status: -status.applied_index)
+    if usages := [status.ready.usage for status in latest_first if status.ready and status.ready.usage]:
+        yield from (finding for _, finding in usage_findings(usages[0]))
     for status in view.by_id.values():
-        if (days := status.certificate_days) is not None and days < _CERTIFICATE_DAYS:
-            when = f"expires in {days:.1f} days" if days > 0 else "has expired"
-            yield (warning if days > 0 else critical)(
-                f"the certificate of {view.name(status.id)} {when}",
-                "run `oarlock replica renew`, and copy the member's file to its host",
-                status.id,
-            )
+        name = view.name(status.id) if status.id in view.members else status.name
+        yield from (finding for _, finding in member_findings(status, name))
 
 
 def _stopped(view: _ClusterView) -> Iterator[Finding]:
@@ -264,6 +257,15 @@ def _quarantines(view: _ClusterView) -> Iterator[Finding]:
 
 def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
     if view.progressing() or view.strangers:  # with two histories, the advice is to choose one
+        return
+    if (follower := view.follower_of_silent_leader()) is not None:
+        if view.silent:
+            yield info(
+                f"{view.name(follower.id)} hears from its leader, {view.name(follower.leader)}, so the "
+                "cluster has a quorum",
+                "check the way from this machine to the members that do not answer: firewalls, addresses and "
+                "certificates",
+            )
         return
     working = {status.id for status in view.participating}
     undo = ""

@@ -68,6 +68,9 @@ class Node:
 
     Call `start`, then `recover` whenever `runtime.failed` is done, and finally `close`.
 
+    Args:
+        describe: adds to the member's status, in any state.
+
     Attributes:
         state: where the member is in its life cycle.
         on_state: called when `state` changes, and while a start is held.
@@ -76,7 +79,14 @@ class Node:
         instance: the member's components, as of the last time that it was opened.
     """
 
-    def __init__(self, settings: NodeSettings, application: Application, environment: Environment) -> None:
+    def __init__(
+        self,
+        settings: NodeSettings,
+        application: Application,
+        environment: Environment,
+        describe: Callable[[Status], Status] = lambda status: status,
+    ) -> None:
+        self._describe_more = describe
         self.state = State.STARTING
         self.on_state: Callable[[State], object] = lambda state: None
         self.identity = MemberIds()
@@ -484,6 +494,9 @@ class Node:
         return self.runtime.turning_points(since)
 
     def _describe(self, status: Status) -> Status:
+        return self._describe_more(self._with_life_cycle(status))
+
+    def _with_life_cycle(self, status: Status) -> Status:
         quarantined = tuple(
             QuarantineStatus(path=str(path), cause=it.cause, reason=it.reason, bytes=it.bytes, since=it.since)
             for path, it in self._quarantines.items()

@@ -299,6 +299,56 @@ class QuarantineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The kind of data loss, such as "stale" or "split"."""
 
 
+class BudgetStatus(msgspec.Struct, frozen=True):
+    """The size of a named structure that has a budget of its own, in bytes."""
+
+    name: str
+    bytes: int
+    budget: int
+
+
+class QueueStatus(msgspec.Struct, frozen=True):
+    """The numbers of items in a named queue."""
+
+    name: str
+    waiting: int
+    in_progress: int
+    dead_letters: int
+    oldest: float
+    """For how long the oldest waiting item has been available."""
+
+
+class UsageStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The named structures on one member, against their limits. It is measured in the background."""
+
+    bytes: int
+    bytes_max: int
+    """The limit on `bytes`. From there on, writes that add data are refused."""
+    disk_bytes_max: int | None = None
+    """How many bytes the disks of a quorum have room for; None if that is far above `bytes_max`."""
+    structures: int
+    structures_max: int
+    budgets: tuple[BudgetStatus, ...] = ()
+    """The structures that have used the largest share of their budgets, the fullest first."""
+    queues: tuple[QueueStatus, ...] = ()
+    """The queues with the oldest items, and those with the most dead letters."""
+
+
+class ReadyStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """What only a ready member reports: the state of its file, and of its structures."""
+
+    rejected_file: str = ""
+    """Why the member does not use the file on its disk, but the previous one; otherwise ""."""
+    certificate_problem: str = ""
+    """Why the certificate in use does not work; otherwise ""."""
+    outdated_file: str = ""
+    """Why the member cannot update its file, if that names no other current member; otherwise ""."""
+    needs_restart: tuple[str, ...] = ()
+    """The keys in the file whose new values take effect at the next start."""
+    usage: UsageStatus | None = None
+    """None while the state cannot be read, and for a class of your own."""
+
+
 def moment(seconds: int) -> str:
     """Format a Unix time as a UTC date and time."""
     return f"{datetime.fromtimestamp(min(max(seconds, 0), 1 << 35), UTC):%Y-%m-%d %H:%M:%S} UTC"
@@ -371,6 +421,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     quarantined: tuple[QuarantineStatus, ...] = ()
     certificate_days: float | None = None
     """Days until the certificate of a ready member expires."""
+    ready: ReadyStatus | None = None
+    """None unless this is a ready member of Oarlock 0.4 or later."""
 
 
 def hexadecimal(node_id: int) -> str:

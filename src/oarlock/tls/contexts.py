@@ -87,7 +87,7 @@ class Certificates(msgspec.Struct, frozen=True, kw_only=True):
         paths = {
             field: os.path.abspath(path)
             for field in ("cert_file", "key_file", "trusted_ca_file", "crl_file")
-            if (path := getattr(self, field))
+            if (path := getattr(self, field)) and not isinstance(path, pem.Source)
         }
         return msgspec.structs.replace(self, **paths) if paths else self
 
@@ -164,10 +164,10 @@ class RenewedContext(ssl.SSLContext):
             self._seen = seen
             try:
                 self._load()
-            except UsageError as error:
+            except (UsageError, OSError) as error:
                 _log.error("cannot load the renewed certificates; still using the previous ones: %s", error)
             else:
-                _log.info("certificates were renewed: %s", ", ".join(self.certificates.files))
+                _log.info("certificates were renewed: %s", ", ".join(dict.fromkeys(self.certificates.files)))
         return self._current
 
 
@@ -251,11 +251,14 @@ def _load_cert_chain(context: ssl.SSLContext, certificate_file: str, key_file: s
 
 
 def _trust(context: ssl.SSLContext, file: str) -> None:
-    with pem.clean(file, pem.AUTHORITIES) as path:
-        try:
+    try:
+        if isinstance(file, pem.Source):  # Its user may have no directory to write to.
+            context.load_verify_locations(cadata=pem.read(file, pem.AUTHORITIES).decode("ascii", "ignore"))
+            return
+        with pem.clean(file, pem.AUTHORITIES) as path:
             context.load_verify_locations(path)
-        except OSError as error:
-            raise UsageError(f"{file} does not hold {pem.AUTHORITIES.what}: {reason(error)}") from None
+    except OSError as error:
+        raise UsageError(f"{file} does not hold {pem.AUTHORITIES.what}: {reason(error)}") from None
 
 
 def _version(name: str) -> ssl.TLSVersion:
@@ -270,11 +273,14 @@ def _listed(names: str) -> list[str]:
 
 def _stamps(files: Sequence[str]) -> tuple[object, ...]:
     """Return a value that changes whenever a file changes."""
-    stamps: list[object] = []
-    for file in files:
-        try:
-            found = os.stat(file)
-            stamps.append((found.st_ino, found.st_size, found.st_mtime_ns))
-        except OSError:
-            stamps.append(None)
-    return tuple(stamps)
+    return tuple(map(_stamp, dict.fromkeys(files)))
+
+
+def _stamp(file: str) -> object:
+    try:
+        if isinstance(file, pem.Source):
+            return file.pem()
+        found = os.stat(file)
+    except (OSError, UsageError):
+        return None
+    return found.st_ino, found.st_size, found.st_mtime_ns

@@ -40,6 +40,17 @@ AUTHORITIES = PemType("certificates of authorities", ("CERTIFICATE",))
 REVOKED = PemType("lists of revoked certificates", ("X509 CRL",))
 
 
+class Source(str):
+    """Stands where the path of a PEM file is expected, for content that is not simply that of a file.
+
+    The string names the source in messages.
+    """
+
+    def pem(self) -> str:
+        """Return the current content. Raises `UsageError`."""
+        raise NotImplementedError
+
+
 @contextmanager
 def clean(file: str, content: PemType) -> Iterator[str]:
     """Yield the path of a PEM file with the content of `file`, normalized for OpenSSL if necessary.
@@ -47,7 +58,9 @@ def clean(file: str, content: PemType) -> Iterator[str]:
     Raises like `read`.
     """
     text = read(file, content)
-    if _BLOCK.findall(text) == _BLOCK.findall(_bytes(file).replace(b"\r\n", b"\n")):
+    if not isinstance(file, Source) and _BLOCK.findall(text) == _BLOCK.findall(
+        _bytes(file).replace(b"\r\n", b"\n")
+    ):
         yield file
     elif hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
         with open(os.memfd_create("pem"), "wb", buffering=0) as copy:
@@ -81,6 +94,8 @@ def read(file: str, content: PemType) -> bytes:
 
 
 def _bytes(file: str) -> bytes:
+    if isinstance(file, Source):
+        return file.pem().encode()
     try:
         return Path(file).read_bytes()
     except OSError as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -22,7 +23,7 @@ from oarlock.monitoring.health import catch_up
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.raft import Config, Member
-from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy, Status
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.storage import DataDir
 from oarlock.tls import Certificates, client_context, server_context
@@ -64,19 +65,30 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                 )
 
     async def start(
-        self, machine: CheckedMachine, parts: AsyncExitStack, metrics: MoreMetrics = tuple
+        self,
+        machine: CheckedMachine,
+        parts: AsyncExitStack,
+        metrics: MoreMetrics = tuple,
+        describe: Callable[[Status], Status] = lambda status: status,
     ) -> Runtime:
         """Recover the stored state, and start participating in the cluster.
 
         Args:
             parts: Collects the cleanup callbacks.
+            describe: See `Node`.
 
         Raises:
             UsageError, StorageError: See `Replica.start`.
         """
-        return await when_released(self.data_dir, lambda: self._start(machine, parts, metrics))
+        return await when_released(self.data_dir, lambda: self._start(machine, parts, metrics, describe))
 
-    async def _start(self, machine: CheckedMachine, parts: AsyncExitStack, metrics: MoreMetrics) -> Runtime:
+    async def _start(
+        self,
+        machine: CheckedMachine,
+        parts: AsyncExitStack,
+        metrics: MoreMetrics,
+        describe: Callable[[Status], Status],
+    ) -> Runtime:
         origin = self.origin
         settings = NodeSettings(
             name=origin.name,
@@ -99,7 +111,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             probes_disk=True,
             watches_former_peers=True,
         )
-        node = Node(settings, _Embedded(self, machine), environment)
+        node = Node(settings, _Embedded(self, machine), environment, describe)
         async with AsyncExitStack() as opened:
             pages = serve_pages(node, self.monitor, self.certificates, opened, metrics)
             try:

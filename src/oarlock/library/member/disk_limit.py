@@ -66,6 +66,11 @@ class DiskLimit:
         self._was_full = False
         subscribe(runtime, Capacity, lambda sender, report: self._note(sender, report.bytes))
 
+    @property
+    def limit(self) -> float:
+        """The largest state that is admitted, in bytes; infinite if the disks have plenty of room."""
+        return self._limit
+
     def check(self, call: Call, size: int) -> None:
         """Raise `OutOfSpace` if a valid command of this size would grow the state beyond the limit.
 

@@ -18,7 +18,7 @@ from oarlock.host import keep_from_children
 from oarlock.host.descriptors import is_in_reserve, open_files_max, raise_limit
 from oarlock.library.access import Access
 from oarlock.library.backups import read_backup
-from oarlock.library.config_files import ConfigPath
+from oarlock.library.config_files import Credentials
 from oarlock.library.consistency.replay import newest_snapshot
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.frontend import Frontend
@@ -199,7 +199,7 @@ class RemoteService(Service):
         self._per_host[_host_of(connection)] += 1
         if connection.optional:
             self._optional[connection] = None
-        if isinstance(self._settings.token_file, ConfigPath):  # 0.2 promised that plain files revoke nothing
+        if isinstance(self._settings.token_file, Credentials):  # 0.2 promised that plain files revoke nothing
             self._tokens[connection] = secret_of(hello.token), is_admin
         connection.admin = self._admin if is_admin else None
         connection.notify(self._heartbeat())

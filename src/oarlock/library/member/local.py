@@ -61,7 +61,7 @@ class LocalAccess(MemberAccess):
 
     Args:
         more_metrics: Returns further metrics of this member, for the monitoring page.
-        describe: Adds to the status of the running member.
+        describe: Adds to the member's status.
 
     Attributes:
         sources: The source files of the state machine.
@@ -122,8 +122,6 @@ class LocalAccess(MemberAccess):
                 self._machine.reset()  # It has loaded a snapshot of the data that is now quarantined.
                 runtime = await self._open(parts)
             runtime.startup[Step.OPEN] = lambda: self._runtime is not None
-            describe_node = runtime.describe
-            runtime.describe = lambda status: self._describe(describe_node(status))
             parts.callback(Watchdog(self._machine).close)
             components = self._components
             await components.start(
@@ -148,7 +146,9 @@ class LocalAccess(MemberAccess):
         )
         parts.callback(components.machine.close)
         try:
-            return await assembly.start(components.machine, parts, partial(self._more_metrics, self))
+            return await assembly.start(
+                components.machine, parts, partial(self._more_metrics, self), self._describe
+            )
         except StorageError as error:
             if self._machine.backend.no_snapshots and "`restore`" in str(error):
                 raise IncompatibleCode(f"{error}, because {self._machine.backend.no_snapshots}") from None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import secrets
@@ -21,6 +20,7 @@ from oarlock.host.addresses import Address, advertised_urls, format_host, is_loo
 from oarlock.host.durability import sync, sync_name
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.identity import BootstrapArguments, initial_members
+from oarlock.library.ready.toml_text import format_key, with_keys
 from oarlock.tls.authority import issue_bundle, new_authority
 
 AUTHORITY, CLIENT, ADMIN = "authority.pem", "client.toml", "admin.toml"
@@ -28,9 +28,8 @@ CLIENT_PORT = 7101
 _PORT_STEP = 100
 """The peer port is this much below the client port, and the monitoring port this much above."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
-_PEM = re.compile(r"-----BEGIN .*-----END [A-Z ]+-----\n?", re.DOTALL)
-_ENDPOINTS = re.compile(r"""^endpoints\s*=\s*\[("[^"]*"|'[^']*'|#.*|[\s,])*+\]""", re.MULTILINE)
-_SOLE_MEMBER = re.compile(r"""^initial_cluster\s*=\s*["'][^,="']+=([^,"']+)["']""", re.MULTILINE)
+_NUMERIC = re.compile(r".*\.(\d+|0x[0-9a-f]*)\.?|\d+")
+"""No name ends with a number. The resolver would reject it, or read 10.0.1 as 10.0.0.1."""
 
 
 def peer_url_of(serve: Address) -> str:
@@ -57,11 +56,13 @@ def parse_hosts(words: Iterable[str], others: Iterable[str] = ()) -> dict[str, A
             raise UsageError(f"{word!r}: write NAME=HOST or NAME=HOST:PORT, as in a=10.0.0.1")
         if name.lower() in ("client", "admin", *map(str.lower, hosts)):  # file names may ignore case
             raise UsageError(f"{word!r}: another file is already called {name}.toml: choose another name")
-        place = format_host(place) if _is_ip(place) else place
+        place = format_host(place) if is_ip(place) else place
         has_port = re.search(r":\d+$", place)
         address = parse_peer_url(f"https://{place}" + ("" if has_port else f":{CLIENT_PORT}"), name)
-        if _is_ip(address.host) and ip_address(address.host).is_unspecified:
+        if is_ip(address.host) and ip_address(address.host).is_unspecified:
             raise UsageError(f"{word!r}: give the address at which the other hosts reach this one")
+        if not is_ip(address.host) and _NUMERIC.fullmatch(address.host):
+            raise UsageError(f"{word!r}: {address.host} is neither an IP address nor a host name")
         if taken and is_loopback(taken[0].host) != is_loopback(address.host):
             raise UsageError(f"{word!r}: either all members are on loopback addresses, or none")
         ports = [each.port for each in taken if each.host == address.host]
@@ -102,8 +103,8 @@ def create(directory: Path, hosts: Mapping[str, Address], days: float) -> None:
 
 def member_text(directory: Path, name: str, address: Address, days: float, **origin: Any) -> str:
     """Return the content of a new member's file. `origin` has the keys that bootstrap or join a cluster."""
-    # A host often resolves its own name to a loopback address.
-    local = address if _is_ip(address.host) or is_loopback(address.host) else address._replace(host="0.0.0.0")
+    # A host often resolves its own name to a loopback address. With a name, 0.0.0.0 includes IPv6.
+    local = address if is_ip(address.host) or is_loopback(address.host) else address._replace(host="0.0.0.0")
     monitor = Address(local.host if is_loopback(local.host) else "127.0.0.1", local.port + _PORT_STEP, False)
     file = MemberFile(
         name=name,
@@ -125,19 +126,30 @@ def member_files(directory: Path) -> dict[Path, MemberFile]:
     return {path: read_file(path, MemberFile) for path in paths if "client_tokens" in read_text(path)}
 
 
+def origin_of(file: MemberFile) -> BootstrapArguments:
+    """Return how a member bootstraps or joins its cluster. Raises `UsageError`."""
+    return BootstrapArguments.of(
+        file.name, file.cluster_token, file.initial_cluster, file.join, file.peer_url
+    )
+
+
+def hosts_of(file: MemberFile) -> list[str]:
+    """Return the names and addresses that a member's certificate needs. Raises `UsageError`."""
+    own = origin_of(file).peer_url
+    urls = (own, *advertised_urls(parse_peer_url(file.serve, "serve"), own))
+    return sorted({parse_peer_url(url).host for url in urls})
+
+
 def renew(directory: Path, days: float) -> list[Path]:
     """Replace the certificate and the key in each member's file, and keep the rest of its text."""
     texts = {}
     for path, file in member_files(directory).items():
         try:
-            own = BootstrapArguments.of(
-                file.name, "", file.initial_cluster, file.join, file.peer_url
-            ).peer_url
+            hosts = hosts_of(file)
         except UsageError as error:
             raise UsageError(f"{path}: {error}") from None
-        hosts = {parse_peer_url(url).host for url in (own, *advertised_urls(parse_peer_url(file.serve), own))}
-        bundle = _issue(directory, file.name, sorted(hosts), days, file.tls)
-        texts[path] = _PEM.sub(bundle, read_text(path))
+        bundle = _issue(directory, file.name, hosts, days, file.tls)
+        texts[path] = _with_keys(path, read_text(path), {"tls": bundle})
     if not texts:
         raise UsageError(f"{directory} has no member's file: give the directory from `oarlock replica init`")
     for path, text in texts.items():
@@ -148,23 +160,21 @@ def renew(directory: Path, days: float) -> list[Path]:
 def change_endpoints(directory: Path, tls: str, *, add: str = "", remove: str = "") -> None:
     """Update the endpoints in those clients' files of a directory that trust the authority `tls`."""
     for path in (directory / CLIENT, directory / ADMIN):
-        if path.exists() and (file := read_file(path, ClientFile)).tls == tls:
+        if path.exists() and (file := read_file(path, ClientFile)).tls.split() == tls.split():
             urls = [url for url in dict.fromkeys([*file.endpoints, add]) if url not in ("", remove)]
-            _replace(
-                path, _ENDPOINTS.sub(f"endpoints = {json.dumps(urls, ensure_ascii=False)}", read_text(path))
-            )
+            change_keys(path, read_text(path), {"endpoints": urls})
 
 
-def end_sole_bootstrap(path: Path, join: list[str]) -> None:
-    """Make the file of a cluster's only initial member join these peer URLs. Other files are kept.
+def change_keys(path: Path, text: str, changes: Mapping[str, Any]) -> None:
+    """Replace a file, whose content is `text`, with one that has other values: see `with_keys`."""
+    _replace(path, _with_keys(path, text, changes), expected=text)
 
-    That member knows nobody to ask, so after the loss of its disk it would bootstrap a second cluster.
-    """
-    text, count = _SOLE_MEMBER.subn(
-        rf'join = {json.dumps(join, ensure_ascii=False)}\npeer_url = "\1"', read_text(path)
-    )
-    if count:
-        _replace(path, text)
+
+def _with_keys(path: Path, text: str, changes: Mapping[str, Any]) -> str:
+    try:
+        return with_keys(text, changes)
+    except ValueError as error:
+        raise UsageError(f"{path}: {error}") from None
 
 
 def write_new(path: Path, text: str) -> None:
@@ -173,8 +183,12 @@ def write_new(path: Path, text: str) -> None:
     sync_name(path)
 
 
-def _replace(path: Path, text: str) -> None:
-    """Replace a file atomically, and keep it readable for a member that runs as another user."""
+def _replace(path: Path, text: str, expected: str | None = None) -> None:
+    """Replace a file atomically, and keep it readable for a member that runs as another user.
+
+    Args:
+        expected: The content that the file must still have.
+    """
     path, old = path.resolve(), path.stat()
     descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
@@ -183,6 +197,8 @@ def _replace(path: Path, text: str) -> None:
             if hasattr(os, "chown"):  # Windows lacks it
                 os.chown(temporary, old.st_uid, old.st_gid)
             os.chmod(temporary, old.st_mode)
+        if expected is not None and read_text(path) != expected:
+            raise UsageError(f"{path} was changed by someone else meanwhile: try again")
         os.replace(temporary, path)
         sync_name(path)
     finally:
@@ -197,7 +213,7 @@ def _write(descriptor: int, text: str) -> None:
 
 
 def _issue(directory: Path, name: str, hosts: list[str], days: float, trusted: str) -> str:
-    path = directory / AUTHORITY
+    path, trusted = directory / AUTHORITY, "\n".join(map(str.strip, trusted.splitlines()))
     try:
         return issue_bundle(read_text(path), trusted, name, hosts, days)
     except (UsageError, ValueError, TypeError) as error:
@@ -205,14 +221,11 @@ def _issue(directory: Path, name: str, hosts: list[str], days: float, trusted: s
 
 
 def _as_toml(file: ClientFile | MemberFile, who: str) -> str:
-    lines = [
-        f'{key} = """\n{value}"""' if key == "tls" else f"{key} = {json.dumps(value)}"
-        for key, value in msgspec.to_builtins(file).items()
-    ]
-    return "\n".join([f"# Oarlock: the file for {who}. Keep it secret.", *lines, ""])
+    lines = [format_key(key, value) for key, value in msgspec.to_builtins(file).items()]
+    return "".join([f"# Oarlock: the file for {who}. Keep it secret.\n", *lines])
 
 
-def _is_ip(host: str) -> bool:
+def is_ip(host: str) -> bool:
     with suppress(ValueError):
         return bool(ip_address(host))
     return False

@@ -7,29 +7,31 @@ import logging
 import os
 import pkgutil
 import sys
-import time
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
 from msgspec.structs import asdict, replace
 
-from oarlock.errors import LOST_DATA, Stopped, UsageError
-from oarlock.library.config_files import ConfigPath, MemberFile, read_file
+from oarlock.errors import LOST_DATA, UsageError
+from oarlock.host.addresses import Address, parse_peer_url
+from oarlock.library.config_files import Credentials, MemberFile, expand_home
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.named.structures import Structures
-from oarlock.library.ready.files import end_sole_bootstrap
+from oarlock.library.ready.files import is_ip
 from oarlock.library.ready.metrics import state_metrics
+from oarlock.library.ready.own_file import OwnFile
+from oarlock.library.ready.upkeep import Upkeep
 from oarlock.library.remote.settings import DEFAULT_URL
 from oarlock.library.replica import Replica
 from oarlock.machine import StateMachine
+from oarlock.monitoring.ready_advice import for_ready_member
 from oarlock.node.ports import ReopenRequired
 from oarlock.node.process import run_process, supervise
 from oarlock.runtime import Runtime, Status
 from oarlock.tls import Certificates
-from oarlock.tls.authority import expiry
 
 _log = logging.getLogger("oarlock.library")
 
@@ -44,19 +46,34 @@ _RESTART_SECONDS = 0.5
 
 
 def run(config: Path | None, machine: str | None, data_dir: Path | None, log_level: str, **more: Any) -> int:
-    """Run a member until it stops: see `run_process`. The other arguments override the file."""
+    """Run a member until it stops: see `run_process`. The other arguments override the file, unless None."""
+    overrides = {key: value for key, value in more.items() if value is not None}
     arguments: dict[str, Any] = dict(_WITHOUT_FILE)
+    own = None
+    if data_dir is not None:
+        data_dir = Path(expand_home(str(data_dir), Path()))
     if config is not None:
-        file, path = read_file(config, MemberFile), os.path.abspath(config)
-        arguments = {key: value for key, value in asdict(file).items() if value is not None}
-        del arguments["machine"], arguments["client_tokens"], arguments["admin_tokens"]
-        arguments["tls"] = Certificates(cert_file=path, key_file=path, trusted_ca_file=path)
-        arguments["token_file"] = arguments["admin_token_file"] = ConfigPath(path)
-        machine, data_dir = machine or file.machine, data_dir or config.parent / file.data_dir
+        own = OwnFile(Path(os.path.abspath(config)), partial(_check, str(config), overrides))
+        arguments = _arguments_of(own.first, own.credentials)
+        machine, data_dir = machine or own.first.machine, data_dir or config.parent / own.first.data_dir
     arguments["data_dir"] = os.path.abspath(data_dir or arguments["data_dir"])
-    member = ReadyMember(_load(machine) if machine else Structures, arguments | more)
+    member = ReadyMember(_load(machine) if machine else Structures, arguments | overrides, own)
     rejoin = f"delete {arguments['data_dir']} and run `oarlock replica add`"
-    return run_process(supervise(member, arguments["name"], rejoin, _log), log_level)
+    return run_process(supervise(member, arguments["name"], rejoin, _log), log_level, for_ready_member)
+
+
+def _arguments_of(file: MemberFile, credentials: Credentials) -> dict[str, Any]:
+    """Return the arguments of `Replica` that a file stands for."""
+    arguments = {key: value for key, value in asdict(file).items() if value is not None}
+    del arguments["machine"], arguments["client_tokens"], arguments["admin_tokens"]
+    arguments["tls"] = Certificates(cert_file=credentials, key_file=credentials, trusted_ca_file=credentials)
+    arguments["token_file"] = arguments["admin_token_file"] = credentials
+    return arguments
+
+
+def _check(name: str, overrides: dict[str, Any], file: MemberFile) -> None:
+    """Raise `UsageError` if a file has an invalid setting. A `Replica` opens nothing until it is started."""
+    Replica(StateMachine(), **_arguments_of(file, Credentials.fixed(name, file)) | overrides)
 
 
 def _load(name: str) -> Callable[[], StateMachine]:
@@ -85,8 +102,27 @@ class _ReadyReplica(Replica[StateMachine]):
         super().__init__(machine, **arguments)
 
     def _create_access(self, assembly: Assembly, shared: bool) -> LocalAccess:
-        self.local = LocalAccess(self._adapter, assembly, more_metrics=state_metrics, describe=self._describe)
+        self.local = LocalAccess(
+            self._adapter, _on_both_families(assembly), more_metrics=state_metrics, describe=self._describe
+        )
         return self.local
+
+
+def _on_both_families(assembly: Assembly) -> Assembly:
+    """Make 0.0.0.0 include IPv6 for a member with a host name, which may have addresses of either family."""
+
+    def widened(address: Address) -> Address:
+        return address._replace(host="") if address.host == "0.0.0.0" else address
+
+    if is_ip(parse_peer_url(assembly.origin.peer_url).host):
+        return assembly
+    monitor, serving = assembly.monitor, assembly.serving
+    return replace(
+        assembly,
+        address=widened(assembly.address),
+        monitor=None if monitor is None else widened(monitor),
+        serving=None if serving is None else replace(serving, serve=widened(serving.serve)),
+    )
 
 
 class ReadyMember:
@@ -95,16 +131,18 @@ class ReadyMember:
     Args:
         create: Returns a new state machine.
         arguments: The other arguments of `Replica`.
+        own: The file from which they come, if any.
     """
 
-    def __init__(self, create: Callable[[], StateMachine], arguments: dict[str, Any]) -> None:
+    def __init__(
+        self, create: Callable[[], StateMachine], arguments: dict[str, Any], own: OwnFile | None = None
+    ) -> None:
         self.replica: Runtime
         self._create = create
         self._arguments = arguments
         self._member: _ReadyReplica
         self._stopping = asyncio.Event()
-        self._expires: float | None = None
-        self._growing: asyncio.Task[None] | None = None
+        self._upkeep = Upkeep(own)
 
     async def start(self) -> None:
         try:
@@ -113,16 +151,16 @@ class ReadyMember:
             raise UsageError(f"name a class or a function that takes no arguments: {error}") from None
         if not await asyncio.to_thread(os.path.exists, self._arguments["data_dir"]):
             _log.info("%(data_dir)s does not exist, so this member starts without data", self._arguments)
-        self._member = member = _ReadyReplica(machine, self._describe, **self._arguments)
+        arguments = self._arguments | self._upkeep.origin
+        self._member = member = _ReadyReplica(machine, self._upkeep.describe, **arguments)
         starting, stopping = asyncio.create_task(member.start()), asyncio.create_task(self._stopping.wait())
         await asyncio.wait([starting, stopping], return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()
         if not starting.done():
             await member.close()  # This makes `start` raise `Stopped`.
         await starting
-        self.replica = runtime = member.local.started()
-        if "token_file" in self._arguments and self._arguments.get("initial_cluster", "").count("=") == 1:
-            self._growing = asyncio.create_task(self._join_once_grown(runtime))
+        self.replica = member.local.started()
+        self._upkeep.start(member.local.frontend)
         _log.info(
             "%(name)s accepts clients at %(serve)s, and keeps its data in %(data_dir)s", self._arguments
         )
@@ -140,31 +178,5 @@ class ReadyMember:
         self._stopping.set()
 
     async def close(self) -> None:
-        if self._growing is not None:
-            self._growing.cancel()
+        self._upkeep.stop()
         await self._member.close()
-
-    async def _join_once_grown(self, runtime: Runtime) -> None:
-        """Keep a sole first member from bootstrapping again once it has peers: see `end_sole_bootstrap`."""
-        with suppress(Stopped):
-            await runtime.until(lambda: bool(runtime.others))
-            members, arguments = runtime.configuration.members, self._arguments
-            join = [url for each in members if each.id in runtime.others for url in each.peer_urls]
-            arguments.update(join=join, peer_url=arguments.pop("initial_cluster").partition("=")[2])
-            try:
-                await asyncio.to_thread(end_sole_bootstrap, Path(arguments["token_file"]), join)
-            except (OSError, UsageError) as error:
-                _log.warning(
-                    "this member cannot update its file, with which an empty disk would start a second "
-                    "cluster: copy the one that `oarlock replica add` has rewritten (%s)",
-                    error,
-                )
-
-    def _describe(self, status: Status) -> Status:
-        return replace(status, certificate_days=self._certificate_days())
-
-    def _certificate_days(self) -> float | None:
-        if (tls := self._arguments.get("tls")) is not None:
-            with suppress(UsageError, ValueError):  # The previous certificate stays in use.
-                self._expires = expiry(tls.cert_file)
-        return None if self._expires is None else (self._expires - time.time()) / 86400

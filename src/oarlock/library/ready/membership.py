@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 from pathlib import Path
 
 from oarlock.errors import OutcomeUnknown, UsageError
 from oarlock.library.access import Access
-from oarlock.library.config_files import ClientFile, read_file
+from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.members import id_of, new_member
 from oarlock.library.ready import files
-from oarlock.raft import Configuration
+from oarlock.library.ready.peers import update_peers
+from oarlock.raft import Configuration, Member
 from oarlock.raft.types import Change
+
+_log = logging.getLogger("oarlock.library")
 
 _SECONDS = 30.0
 _SHARED_KEYS = (
@@ -25,10 +29,11 @@ _SHARED_KEYS = (
 """The settings that a new member takes from an existing member's file."""
 
 
-async def add_host(access: Access, config: Path, word: str, days: float) -> tuple[Path, str]:
-    """Add the member ``NAME=HOST[:PORT]``. Return its file and its host."""
+async def add_host(access: Access, config: Path, word: str, days: float) -> tuple[Path, str, list[Path]]:
+    """Add the member ``NAME=HOST[:PORT]``. Return its file, its host, and the other files that changed."""
     directory, name = config.parent, word.partition("=")[0]
-    members = {each.name: each.peer_urls[0] for each in (await _current(access)).members if each.peer_urls}
+    before = await _current(access)
+    members = {each.name: each.peer_urls[0] for each in before.members if each.peer_urls}
     others = [url for each, url in members.items() if each != name]
     address = files.parse_hosts([word], map(files.serve_url_of, others))[name]
     path, url = directory / f"{name}.toml", files.peer_url_of(address)
@@ -44,13 +49,11 @@ async def add_host(access: Access, config: Path, word: str, days: float) -> tupl
     if name not in members:
         await access.change_membership(Change(add=(new_member(name, url),)), _SECONDS)
     files.change_endpoints(directory, read_file(config, ClientFile).tls, add=str(address))
-    for each in existing:  # the member does the same with its own copy
-        files.end_sole_bootstrap(each, [url])
-    return path, address.host
+    return path, address.host, _update_members(config, [*before.members, new_member(name, url)])
 
 
-async def remove_host(access: Access, config: Path, name: str) -> None:
-    """Remove a member, and its endpoint from the clients' files."""
+async def remove_host(access: Access, config: Path | None, name: str) -> list[Path]:
+    """Remove a member, also from the files beside `config`. Return the members' files that changed."""
     before = await _current(access)
     member = next(each for each in before.members if each.id == id_of(before, name))
     try:
@@ -58,11 +61,30 @@ async def remove_host(access: Access, config: Path, name: str) -> None:
     except OutcomeUnknown:  # the client may have been connected to that member
         if member.id in (await _current(access)).ids:
             raise
+    if config is None:
+        return []
     with suppress(OSError):  # the files may be read-only, and clients skip an endpoint that is down
         for url in member.peer_urls:
             files.change_endpoints(
                 config.parent, read_file(config, ClientFile).tls, remove=files.serve_url_of(url)
             )
+    return _update_members(config, [each for each in before.members if each is not member])
+
+
+def _update_members(config: Path, members: list[Member]) -> list[Path]:
+    """Update the peers in the members' files beside `config`. Each member does the same with its own copy."""
+    authority, changed = "".join(read_file(config, ClientFile).tls.split()), []
+    for path in sorted(config.parent.glob("*.toml")):
+        try:
+            file = read_file(path, MemberFile)
+        except UsageError:
+            continue  # This is a file of a client, or of another program.
+        try:
+            if authority in "".join(file.tls.split()) and update_peers(path, members):
+                changed.append(path)
+        except (OSError, UsageError) as error:
+            _log.warning("cannot update the peers in %s: %s", path, error)
+    return changed
 
 
 async def _current(access: Access) -> Configuration:

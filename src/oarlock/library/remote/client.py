@@ -221,7 +221,8 @@ def connect(
             signatures, and may be an older version than the members' class. Omit it for ready members, as
             in ``connect("client.toml")``, to get a `Cluster`.
         endpoints: The `serve` URLs of one or more members, as a list or separated by commas. The client
-            discovers the remaining members automatically. Or a client's file from `oarlock replica init`.
+            discovers the remaining members automatically. Or a client's file from `oarlock replica init`,
+            or its content, as text or in base64.
             The default is `OARLOCK_CLUSTER`, or else the member at 127.0.0.1:7101.
         tls: For https URLs: the `trusted_ca_file` that verifies members and, for mutual TLS, the client's
             certificate. By default, the system's certificate authorities are trusted.

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import base64
 import os
 import re
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
-from oarlock.library.config_files import ClientFile, ConfigPath, read_file
+from oarlock.errors import UsageError
+from oarlock.host.text_files import decode_text
+from oarlock.library.config_files import ClientFile, Credentials, parse_file, read_file
 from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.security import absolute
 from oarlock.tls import Certificates
@@ -16,6 +20,10 @@ DEFAULT_URL = "http://127.0.0.1:7101"
 """Where `oarlock replica serve` accepts clients if it has no file."""
 _URLS = re.compile(r"://|:\d+\s*$|^[\s,]*$")
 """Also matches mistakes such as ``host:7101``, whose error message should be about URLs."""
+_TOML = re.compile(r"""(endpoints|tokens?)["']?\s*=""")
+_BASE64 = re.compile(r"[A-Za-z0-9+/=\s]{100,}")
+_CONTENT = "the content of the client's file"
+"""Names it in messages, which must not quote it: it has the token."""
 
 
 def find_endpoints(
@@ -26,20 +34,47 @@ def find_endpoints(
     """Return the endpoints and credentials of a client. Raises `UsageError`.
 
     Args:
-        target: A client's file, or URLs as a list or separated by commas. None stands for `OARLOCK_CLUSTER`,
-            else `OARLOCK_REPLICA_ENDPOINTS`, else `DEFAULT_URL`.
+        target: A client's file, its content as text or in base64, or URLs as a list or separated by commas.
+            None stands for `OARLOCK_CLUSTER`, else `OARLOCK_REPLICA_ENDPOINTS`, else `DEFAULT_URL`.
         tls, token_file: These override the credentials in a client's file.
     """
-    default_token = None
+    default_token: str | None = None
     if target is None:
         variable = os.environ.get
         target = variable("OARLOCK_CLUSTER") or variable("OARLOCK_REPLICA_ENDPOINTS") or DEFAULT_URL
         default_token = variable("OARLOCK_REPLICA_TOKEN_FILE") or None
-    if isinstance(target, Path) or (isinstance(target, str) and not _URLS.search(target)):
-        path = absolute(os.path.expanduser(target))
-        file = read_file(path, ClientFile)
-        target, default_token = file.endpoints, ConfigPath(path)
-        tls = tls or Certificates(trusted_ca_file=path if file.tls else "")
-    urls = [url.strip() for url in target.split(",")] if isinstance(target, str) else target
+    if isinstance(target, str | Path) and (found := _client_file(target)) is not None:
+        file, credentials = found
+        target, default_token = file.endpoints, credentials
+        tls = tls or Certificates(trusted_ca_file=credentials if file.tls else "")
+    urls = [url.strip() for url in str(target).split(",")] if isinstance(target, str | Path) else target
     token = absolute(default_token if token_file is None else token_file)
     return Endpoints([url for url in urls if url], tls or Certificates(), token)
+
+
+def is_content(target: str) -> bool:
+    """Return whether a string is the content of a client's file, as opposed to its path or to URLs."""
+    return bool(_TOML.search(target) or _BASE64.fullmatch(target)) and not os.path.exists(target)
+
+
+def _client_file(target: str | Path) -> tuple[ClientFile, Credentials] | None:
+    """Return the file that `target` names or contains; None for URLs."""
+    if isinstance(target, str) and is_content(target):
+        file = _parse_content(target)
+        return file, Credentials.fixed(_CONTENT, file)
+    if isinstance(target, str) and _URLS.search(target):
+        return None
+    path = absolute(os.path.expanduser(target))
+    return read_file(path, ClientFile), Credentials.of(path, partial(read_file, path, ClientFile))
+
+
+def _parse_content(content: str) -> ClientFile:
+    try:
+        data = base64.b64decode(content) if _BASE64.fullmatch(content) else os.fsencode(content)
+        return parse_file(decode_text(data, _CONTENT), _CONTENT, ClientFile)
+    except ValueError as error:
+        problem = error if isinstance(error, UsageError) else f"{_CONTENT} is not valid base64"
+        raise UsageError(
+            f"{problem}. Give all of client.toml, with its line breaks, or the output of "
+            "`base64 < client.toml`"
+        ) from None
