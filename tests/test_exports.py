@@ -63,7 +63,7 @@ def test_type_checkers_see_all_exported_names() -> None:
 
 def test_importing_oarlock_is_fast_because_it_loads_no_other_module() -> None:
     """Names are imported when they are first used."""
-    heavy = {"asyncio", "msgspec", "ssl", "lmdb", "google.protobuf"}
+    heavy = {"asyncio", "msgspec", "ssl", "lmdb", "google.protobuf", "celery", "django"}
     script = "import sys, oarlock; print(*sys.modules)"
     command = [sys.executable, "-c", script]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)

@@ -1,0 +1,82 @@
+"""`Call` and `Record`: a task and its result, as the cluster stores them.
+
+These are stored formats, so a field keeps its name, and a new field needs a default. Times are seconds since
+1970. Arguments and return values are JSON.
+"""
+
+from __future__ import annotations
+
+import json
+import traceback
+from typing import Literal, Self
+
+import msgspec
+
+from oarlock.django.framework import normalize_json
+from oarlock.errors import UsageError
+
+JSON_BYTES_MAX = 1_000_000
+"""Limit on a task's arguments, and on its return value. A record with both has to fit into one command."""
+_TRACEBACK_CHARACTERS_MAX = 16_000
+"""A longer traceback loses its middle, because its ends say where the task has failed, and why."""
+
+
+class Call(msgspec.Struct, frozen=True, kw_only=True):
+    """The item of a job: which task to run, and with what."""
+
+    nonce: str
+    """The random part of the result's ID, which cannot be guessed from another one."""
+    module: str
+    name: str
+    arguments: str
+    """The list of positional arguments, and the object of keyword arguments, in one list."""
+    queue: str
+    priority: int
+    enqueued_at: float
+    run_after: float | None = None
+
+    @property
+    def path(self) -> str:
+        return f"{self.module}.{self.name}"
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """An exception, as text."""
+
+    exception_class_path: str
+    traceback: str
+
+    @classmethod
+    def of(cls, error: BaseException) -> Self:
+        # A message may contain a file name with surrogates, which UTF-8 cannot encode.
+        text = "".join(traceback.format_exception(error)).encode(errors="backslashreplace").decode()
+        if len(text) > _TRACEBACK_CHARACTERS_MAX:
+            half = _TRACEBACK_CHARACTERS_MAX // 2
+            text = f"{text[:half]}\n[...]\n{text[-half:]}"
+        return cls(f"{type(error).__module__}.{type(error).__qualname__}", text)
+
+
+class Record(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything that a `TaskResult` shows. It is only stored once the task has finished."""
+
+    id: str
+    call: Call
+    status: Literal["READY", "RUNNING", "SUCCESSFUL", "FAILED"] = "READY"
+    attempts: int = 0
+    worker: str = ""
+    """The worker of the latest attempt."""
+    started_at: float | None = None
+    finished_at: float | None = None
+    return_value: str = "null"
+    failure: Failure | None = None
+
+
+def to_json(value: object, what: str) -> str:
+    """Encode what the framework accepts as an argument or a return value."""
+    text = json.dumps(normalize_json(value), separators=(",", ":"))
+    if len(text) > JSON_BYTES_MAX:
+        raise UsageError(
+            f"{what} may have {JSON_BYTES_MAX:,} bytes of JSON, not {len(text):,}: store the data elsewhere, "
+            "and pass its key"
+        )
+    return text
