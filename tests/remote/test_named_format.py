@@ -78,6 +78,7 @@ dict_page(name: str, first: str, prefix: str) -> tuple[dict[str, bytes], str | N
 dict_size(name: str) -> int
 dict_ttl(name: str, key: str) -> float | None
 has_jobs() -> bool
+overview(first: str = , count: int = 250) -> Overview
 queue_dead_letters(name: str, count: int = 100) -> list[bytes]
 queue_holds(name: str, token: int) -> bool
 queue_job(name: str, job: int) -> Page

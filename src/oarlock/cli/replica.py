@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oarlock.cli import replica_changes, replica_jobs, replica_values
 from oarlock.cli.failure import Failure
 from oarlock.cli.flags import Command, group
-from oarlock.cli.options import json_option, split_list, together
+from oarlock.cli.options import json_option
 from oarlock.cli.output import table
+from oarlock.cli.replica_client import as_json, client_options, endpoints_of
 from oarlock.cli.replica_cluster import COMMANDS, DIRECTORY, FILE, timeout_option, with_cluster
 from oarlock.errors import CommandFailed, OarlockError, StorageError, UsageError
 
@@ -26,17 +28,6 @@ _CONNECT_SECONDS = 30.0
 _EXISTING = click.Path(exists=True, file_okay=False, path_type=Path)
 _data_dir = click.argument("data_dir", type=_EXISTING)
 _timeout = timeout_option(3600)
-_client_options = together(
-    click.option("--config", type=FILE, help="client.toml or admin.toml. [OARLOCK_CLUSTER]"),
-    click.option(
-        "--endpoints", help="The members' serve URLs, separated by commas. [OARLOCK_REPLICA_ENDPOINTS]"
-    ),
-    click.option("--token-file", help="A file with the token. [OARLOCK_REPLICA_TOKEN_FILE]"),
-    click.option("--cacert", default="", help="The certificate authorities that verify the members."),
-    click.option("--cert", default="", help="The client certificate, for mutual TLS."),
-    click.option("--key", default="", help="The client certificate's private key."),
-    timeout_option(5),
-)
 
 
 @group("replica")
@@ -52,7 +43,7 @@ def replica_command() -> None:
     """
 
 
-for _each in COMMANDS:
+for _each in (*COMMANDS, *replica_values.COMMANDS, *replica_jobs.COMMANDS, *replica_changes.COMMANDS):
     replica_command.add_command(_each)
 
 
@@ -82,7 +73,7 @@ class _CallCommand(Command):
 @replica_command.command("call", cls=_CallCommand)
 @click.argument("method")
 @click.argument("arguments", nargs=-1)
-@_client_options
+@client_options
 def _call(method: str, arguments: tuple[str, ...], **options: Any) -> None:
     """Call a command or query, and print the result as JSON.
 
@@ -92,20 +83,19 @@ def _call(method: str, arguments: tuple[str, ...], **options: Any) -> None:
 
     \b
       oarlock replica call stock.set oar 5 ttl=60 --endpoints http://127.0.0.1:7101
+
+    The methods of named structures take and return their values in base64. `get` and `set` use JSON.
     """
     args, kwargs = [], {}
     for argument in arguments:
         if named := re.fullmatch(r"([^\W\d]\w*)=(.*)", argument, re.DOTALL):
-            kwargs[named[1]] = _as_json(named[2])
+            kwargs[named[1]] = as_json(named[2])
         else:
-            args.append(_as_json(argument))
+            args.append(as_json(argument))
     click.echo(_call_with_json(method, args, kwargs, options))
 
 
 def _call_with_json(method: str, args: list[bytes], kwargs: dict[str, bytes], options: dict[str, Any]) -> str:
-    from oarlock.library.remote.settings import find_endpoints
-    from oarlock.tls import Certificates
-
     async def call(access: RemoteAccess) -> str:
         try:
             return await access.call_with_json(method, args, kwargs)
@@ -114,32 +104,23 @@ def _call_with_json(method: str, args: list[bytes], kwargs: dict[str, bytes], op
         except Exception as error:  # raised by a query
             raise CommandFailed(f"{type(error).__name__}: {error}") from None
 
-    target, token_file = options["config"], options["token_file"]
-    if options["endpoints"] is not None:
-        if target is not None:
-            raise UsageError("give either --config or --endpoints")
-        target = split_list(options["endpoints"])
-        token_file = token_file or os.environ.get("OARLOCK_REPLICA_TOKEN_FILE") or None
-    tls = Certificates(trusted_ca_file=options["cacert"], cert_file=options["cert"], key_file=options["key"])
-    return with_cluster(
-        find_endpoints(target, tls if tls.files else None, token_file), options["timeout"], call
-    )
+    return with_cluster(endpoints_of(options), options["timeout"], call)
 
 
 @replica_command.command("list")
-@_client_options
+@client_options
 @json_option
 def _list(**options: Any) -> None:
     """List the named structures, with each queue's backlog.
 
-    OLDEST is the age of the oldest waiting item in seconds. To delete a structure, run
-    `oarlock replica call delete NAME`.
+    OLDEST is the age of the oldest waiting item in seconds. `oarlock replica jobs NAME` says
+    why a queue is stuck.
     """
     _show("structures", "name kind size bytes budget waiting in_progress dead_letters oldest", options)
 
 
 @replica_command.command("locks")
-@_client_options
+@client_options
 @json_option
 def _locks(**options: Any) -> None:
     """List who holds which lock, as HOST/PID/ID: up to 10,000 holders."""
@@ -155,17 +136,6 @@ def _show(query: str, columns: str, options: dict[str, Any]) -> None:
         rows = [[cell(row.get(column)) for column in columns.split()] for row in json.loads(text)]
         text = table([column.replace("_", " ") for column in columns.split()], sorted(rows)).rstrip()
     click.echo(text)
-
-
-def _as_json(text: str) -> bytes:
-
-    try:
-        json.loads(text)
-    except (ValueError, RecursionError) as error:
-        if text.lstrip().startswith(("{", "[", '"')):
-            raise UsageError(f"the argument {text!r:.100} is not valid JSON: {error}") from None
-        text = json.dumps(text)
-    return text.encode(errors="replace")
 
 
 @replica_command.command("snapshot")

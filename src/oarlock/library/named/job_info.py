@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import Generic, TypeVar
 
 from oarlock.library.named.job_messages import Listed
-from oarlock.library.named.job_queue import JobState
+from oarlock.library.named.job_queue import History, JobState
 
 V_co = TypeVar("V_co", covariant=True)
 
@@ -64,14 +64,14 @@ def describe(listed: Listed, time: float, decode: Callable[[bytes], V_co]) -> Jo
         started_ago=since(history.started),
         failed_ago=since(history.failed),
         worker=history.worker or None,
-        error=_error_of(listed),
+        error=error_of(listed.state, listed.attempts, history),
         _decode=lambda: decode(listed.item),
     )
 
 
-def _error_of(listed: Listed) -> str | None:
+def error_of(state: JobState, attempts: int, history: History) -> str | None:
     """Return the recorded error, after a note if a later attempt has ended without one."""
-    history, ended = listed.history, listed.attempts - (listed.state == "running")
+    ended = attempts - (state == "running")
     if ended <= history.reported:
         return history.error or None
     silent = f"attempt {ended} ended without a report: its worker died, lost its lease, or ran Oarlock 0.3"

@@ -24,11 +24,13 @@ from oarlock.library.named.ordered_keys import OrderedKeys
 from oarlock.library.named.rehearsal import ITEM_BYTES as ITEM_BYTES
 from oarlock.library.named.rehearsal import Change
 from oarlock.library.named.schemas import Schemas, by_digest, completed, reference_of, strip
+from oarlock.library.named.summaries import Summary
 from oarlock.machine import now
 from oarlock.machine.built_in.cleanup import Cleanup
 from oarlock.machine.built_in.deadlines import Deadlines, GroupOf, whole
 from oarlock.machine.built_in.extensions import prepare_expiry
 
+_UNLIMITED = 2**63 - 1
 PAGE_KEYS, PAGE_BYTES = 1000, 1 << 20
 """A page ends after this many keys, or once it has this many bytes."""
 
@@ -88,7 +90,7 @@ class Structure:
 
     def __init__(self, group_of: GroupOf | None = None) -> None:
         self.battery, self.item_bytes, self.schemas = self._battery_type(), 0, Schemas()
-        self.battery._maxsize = 2**63 - 1  # the limit on bytes replaces it
+        self.battery._maxsize = _UNLIMITED  # the limit on bytes replaces it
         self.deadlines = Deadlines(weakref.ref(self.battery), partial(_weigh, len), group_of)
         self.battery.__oarlock_deadlines__ = self.deadlines
         self.budget: int | None = None
@@ -139,6 +141,10 @@ class Structure:
 
     def info(self, name: str, shared: bool) -> StructureInfo:
         return StructureInfo(name, self.kind, len(self.battery), self.size(shared))
+
+    def summary(self, name: str, shared: bool) -> Summary:
+        capacity = None if self.battery._maxsize == _UNLIMITED else self.battery._maxsize
+        return Summary(name, self.kind, len(self.battery), self.size(shared), self.budget, capacity)
 
     def rows(self, name: str, battery: Any, reading: list[bool], shared: bool) -> Iterable[Iterable[Any]]:
         """Return a view of the rows for a snapshot. `battery` keeps it valid until `reading` is emptied."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -11,11 +12,13 @@ import msgspec
 from oarlock.batteries.queue import Stored as StoredQueue
 from oarlock.batteries.queue import Task, check_attempt_limit
 from oarlock.decoders import msgpack_decoder
+from oarlock.library.named.job_info import error_of
 from oarlock.library.named.job_messages import ERROR_BYTES_MAX, Listed, Page, Report, Taken, cut
-from oarlock.library.named.job_queue import STAMP, JobEntry, JobQueue, JobState
+from oarlock.library.named.job_queue import FIRST, STAMP, JobEntry, JobQueue, JobState
 from oarlock.library.named.kinds import Structure, StructureInfo
 from oarlock.library.named.rehearsal import ITEM_BYTES, Change
 from oarlock.library.named.schemas import completed, reference_of, strip
+from oarlock.library.named.summaries import ERROR_LINE_BYTES_MAX, Summary, Traffic
 from oarlock.machine import now
 from oarlock.machine.built_in.timeline import Bound
 from oarlock.machine.clock import deadline, query_clock, running_epoch
@@ -24,6 +27,8 @@ PAGE_JOBS, PAGE_BYTES = 500, 1 << 20
 """A page ends after this many jobs, or once it has this many bytes."""
 _PAGE_VISITS = 5000
 """Limit on the jobs that one page visits, of which most may be in other states."""
+_SUMMARY_VISITS = 100
+"""Limit on the jobs that a summary visits to find the first one in a state."""
 
 
 class QueueKind(Structure):
@@ -32,6 +37,10 @@ class QueueKind(Structure):
     kind, _battery_type, _item_decoder = "queue", JobQueue, msgpack_decoder(JobEntry)
     _stored_type = StoredQueue
     battery: JobQueue
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._traffic = Traffic()
 
     def size(self, shared: bool) -> int:
         return super().size(shared) + self.battery.history_bytes
@@ -61,6 +70,7 @@ class QueueKind(Structure):
             found: dict[bytes, bytes] = {}
             ids.append(battery.add(stored := strip(stamp + item, found), priority, delay, key or ""))
             self.item_bytes += ITEM_BYTES + len(stored)
+            self._traffic.added += 1
             if found:
                 self.schemas.add([stored], found)
         return ids
@@ -81,17 +91,18 @@ class QueueKind(Structure):
         return Taken(entry.token, completed(entry.item, self.schemas.table), entry.attempts, name, entry.job)
 
     def _done(self, token: int) -> bool:
-        return self._remove(self.battery.task(token))
+        return self._finish(self.battery.task(token))
 
     def _report(self, report: Report) -> bool:
         battery, token = self.battery, report.token
         if (entry := battery.task(token)) is None:
             # The work was done, so nobody should repeat it. But a restore may have undone its effects.
             is_late = report.outcome == "done" and report.job and token > running_epoch()
-            return bool(is_late) and self._delete(report.job)
+            return bool(is_late) and self._finish(battery.find(report.job, to_change=True))
         if report.outcome == "done":
-            return self._remove(entry)
+            return self._finish(entry)
         if report.outcome != "refund":
+            self._traffic.failed += 1
             battery.record_error(entry, cut(report.error, ERROR_BYTES_MAX))
         if report.outcome == "bury":
             return battery.bury(token)
@@ -110,6 +121,10 @@ class QueueKind(Structure):
 
     def _delete(self, job: int) -> bool:
         return self._remove(self.battery.find(job, to_change=True))
+
+    def _finish(self, entry: JobEntry | None) -> bool:
+        self._traffic.done += entry is not None
+        return self._remove(entry)
 
     def _remove(self, entry: JobEntry | None) -> bool:
         if entry is None:
@@ -141,6 +156,32 @@ class QueueKind(Structure):
         counts = battery.waiting(), busy, len(battery.__oarlock_dead__())
         age = 0.0 if since is None else round(max(time - since, 0.0), 3)
         return StructureInfo(name, self.kind, len(battery), self.size(shared), *counts, age)
+
+    def summary(self, name: str, shared: bool) -> Summary:
+        info, clock = self.info(name, shared), query_clock.get()
+        time = 0.0 if clock is None else clock.now
+        fields: dict[str, Any] = {
+            "waiting": info.waiting,
+            "delayed": info.size - info.waiting - info.in_progress - info.dead_letters,
+            "running": info.in_progress,
+            "dead": info.dead_letters,
+            "oldest": info.oldest,
+            "traffic": msgspec.structs.replace(self._traffic),
+        }
+        if clock is not None and info.size:  # makes an idle cluster log the time
+            clock.valid_until = min(clock.valid_until, time + 1)
+        if fields["delayed"] and (entry := self._first("delayed", time)):
+            fields.update(due_in=round(entry.until - time, 3), delayed_error=_error_line(entry, time))
+        if info.in_progress and (entry := self._first("running", time)):
+            started = entry.past().started
+            fields.update(worker=entry.past().worker, running_for=round(time - (started or time), 3))
+        if info.dead_letters and (entry := self._first("dead", time)):
+            fields.update(dead_error=_error_line(entry, time))
+        return msgspec.structs.replace(super().summary(name, shared), **fields)
+
+    def _first(self, state: JobState, time: float) -> JobEntry | None:
+        candidates = islice(self.battery.candidates(state, FIRST, time), _SUMMARY_VISITS)
+        return next((entry for _, entry in candidates if entry.state(time) == state), None)
 
     def page(self, state: JobState, first: Bound, time: float) -> Page:
         """Return the jobs in a state, from a position in its order on."""
@@ -174,6 +215,11 @@ class QueueKind(Structure):
 
     def _convert(self, item: JobEntry, convert: Callable[[bytes], bytes]) -> JobEntry:
         return msgspec.structs.replace(item, item=convert(item.item))
+
+
+def _error_line(entry: JobEntry, time: float) -> str:
+    error = error_of(entry.state(time), entry.attempts, entry.past()) or ""
+    return cut(error.partition("\n")[0], ERROR_LINE_BYTES_MAX)
 
 
 def rehearse_put(change: Change, items: list[bytes], keys: list[str | None], delay: float) -> None:

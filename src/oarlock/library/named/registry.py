@@ -147,9 +147,11 @@ class Registry(StateMachine, CopyOnWriteMachine):
 
     def _need_total_room(self, growth: int) -> None:
         if growth > 0 and self._bytes >= self._bytes_max:
+            # compat: 0.3, whose members store the same error for a retry
+            command = "limit" if self._shared else "call limit"
             raise Full(
                 f"the structures have {self._bytes:,} bytes, and their limit is {self._bytes_max:,}: remove "
-                "items, or raise the limit with `oarlock replica call limit BYTES`"
+                f"items, or raise the limit with `oarlock replica {command} BYTES`"
             )
 
     def _before_change(self, name: str, found: Structure) -> int:

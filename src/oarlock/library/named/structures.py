@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Hashable, Sequence
+from heapq import nsmallest
 from typing import Any, cast
 
 from msgspec.structs import replace
@@ -35,6 +36,7 @@ from oarlock.library.named.steps import (
     step,
     topics_of,
 )
+from oarlock.library.named.summaries import SUMMARIES_MAX, Overview
 from oarlock.machine import command, now, query
 from oarlock.machine.built_in.extensions import deadlines_of
 from oarlock.machine.clock import query_clock, running_extensions
@@ -89,6 +91,15 @@ class Structures(QueueCommands, ConsumerCommands):
         found = self._structures[name]
         info = found.info(name, self._shared)
         return info if found.budget is None else replace(info, budget=found.budget)
+
+    @query
+    def overview(self, first: str = "", count: int = SUMMARIES_MAX) -> Overview:
+        """Summarize some structures for an operator, from one name on."""
+        count = min(max(count, 0), SUMMARIES_MAX)
+        names = nsmallest(count + 1, filter(first.__le__, self._structures))
+        summaries = [self._structures[name].summary(name, self._shared) for name in names[:count]]
+        following = names[count] if len(names) > count else None
+        return Overview(summaries, following, len(self._structures), self._bytes, self._bytes_max)
 
     @command
     @topics(changes_all)

@@ -24,7 +24,7 @@ from oarlock.machine.values.stored_types import StoredTypes
 from oarlock.machine.values.type_tree import tree_of, with_subclasses
 
 
-class _Stored(msgspec.Struct, array_like=True):
+class StoredValue(msgspec.Struct, array_like=True):
     """A value as members store it. A field that is added later needs a default."""
 
     value: msgspec.Raw
@@ -33,7 +33,7 @@ class _Stored(msgspec.Struct, array_like=True):
     details: Details | None
 
 
-_decode = msgpack_decoder(_Stored).decode
+decode_stored = msgpack_decoder(StoredValue).decode
 
 
 class Values:
@@ -83,7 +83,7 @@ class Values:
         if stored is None or not self._classes:
             return
         try:
-            other = _decode(stored)
+            other = decode_stored(stored)
             translation = self._types.translation(other.value, other.types)
             raw: bytes | msgspec.Raw = other.value
             with suppress(Untranslatable):  # Most unknown fields are found without the translation, too.
@@ -101,11 +101,11 @@ class Values:
             raise UsageError(f"{name!r} holds {self._label}: the value{verb}: {error}") from None
         details = passed.details or details_of(value, passed.received)
         written = self._types.of(passed.encoded)
-        return msgspec.msgpack.encode(_Stored(msgspec.Raw(passed.encoded), written, details))
+        return msgspec.msgpack.encode(StoredValue(msgspec.Raw(passed.encoded), written, details))
 
     def has_tags(self, encoded: bytes) -> bool:
         """Whether an encoded value needs feature level 3, because Oarlock 0.3 would ignore its tags."""
-        return ENCODED_TAG in encoded and self._gate.codec.has_tags(_decode(encoded).value)
+        return ENCODED_TAG in encoded and self._gate.codec.has_tags(decode_stored(encoded).value)
 
     def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
         try:
@@ -128,7 +128,7 @@ class Values:
 
     def _decode(self, encoded: bytes, retired: Collection[str]) -> tuple[Any, list[Mismatch]]:
         """Return a value, and the fields that it has lost."""
-        stored = _decode(encoded)
+        stored = decode_stored(encoded)
         translation = self._types.translation(stored.value, stored.types)
         raw, details = translation.rewrite(stored.value, stored.details, retired)
         # Validators are only overruled for what this type has stored. Any handle can write to a structure.

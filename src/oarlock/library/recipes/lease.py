@@ -287,12 +287,16 @@ class Lease(ABC):
         await self._keep_alive()
         self._block.reschedule(self._loop.time())
 
+    async def _rest(self, seconds: float) -> None:
+        """Wait for the next check of the lease. A subclass returns early if it learns of a loss."""
+        await asyncio.sleep(seconds)
+
     async def _keep_alive(self) -> None:
         """Renew the lease until it is lost or released."""
         try:
             while not (why := self._why_lost()):
                 if (seconds := self._next_check()) > _TIMER_SECONDS:
-                    await asyncio.sleep(seconds)
+                    await self._rest(seconds)
                 elif is_held := await self._retry(
                     self._renew, self._loop.time() + self._renewal_deadline - self._now()
                 ):

@@ -15,10 +15,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
 from oarlock.batteries.locks import Locks
 from oarlock.errors import LockHeld, OarlockError, RequestTimeout, UsageError
 from oarlock.host.concurrency.callbacks import call_async
+from oarlock.library.access import Access
 from oarlock.library.durations import Duration
 from oarlock.library.long_polls import EARLY
 from oarlock.library.recipes.leadership import is_interruption
@@ -29,6 +31,14 @@ from oarlock.machine.built_in.lock_table import NAME_MAX, OWNERS_MAX, WAITING, L
 R = TypeVar("R")
 _RESTORED_SECONDS = 10.0
 """How long a holder tries to release its lock in a restored cluster."""
+_WATCHED_MAX = 256
+"""How many of a client's holders watch their locks, so that long polls remain for the application.
+
+Any other holder learns of a revocation from its next renewal.
+"""
+_REWATCH_SECONDS = 0.5
+_watched: WeakKeyDictionary[Access, set[str]] = WeakKeyDictionary()
+"""The owners that watch their locks."""
 
 
 class Lock(Lease):
@@ -60,6 +70,7 @@ class Lock(Lease):
         self._kind: Any = LockTable if isinstance(table.machine, LockTable) else Locks
         self._permits = permits
         self._maybe_queued = False
+        self._watching: asyncio.Task[None] | None = None
 
     async def run(self, job: Callable[[Lock], Awaitable[R]]) -> R:
         """Run a job while holding the lock, and return its result.
@@ -150,6 +161,37 @@ class Lock(Lease):
                 outage = str(error)
                 await pause_after(error)
         return turn, outage
+
+    async def _keep_alive(self) -> None:
+        owners = _watched.setdefault(self._handle._access, set())
+        if self._kind is LockTable and len(owners) < _WATCHED_MAX:
+            owners.add(self.owner)
+            self._watching = asyncio.create_task(self._watch_for_revocation())
+        try:
+            await super()._keep_alive()
+        finally:
+            owners.discard(self.owner)
+            if self._watching is not None:
+                self._watching.cancel()
+
+    async def _rest(self, seconds: float) -> None:
+        if self._watching is None or self._watching.done():
+            await asyncio.sleep(seconds)
+        else:
+            await asyncio.wait([self._watching], timeout=seconds)
+
+    async def _watch_for_revocation(self) -> None:
+        """End the lease as soon as somebody else releases it, as `oarlock replica unlock` does."""
+        with suppress(OarlockError):  # The next renewal finds the loss, or the same error.
+            while not self._why_lost():
+                with suppress(*OUTAGE):
+                    watch = self._handle.watch(LockTable.turn, self.name, self.owner)
+                    await watch.wait_while(self.token, None)
+                    # A long poll is not linearizable, and a mistake would end a healthy block.
+                    if await self._handle.query(LockTable.turn, self.name, self.owner) != self.token:
+                        self._ended = self._why_lost() or "it has expired or was revoked"
+                        return
+                await asyncio.sleep(_REWATCH_SECONDS)
 
     def _renew(self, handle: Handle) -> Awaitable[bool]:
         return handle.submit(self._kind.renew, self.name, self.owner, self._ttl)

@@ -18,12 +18,20 @@ from oarlock.host.concurrency.relay import is_inline
 from oarlock.library.access import Decode
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.named.by_name import ByName
+from oarlock.library.named.raw_calls import ADVICE, STORING, has_structures, stores_garbage
 from oarlock.library.named.structures import Structures
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.failures import known_to
 from oarlock.library.remote.lane import Detour
-from oarlock.library.remote.messages import EncodeCall, GetConfiguration, Request, decode_configuration
+from oarlock.library.remote.messages import (
+    EncodeCall,
+    GetConfiguration,
+    GetSchema,
+    Request,
+    decode_configuration,
+    decode_schema,
+)
 from oarlock.library.remote.pool import PooledLink
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.settings import find_endpoints
@@ -118,14 +126,27 @@ class RemoteAccess(LinkAccess[PooledLink]):
 
     async def call_with_json(self, name: str, args: list[bytes], kwargs: dict[str, bytes]) -> str:
         """Call a method by name, without the state machine's class, and return the result as JSON."""
-        encoded = await self.ask(partial(EncodeCall, name, args, kwargs), self._timeout, repeat=True)
+        try:
+            encoded = await self.ask(partial(EncodeCall, name, args, kwargs), self._timeout, repeat=True)
+        except UsageError as error:
+            if name in STORING and "does not match" in str(error) and await self._has_structures():
+                error.add_note(ADVICE)
+            raise
         is_command, call = msgspec.msgpack.decode(encoded, type=tuple[bool, bytes])
+        if stores_garbage(call) and await self._has_structures():
+            raise UsageError(f"{name} was not run, because no client could read the value: {ADVICE}")
         decode = self.methods.decoder(name)
         if is_command:
             result = await self.submit(call, decode, self._timeout)
         else:
             result = decode(await self.query_encoded(call, self._timeout, 0.0))
         return msgspec.json.encode(_with_text_keys(msgspec.to_builtins(result))).decode()
+
+    async def _has_structures(self) -> bool:
+        try:
+            return has_structures(decode_schema(await self.ask(GetSchema, self._timeout, repeat=True)))
+        except UsageError:  # compat: 0.2, which has neither the request nor named structures
+            return False
 
 
 class RemoteClient(ClusterHandle[M]):

@@ -1,0 +1,51 @@
+"""Keeps `oarlock replica call` from storing bytes in a named structure that are not an encoded value.
+
+Members treat values as opaque, and a logged command must keep its effect. So the caller checks.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS
+from oarlock.library.named.json_values import read_plain
+from oarlock.machine.values.calls import decode_call
+from oarlock.machine.values.compatibility import ClassSchema
+
+ADVICE = (
+    "`call` takes a value only in its stored form, in base64, as `dict_get` prints it. To write JSON, run "
+    "`oarlock replica set NAME KEY VALUE`"
+)
+STORING = {
+    **dict.fromkeys(("dict_set", "dict_setdefault", "dict_add", "dict_set_keeping_ttl"), 2),
+    **dict.fromkeys(("dict_replace", "dict_replace_keeping_ttl"), 3),
+    **dict.fromkeys(("dict_update", "queue_put", "queue_add", "queue_add_all", "channel_broadcast"), 1),
+}
+"""The commands that store values, each with the position of the argument that has them."""
+
+
+def has_structures(schema: ClassSchema) -> bool:
+    """Return whether a member runs `Structures`, and not a class with a method of the same name."""
+    return {"structures", "dict_set", "queue_dead_letters"} <= schema.parameters.keys()
+
+
+def stores_garbage(call: bytes) -> bool:
+    """Return whether an encoded call of `Structures` would store a value that no client can read."""
+    with suppress(IndexError, TypeError, *DECODE_ERRORS):  # The member refuses a malformed call.
+        decoded = decode_call(call)
+        if decoded.name == "transaction":
+            steps = msgspec.msgpack.decode(decoded.arguments[0])
+            return any(stores_garbage(step[0]) for step in steps)
+        if decoded.name in STORING:
+            values = _values_in(msgspec.msgpack.decode(decoded.arguments[STORING[decoded.name]]))
+            return any(read_plain(each) is None for each in values)
+    return False
+
+
+def _values_in(argument: Any) -> list[bytes]:
+    if isinstance(argument, dict):
+        return list(argument.values())
+    return argument if isinstance(argument, list) else [] if argument is None else [argument]
