@@ -13,6 +13,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import pytest
+
 from tests.polling import PATIENCE, insist
 from tests.settings import download_failed
 
@@ -42,6 +44,8 @@ def django_6() -> Framework:
         if not (stamp.exists() and stamp.read_text() == pins.read_text()):
             shutil.rmtree(home, ignore_errors=True)
             if python != sys.executable:
+                if not shutil.which("micromamba"):
+                    pytest.skip("Django 6 needs Python 3.12, or micromamba to install it")
                 _install(
                     "micromamba", "create", "-yq", "-p", home / "python", "-c", "conda-forge", "python=3.12"
                 )

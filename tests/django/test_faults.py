@@ -19,6 +19,7 @@ import pytest
 
 from oarlock.cli import run
 from oarlock.client.status_pages import open_page
+from oarlock.library.config_files import ClientFile, read_file
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import connect
@@ -72,6 +73,12 @@ class Members:
         finally:
             for name in names:
                 self.processes[name].send_signal(signal.SIGCONT)
+
+    def replace_tokens(self, old: str, new: str) -> None:
+        for name in "abc":
+            path = self._directory / f"{name}.toml"
+            (draft := path.with_suffix(".new")).write_text(path.read_text().replace(old, new))
+            draft.replace(path)
 
     def _statuses(self) -> list[Status]:
         statuses = []
@@ -180,3 +187,18 @@ def test_a_worker_is_killed_with_8_tasks(members: Members, site: Site) -> None:
     site.worker("--concurrency 2")
     assert all(site.finished(each)["attempts"] > 1 for each in accepted)
     assert sorted(site.notes()) == list(range(8))
+
+
+def test_a_worker_whose_token_is_withdrawn_ends_with_an_error(members: Members, site: Site) -> None:
+    worker, token = site.worker(), read_file(members.client_file, ClientFile).token
+    members.replace_tokens(token, token[::-1])
+    try:
+        assert worker.wait(PATIENCE) == 1
+    finally:
+        members.replace_tokens(token[::-1], token)
+        insist(lambda: accepts(members.client_file))
+    assert re.search("CommandError: .*token", site.log())
+
+
+def accepts(client_file: str) -> None:
+    assert run(["replica", "list", "--config", client_file]) == 0
