@@ -17,7 +17,8 @@ import zipfile
 from pathlib import Path
 
 import oarlock
-import oarlock.lab.worker  # imported lazily in the browser, and `sources` has to see it
+import oarlock.lab.exercises.check  # the browser imports these two lazily, and `sources` has to see them
+import oarlock.lab.worker
 from oarlock.lab.export import modules_of, page_files
 from oarlock.lab.lessons import LESSONS
 from oarlock.lab.responses import answer_to
@@ -98,7 +99,7 @@ def write_python(folder: Path) -> int:
 def build(folder: Path, manual: str | None) -> None:
     (folder / "lessons").mkdir(parents=True, exist_ok=True)
     python_bytes = write_python(folder / "python")
-    for path in ("contents.json", *(f"lessons/{lesson.name}.json" for lesson in LESSONS)):
+    for path in ("contents.json", "exercises.json", *(f"lessons/{lesson.name}.json" for lesson in LESSONS)):
         (folder / path).write_bytes(answer_to(f"/{path}", b"")[1])
     files = {name: text for name, text in page_files().items() if not name.startswith("live.")}
     preloads = "".join(f'<link rel="modulepreload" href="{name}">\n' for name in sorted(modules_of(files)))

@@ -62,6 +62,7 @@ PURE_FILES = (
     "lab/commands.py",
     "lab/engine.py",
     "lab/examples.py",
+    *(f"lab/exercises/{name}.py" for name in ("adapter", "answers", "catalogue", "scenarios", "trial")),
     "lab/member.py",
     "node/bootstrap.py",
     "node/high_water_marks.py",

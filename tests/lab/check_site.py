@@ -15,13 +15,16 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from oarlock.lab.advance import advance
 from oarlock.lab.examples import EXAMPLES
+from oarlock.lab.exercises.check import check
 from oarlock.lab.lessons import LESSONS
 from oarlock.lab.rules import RULES
 from tests.lab.browser.reader import OVERLAPS, launch, link, members, turn, violations
+from tests.lab.exercises.solutions import COUNTS_OLD_TERMS, RIGHT, WRONG, file_with
 from tests.lab.storms import storm
 from tests.lab.test_release_0_1 import RELEASED
 
@@ -29,6 +32,12 @@ PREFIX = "/some/sub-path/lab/"
 DESKTOP, PHONE = {"width": 1280, "height": 900}, {"width": 390, "height": 844}
 SCREENS = {"desktop": (DESKTOP, "light", "dark"), "phone": (PHONE, "dark", "light")}
 """Each screen's size, the colour scheme in which it is checked, and the one that only gets screenshots."""
+
+_SELECT = """(area, [after, text]) => {
+  const start = area.value.indexOf(text, area.value.indexOf(after));
+  area.focus();
+  area.setSelectionRange(start, start + text.length);
+}"""
 
 
 class _Files(SimpleHTTPRequestHandler):
@@ -162,6 +171,72 @@ class Checks:
         page.get_by_role("button", name="write", exact=True).click()
         expect(page.get_by_role("alert")).to_contain_text("'<b>' is not a name")
         page.context.close()
+
+    def check_exercises(self) -> None:
+        """A wrong commit rule is typed in, its run plays, and the corrected rule passes."""
+        page = self._open(python=True)
+        page.context.on("request", lambda sent: self._expect(sent.method == "GET", f"sent {sent.url}"))
+        page.goto(self._url)
+        page.select_option("#lesson", label="Write Raft yourself")
+        editor, outcome = page.get_by_label("Your Python code"), page.locator("#outcome")
+        expect(editor).to_have_value(file_with())
+        self._inspect(page, "exercises-empty", "desktop", thorough=True)
+        page.get_by_role("button", name="8. The commit rule").click()
+        editor.evaluate(_SELECT, ["def new_commit_index", "raise NotImplementedError"])
+        page.keyboard.type(COUNTS_OLD_TERMS)
+        expect(editor).to_have_value(file_with(new_commit_index=COUNTS_OLD_TERMS))
+        page.get_by_role("button", name="Check", exact=True).click()
+        expect(outcome).to_contain_text("8. The commit rule: violates leader completeness")
+        expect(page.locator("#play")).to_have_text("pause")
+        expect(page.locator("#violation")).to_contain_text("n5 leads term 5 without entry 3")
+        self._inspect(page, "exercises-failed", "desktop", thorough=True)
+        page.get_by_role("button", name="go to the call").click()
+        expect(page.locator("#violation")).to_be_hidden()
+        page.get_by_role("button", name="share").click()
+        expect(page.get_by_role("textbox", name="link")).to_have_value(f"{self._url}#exercises")
+        page.reload()
+        expect(editor).to_have_value(file_with(new_commit_index=COUNTS_OLD_TERMS))
+        editor.evaluate(_SELECT, ["def new_commit_index", "return max(commit_index, index)"])
+        page.keyboard.type("if log[index] != current_term:\nreturn commit_index\n")
+        page.keyboard.press("Backspace")
+        page.keyboard.type("return max(commit_index, index)")
+        page.keyboard.press("Control+Enter")
+        expect(outcome).to_contain_text("8. The commit rule: passed")
+        self._inspect(page, "exercises-passed", "desktop", thorough=True)
+        self._check_mistakes(page)
+        self._compare_verdicts(page)
+        page.select_option("#lesson", "cluster 3")
+        expect(page.locator("#exercises")).to_be_hidden()
+        expect(page.locator("#rules")).to_have_text("all rules enabled")
+        page.context.close()
+
+    def _check_mistakes(self, page: Page) -> None:
+        page.set_viewport_size(PHONE)
+        for body, message in {
+            "while True: pass": "endless loop",
+            "return majority(size)": "RecursionError",
+            "return (": "SyntaxError",
+            "raise ValueError('<b>text</b>')": "ValueError: <b>text</b>",
+        }.items():
+            source = file_with(majority=body)
+            page.get_by_label("Your Python code").fill(source)
+            page.get_by_role("button", name="Check", exact=True).click()
+            expect(page.locator("#outcome")).to_contain_text(message)
+            expect(page.locator("#listing .blamed")).to_have_text(body)
+        self._inspect(page, "exercises-error", "phone", thorough=True)
+
+    def _compare_verdicts(self, page: Page) -> None:
+        answers = [(name, body) for name, wrong in WRONG.items() for body, _ in [*wrong.values()][:2]]
+        answers += [(name, right[0]) for name, right in RIGHT.items()]
+        for name, body in answers:
+            source = file_with(**{name: body})
+            verdict = page.evaluate(
+                "async ([source, name]) => (await import('./engine.js')).checkExercise(source, name, [])",
+                [source, name],
+            )
+            here = msgspec.json.decode(msgspec.json.encode(check(source, name)))
+            self._expect(verdict == here, f"another verdict on {name}: {body}")
+        print(f"  compared {len(answers)} verdicts and their runs with CPython's")
 
     def check_without_python(self) -> None:
         """If Python cannot be loaded, the page says so, and lessons still work."""

@@ -1,4 +1,4 @@
-"""`oarlock lab`: serves a page that shows Raft at work, and opens it in the browser."""
+"""`oarlock lab`: serves a page that shows Raft at work, and checks the rules that a learner has written."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ import signal
 import sys
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from oarlock.cli.flags import command
+from oarlock.cli.flags import Command, command
 from oarlock.cli.options import tls_options
 from oarlock.cli.runners import run_async
 from oarlock.errors import UsageError
@@ -26,7 +27,19 @@ PORT = 2390
 """The default port. Shared links contain it."""
 
 
-@command("lab")
+class _LabCommand(Command):
+    """A command with subcommands. In a `click.Group`, its options would be taken for a subcommand's."""
+
+    def make_context(
+        self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
+    ) -> click.Context:
+        for subcommand in (exercises_command, check_command):
+            if args[:1] == [subcommand.name]:
+                return subcommand.make_context(f"{info_name} {args[0]}", args[1:], parent, **extra)
+        return super().make_context(info_name, args, parent, **extra)
+
+
+@command("lab", _LabCommand)
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),
@@ -52,6 +65,11 @@ def lab_command(
 
     With --endpoints, the page shows a running cluster: problems, the leader, replication lag and recent
     events. The page is read-only, and shows no keys or values.
+
+    \b
+    To write the rules of Raft yourself:
+      oarlock lab exercises my_raft.py   writes a file with ten functions to fill in
+      oarlock lab check my_raft.py       runs them, and shows what goes wrong
     """
     if endpoints:
         from oarlock.cli.connection import HTTP1, tls_context
@@ -59,6 +77,62 @@ def lab_command(
         named = [part.strip() for part in ",".join(endpoints).split(",") if part.strip()]
         return run_async(_watch(port, not no_browser, named, tls_context(options, HTTP1)))
     return run_async(_play(port, not no_browser, _lesson_fragment(lesson) if lesson else ""))
+
+
+@command("exercises")
+@click.argument("file", type=click.Path(path_type=Path))
+def exercises_command(file: Path) -> int:
+    """Write a Python file with the rules of Raft as ten empty functions. An existing file is left alone."""
+    from oarlock.lab.exercises.report import template_source
+
+    try:
+        with file.open("x", encoding="utf-8") as output:
+            output.write(template_source())
+    except FileExistsError:
+        raise UsageError(f"{file} already exists, and was not changed: choose another name") from None
+    click.echo(f"Wrote {file}. Fill in its first function, and then run: oarlock lab check {file}")
+    return 0
+
+
+@command("check")
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option(
+    "--lab/--no-lab",
+    default=None,
+    help="Whether to play failures in the lab, until Ctrl-C. By default, only if the output is a terminal.",
+)
+@click.option(
+    "--port", type=click.IntRange(0, 65535), default=0, help="The lab's port; by default a free one."
+)
+@click.option("--no-browser", is_flag=True, help="Only print the lab's address.")
+def check_command(file: Path, lab: bool | None, port: int, no_browser: bool) -> int:
+    """Run the functions in a file from `oarlock lab exercises` in simulated clusters, and judge each.
+
+    This executes the file. The exit code is 1 if a function fails. Empty functions do not fail.
+    """
+    from oarlock.host.text_files import read_text
+    from oarlock.lab.exercises import report
+    from oarlock.lab.exercises.process import verdicts_on
+
+    source, verdicts = read_text(file), []
+    for verdict in verdicts_on(source):
+        verdicts.append(verdict)
+        if line := report.summary(verdict):
+            click.echo(line)
+    click.echo(report.details(verdicts, str(file), source))
+    failures = [verdict for verdict in verdicts if verdict.status == "failed"]
+    if (sys.stdout.isatty() if lab is None else lab) and any(failure.run for failure in failures):
+        run_async(_show_failures(port, not no_browser, report.for_page(verdicts)))
+    return 1 if failures else 0
+
+
+async def _show_failures(port: int, browser: bool, report: bytes) -> None:
+    """Serve the recorded runs. The learner's code has ended, and the server knows nothing of it."""
+    headers = [("content-type", "application/json")]
+    pages: dict[str, Handler] = {"/exercises.json": lambda exchange: exchange.respond(200, headers, report)}
+    async with open_lab(port, browser, pages, "#exercises") as address:
+        click.echo(f"\nThe lab plays the failure at {address}\nCtrl-C closes it.")
+        await until_stopped()
 
 
 def _lesson_fragment(lesson: str) -> str:

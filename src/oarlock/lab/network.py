@@ -116,6 +116,9 @@ class Network:
         if after != before:
             self._world.recorder.add("link", *link, after)
 
+    def is_cut(self, one: NodeId, other: NodeId) -> bool:
+        return _link(one, other) in self._cut
+
     def _link_state(self, link: tuple[NodeId, NodeId]) -> str:
         return "cut" if link in self._cut else "slow" if link in self._slow else "fine"
 

@@ -9,7 +9,7 @@ import msgspec
 
 from oarlock import __version__
 from oarlock.errors import UsageError
-from oarlock.lab.commands import TIME_MAX, parse_all, rules_of
+from oarlock.lab.commands import TIME_MAX, Command, parse_all, rules_of
 from oarlock.lab.engine import Engine
 from oarlock.lab.run import EVENTS_MAX, FORMAT, Run
 from oarlock.lab.world import SETTINGS
@@ -38,22 +38,27 @@ def play(
         raise UsageError(f"a seed is a number from 0 to 2^32-1, not {seed!r:.40}")
     engine = Engine(seed, parsed)
     complete = drive(engine, round(until, 3))
+    run = run_of(engine, parsed)
+    if not complete:
+        run["ended"] = f"The run has reached the limit of {EVENTS_MAX} events."
+    return run
+
+
+def run_of(engine: Engine, commands: Sequence[tuple[float, Command]]) -> Run:
+    """Return what an engine has recorded so far, given the commands that it was created with."""
     events = engine.recorder.events
-    run: Run = {
+    return {
         "format": FORMAT,
         "oarlock": __version__,
         "source": "lab",
-        "seed": seed,
+        "seed": engine.seed,
         "until": round(engine.now, 3),
         "digest": blake2b(msgspec.json.encode(events), digest_size=8).hexdigest(),
         "settings": {
             "election_timeout": SETTINGS["election_timeout"],
             "heartbeat_interval": SETTINGS["heartbeat_interval"],
-            "without": rules_of(parsed),
+            "without": rules_of(commands),
         },
-        "commands": [[when, command.text] for when, command in parsed],
+        "commands": [[when, command.text] for when, command in commands],
         "events": events,
     }
-    if not complete:
-        run["ended"] = f"The run has reached the limit of {EVENTS_MAX} events."
-    return run

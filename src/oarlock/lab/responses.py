@@ -17,6 +17,7 @@ from msgspec.json import encode
 from oarlock.errors import UsageError
 from oarlock.lab.advance import advance
 from oarlock.lab.examples import EXAMPLES
+from oarlock.lab.exercises.report import for_page
 from oarlock.lab.export import render_page
 from oarlock.lab.lessons import CHAPTERS, LESSONS, NUMBERED, Scene
 from oarlock.lab.rules import RULES
@@ -47,6 +48,8 @@ def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
     """
     if path == "/contents.json":
         return "application/json", encode(_contents())
+    if path == "/exercises.json":
+        return "application/json", for_page()
     if path == "/contents":  # compat: 0.1
         titles = [lesson.title for lesson in NUMBERED]
         return "application/json", encode({"lessons": titles, "rules": _contents()["rules"]})

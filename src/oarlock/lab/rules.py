@@ -20,6 +20,14 @@ from oarlock.lab.safety import (
 )
 
 
+class Edit(msgspec.Struct, frozen=True):
+    """A replacement in the source code of one function of the core. The fields are those of `Rule`."""
+
+    function: str
+    old: str
+    new: str
+
+
 class Rule(msgspec.Struct, frozen=True):
     """A rule of the Raft algorithm, and the source edit that disables it."""
 

@@ -152,6 +152,10 @@ class SafetyChecker:
                 f"At index {entry.index}, n{by} applied {text(first)}, and n{member} applied {text(entry)}.",
             )
 
+    def applied_term(self, index: Index) -> Term:
+        """Return the term of the entry that was first applied at `index`."""
+        return self._applied[index][0].term
+
     def read(self, member: NodeId, key: str, committed_before: Index, index: Index) -> None:
         """Report a violation if a read served at `index` missed entries committed before the read began."""
         if index < committed_before:

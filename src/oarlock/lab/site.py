@@ -60,6 +60,7 @@ class Site:
         modules = ", ".join(f"<{name}>; rel=modulepreload" for name in modules_of(files))
         self._pages: dict[str, Handler] = {
             "/contents.json": _compute,
+            "/exercises.json": _compute,
             "/contents": _compute,  # compat: 0.1
             "/advance": _play,
             "/save": _play,

@@ -1,4 +1,4 @@
-"""Disables a rule of the Raft algorithm by patching the core's code in this process."""
+"""Disables or replaces a rule of the Raft algorithm by patching the core's code in this process."""
 
 from __future__ import annotations
 import __future__
@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from types import FunctionType
 
-from oarlock.lab.rules import Rule
+from oarlock.lab.rules import Edit, Rule
 
 
 @contextmanager
@@ -19,13 +19,31 @@ def disabled(rules: Iterable[Rule]) -> Iterator[None]:
     """Disable Raft rules for all Raft cores in this process, and restore the rules on exit."""
     with ExitStack() as restore:
         for rule in rules:
-            function = function_of(rule)
-            restore.callback(setattr, function, "__code__", function.__code__)
-            function.__code__ = edited(function, rule.old, rule.new, rule.name).__code__
+            restore.enter_context(patched([Edit(rule.function, rule.old, rule.new)], rule.name))
         yield
 
 
-def function_of(rule: Rule) -> FunctionType:
+@contextmanager
+def patched(edits: Iterable[Edit], name: str, **names: object) -> Iterator[None]:
+    """Edit the code of all Raft cores in this process, and restore it on exit.
+
+    Args:
+        name: identifies the edits in errors and tracebacks.
+        names: additional global variables for the edited code.
+    """
+    with ExitStack() as restore:
+        for number, edit in enumerate(edits):
+            function = function_of(edit)
+            restore.callback(setattr, function, "__code__", function.__code__)
+            label = f"{name} {number}" if number else name
+            function.__code__ = edited(function, edit.old, edit.new, label).__code__
+            for key, value in names.items():
+                function.__globals__[key] = value
+                restore.callback(function.__globals__.pop, key, None)
+        yield
+
+
+def function_of(rule: Edit | Rule) -> FunctionType:
     """Return the function of the core that implements a rule."""
     module, *names = rule.function.split(".")
     found: object = import_module(f"oarlock.raft.{module}")

@@ -53,10 +53,10 @@ class World:
 
     # ---- Time and randomness
 
-    def run(self, until: float) -> bool:
-        """Advance virtual time to `until`. Return False if the run reaches `EVENTS_MAX` events first."""
+    def run(self, until: float, events_max: int | None = None) -> bool:
+        """Advance virtual time to `until`. Return False if the run reaches its limit of events first."""
         while self._heap and self._heap[0][0] <= until:
-            if len(self.recorder.events) >= EVENTS_MAX:
+            if len(self.recorder.events) >= (events_max or EVENTS_MAX):
                 return False
             self.now, _, action = heapq.heappop(self._heap)
             action()

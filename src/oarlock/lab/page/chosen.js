@@ -25,7 +25,7 @@ export class Chosen {
       html("button", { type: "submit", value: "local", title: "Read without contacting a majority", "data-part": "reads" }, "local read"),
     );
     this.frozen = html(
-      "p", { class: "quiet" }, "This is a recording. To change a run, start ", html("code", {}, "oarlock lab"), ".",
+      "p", { class: "quiet recording" }, "This is a recording. To change a run, start ", html("code", {}, "oarlock lab"), ".",
     );
     parent.append(this.text, this.acts, html("div", { class: "acts apart" }, this.form, this.links), this.frozen);
     this.command = command;

@@ -53,7 +53,7 @@ export function openHelp(dialog) {
   open(dialog, "Legend", table(legend()), html("h3", {}, "Keys"), table(keys));
 }
 
-export function openLink(dialog, link) {
+export function openLink(dialog, link, isExercise) {
   const field = html("input", { value: link, readonly: true, "aria-label": "link", class: "wide" });
   const copy = html("button", { type: "button", class: "chief", onclick: async () => {
     field.select();
@@ -61,6 +61,10 @@ export function openLink(dialog, link) {
     const copied = await navigator.clipboard?.writeText(link).then(() => true, () => false);
     copy.textContent = copied ? "copied" : "press Ctrl-C to copy";
   } }, "copy");
+  if (isExercise) {
+    open(dialog, "A link to the exercises", html("p", {}, "The link contains none of your code."), field, copy);
+    return;
+  }
   open(dialog, "A link to this moment", html("p", {}, "The part from # on contains the whole run. It works on the lab's site and with ", html("code", {}, "oarlock lab"), "."), field, copy);
 }
 

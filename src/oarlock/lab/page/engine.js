@@ -10,7 +10,7 @@ let queue = Promise.resolve(); // the worker handles one request at a time
 let onProgress = () => {};
 
 /** Whether the engine runs in this browser. */
-const inBrowser = pythonBytes > 0;
+export const inBrowser = pythonBytes > 0;
 
 /** Start to load Python, if this site needs it. `report` receives the loaded fraction, and finally null. */
 export function preload(report) {
@@ -26,6 +26,12 @@ export function callEngine(path, request) {
   const result = queue.then(() => callWorker(path, body));
   queue = result.catch(() => {});
   return result;
+}
+
+/** Judge one of a learner's functions. The code goes only to this page's own Python, never to a server. */
+export async function checkExercise(source, name, passed) {
+  if (!inBrowser) throw new Error("Check your file with: oarlock lab check my_raft.py");
+  return JSON.parse(await callEngine("check", [source.toWellFormed(), name, passed]));
 }
 
 async function post(path, body) {
@@ -62,10 +68,15 @@ async function callWorker(path, body) {
     const timer = setTimeout(() => {
       started.terminate();
       worker = null;
-      reject(new Error(`The run took longer than ${TIMEOUT / 1000} s. Try a shorter one.`));
+      const advice = path === "check" ? "Look for code that never ends." : "Try a shorter one.";
+      reject(new Error(`The run took longer than ${TIMEOUT / 1000} s. ${advice}`));
     }, TIMEOUT);
     started.onmessage = ({ data }) => {
       clearTimeout(timer);
+      if (data.crashed) {
+        started.terminate(); // Python may be beyond repair, so the next request starts it again
+        worker = null;
+      }
       if (data.error) reject(new Error(data.error));
       else resolve(data.text);
     };

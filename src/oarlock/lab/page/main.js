@@ -6,12 +6,13 @@ import { Code } from "./code.js";
 import { openHelp, openLink, openRules } from "./dialogs.js";
 import { html, say, set } from "./dom.js";
 import { preload } from "./engine.js";
+import { Exercises } from "./exercises.js";
 import { Lesson, LessonCard, PARTS } from "./lesson.js";
 import { Messages, Story } from "./lists.js";
 import { Logs } from "./logs.js";
 import { Ring } from "./ring.js";
 import { Run, leaderOf } from "./run.js";
-import { advance, embedded, fetchContents, fetchLesson, fromFragment, save, toFragment } from "./source.js";
+import { advance, embedded, fetchContents, fetchExercises, fetchLesson, fromFragment, save, toFragment } from "./source.js";
 import { seconds } from "./words.js";
 
 const SPEEDS = [0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5];
@@ -20,6 +21,7 @@ const STEP_SECONDS = 0.7; // with reduced motion: real seconds between two frame
 const STEP_MAX = 0.25; // with reduced motion: virtual seconds per frame
 const FRAME_MAX = 0.1; // longest frame in seconds, so that a hidden page does not jump when it reappears
 const APPROACH_SPEED = 0.09; // the speed at which a lesson arrives at its next step
+const FAILURE_SPEED = 0.5; // the speed at which a run of the exercises plays
 const FREE_SIZES = [3, 5, 7, 9];
 const MEMBERS_MAX = 9;
 const SLOW = 1000; // milliseconds after which the page says that it is waiting for the engine
@@ -39,6 +41,8 @@ class Lab {
     this.tab = "events";
     this.lessons = []; // names and titles
     this.rules = [];
+    this.exercises = null; // created when they are first opened
+    this.exercising = false; // whether the exercises are shown
     this.loads = 0; // counts changes of the run, so that a late response cannot replace a newer run
     this.view = { member: 1, message: null, entry: null, event: null, marks: NO_MARKS, playing: false, canChange: false };
     this.still = matchMedia("(prefers-reduced-motion: reduce)");
@@ -88,7 +92,7 @@ class Lab {
       "event-next": () => this.go(this.run.next(this.time)),
       play: () => (this.view.playing ? this.pause() : this.play()),
       help: () => openHelp($("dialog")),
-      share: () => openLink($("dialog"), location.href.split("#")[0] + toFragment(this.address(), this.time)),
+      share: () => openLink($("dialog"), location.href.split("#")[0] + toFragment(this.address(), this.time), this.exercising),
       save: () => this.request(() => save({ ...this.address(), until: this.run.end })),
       add: () => this.command(`add ${this.newcomer}`),
       heal: () => this.command("heal"),
@@ -97,7 +101,8 @@ class Lab {
     for (const [id, act] of Object.entries(buttons)) $(id).addEventListener("click", () => this.run && act());
     $("moment").addEventListener("input", (event) => this.run && this.go(Number(event.target.value)));
     $("lesson").addEventListener("change", ({ target: { value } }) => {
-      this.open(value.startsWith("cluster") ? freePlay(value) : { lesson: value });
+      if (value === "exercises") this.open({ exercises: true });
+      else this.open(value.startsWith("cluster") ? freePlay(value) : { lesson: value });
     });
     for (const speed of SPEEDS) $("speed").append(html("option", { value: speed }, `${speed * 100}% speed`));
     $("speed").value = this.speed;
@@ -111,7 +116,7 @@ class Lab {
   }
 
   key(event) {
-    const typing = event.target.closest("input, select, [role=tab], dialog, #code");
+    const typing = event.target.closest("input, select, [role=tab], dialog, #code, #exercises");
     if (!this.run || typing || event.ctrlKey || event.metaKey || event.altKey) return;
     const turns = event.shiftKey || !this.view.parts.has("playback");
     const acts = {
@@ -168,6 +173,7 @@ class Lab {
     }
     const data = await this.load(() => fetchLesson(name), "Loading the lesson…");
     if (!data) return;
+    this.showExercises(false);
     this.lesson = new Lesson(data);
     this.everything ||= numbered && time !== undefined;
     const { steps } = this.lesson;
@@ -207,6 +213,39 @@ class Lab {
   following() {
     const next = this.lessons[this.lessons.findIndex(({ name }) => name === this.lesson.name) + 1];
     return next && { lesson: next.name };
+  }
+
+  // ---- Exercises
+
+  async openExercises() {
+    const data = await this.load(() => Promise.all([fetchExercises(), fetchLesson("replication")]), "Loading the exercises…");
+    if (!data) return;
+    const [exercises, lesson] = data;
+    this.exercises ??= new Exercises(exercises, {
+      play: (run, title) => this.exercising && this.playRecorded(run, title),
+      go: (time) => this.go(time),
+    });
+    this.lesson = null;
+    this.showExercises(true);
+    history.replaceState(null, "", toFragment({ exercises: true }));
+    this.playRecorded(lesson.scenes[0].run, "A cluster with Oarlock's own rules. Runs with your functions appear here.");
+    this.exercises.show();
+  }
+
+  /** The runs of the exercises are recordings: to change one, the engine would need the learner's code. */
+  showExercises(shown) {
+    this.exercising = shown;
+    this.view.canChange = !shown;
+    set($("exercises"), "hidden", !shown);
+    set($("save"), "hidden", shown);
+    say($("tab-events"), shown ? "Events" : "Events and code");
+  }
+
+  playRecorded(run, title) {
+    this.replace(new Run({ ...run, title }));
+    $("speed").value = this.speed = FAILURE_SPEED;
+    this.go(this.still.matches ? this.run.end : 0);
+    if (!this.still.matches) this.play();
   }
 
   // ---- Time
@@ -276,6 +315,7 @@ class Lab {
 
   /** Return what identifies the current run or step, in links and for the engine. */
   address() {
+    if (this.exercising) return { exercises: true };
     const { seed, commands } = this.run.data;
     return this.step ? { lesson: this.lesson.name, step: this.position } : { seed, commands };
   }
@@ -285,12 +325,14 @@ class Lab {
     if (this.view.canChange) history.replaceState(null, "", toFragment(this.address(), time));
   }
 
-  /** Open a lesson, or the run of a list of commands. */
+  /** Open a lesson, the exercises, or the run of a list of commands. */
   async open(address) {
+    if (address.exercises) return this.openExercises();
     if (address.lesson !== undefined) return this.openLesson(address);
     const { time = 0, until = 0, ...request } = address;
     const data = await this.load(() => advance({ ...request, until: Math.max(until, time + AHEAD) }));
     if (!data) return false;
+    this.showExercises(false);
     this.lesson = null;
     this.replace(new Run(data));
     this.remember(time);
@@ -449,7 +491,7 @@ class Lab {
       this.card.drawText(run.data.title ?? (view.canChange ? "Free play: select a member, and break something." : "A saved run."), false);
     }
     set(document.body, "class", this.step ? `in-lesson${this.step.summary ? " summary" : ""}` : null);
-    $("lesson").value = lesson?.name ?? run.data.commands[0]?.[1].split(" ", 2).join(" ");
+    $("lesson").value = this.exercising ? "exercises" : lesson?.name ?? run.data.commands[0]?.[1].split(" ", 2).join(" ");
     set($("everything"), "hidden", !lesson);
     set($("everything"), "aria-pressed", String(this.everything));
     for (const element of document.querySelectorAll("[data-part]")) {
@@ -512,6 +554,7 @@ async function start(lab) {
   $("lesson").append(
     ...chapters.map(({ title, lessons }) => group(title, lessons.map((lesson) => [lesson.name, lesson.title]))),
     group("Free play", FREE_SIZES.map((size) => [`cluster ${size}`, `Free play with ${size} members`])),
+    group("Exercises", [["exercises", "Write Raft yourself"]]),
   );
   $("lesson").hidden = false;
   const address = (url) => fromFragment(new URL(url).hash) ?? { lesson: lab.lessons[0].name };

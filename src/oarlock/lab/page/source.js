@@ -15,15 +15,23 @@ export async function advance(request) {
 
 /** Download a page that plays a run or a lesson offline. */
 export async function save(request) {
+  download("oarlock-run.html", "text/html", await callEngine("save", request));
+}
+
+/** Download a text as a file. */
+export function download(name, type, text) {
   const link = document.createElement("a");
-  link.href = URL.createObjectURL(new Blob([await callEngine("save", request)], { type: "text/html" }));
-  link.download = "oarlock-run.html";
+  link.href = URL.createObjectURL(new Blob([text], { type }));
+  link.download = name;
   link.click();
   URL.revokeObjectURL(link.href);
 }
 
 /** Return the table of lessons and rules. */
 export const fetchContents = () => fetchJson("contents.json");
+
+/** Return the exercises' file and titles, and the verdicts of `oarlock lab check` if that serves this page. */
+export const fetchExercises = () => fetchJson("exercises.json");
 
 /** Return a lesson with its recorded runs. */
 export const fetchLesson = (name) => fetchJson(`lessons/${name}.json`);
@@ -35,18 +43,20 @@ async function fetchJson(path) {
 }
 
 /** Return the URL fragment for a moment of a run, or for a step of a lesson. */
-export function toFragment({ lesson, step, seed, commands }, time) {
+export function toFragment({ lesson, step, seed, commands, exercises }, time) {
+  if (exercises) return "#exercises"; // a link never carries code, and the run makes no sense without it
   const words = new URLSearchParams(lesson ? { lesson, step: step + 1 } : { seed });
   if (!lesson) for (const [when, text] of commands) words.append("do", `${when} ${text}`);
   if (time !== undefined) words.set("t", time.toFixed(3));
   return `#${words}`;
 }
 
-/** Parse a fragment into {lesson, step, time} or {seed, commands, time}. Return null if it names neither. */
+/** Parse a fragment into {lesson, step, time}, {seed, commands, time} or {exercises}. Return null if it is none. */
 export function fromFragment(fragment) {
   const words = new URLSearchParams(fragment.slice(1));
   const number = (key, offset) => (words.has(key) ? Math.max(0, Number(words.get(key)) - offset || 0) : undefined);
   const time = number("t", 0);
+  if (words.has("exercises")) return { exercises: true };
   if (words.has("lesson")) return { lesson: words.get("lesson"), step: number("step", 1), time };
   if (!words.has("do")) return null;
   const commands = words.getAll("do").map((line) => {

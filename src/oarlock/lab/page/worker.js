@@ -1,11 +1,16 @@
 // The static site's web worker: runs the production core under Pyodide. `scripts/build_lab.py` provides `python/`.
 
 const ENTRY_POINT = `
+from msgspec import json
 from oarlock.errors import OarlockError
 from oarlock.lab.responses import answer_to
 from pyodide.ffi import to_js
 
 def answer(path, body):
+    if path == "/check":  # only here: the server of "oarlock lab" must not run code that it receives
+        from oarlock.lab.exercises.check import check
+
+        return to_js([json.encode(check(*json.decode(body))).decode(), None])
     try:
         return to_js([answer_to(path, body.encode())[1].decode(), None])
     except OarlockError as error:
@@ -51,7 +56,7 @@ try {
       postMessage({ text, error });
     } catch (error) {
       console.error(error);
-      postMessage({ error: "The simulation failed. The browser's console has the traceback." });
+      postMessage({ error: "The simulation failed. The browser's console has the traceback.", crashed: true });
     }
   };
   postMessage({});

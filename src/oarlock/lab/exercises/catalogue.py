@@ -1,0 +1,179 @@
+"""The exercises: which lines of the core each function replaces, and which results it may return.
+
+The edits call `oarlock.lab.exercises.adapter.Adapter`, which is named `learner` in the edited code.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from oarlock.lab.rules import Edit
+
+
+class Returns(msgspec.Struct, frozen=True):
+    """The values that a function may return."""
+
+    description: str
+    accepts: Callable[[Any], bool]
+
+
+class Exercise(msgspec.Struct, frozen=True):
+    """One function of the learner's file."""
+
+    name: str
+    title: str
+    returns: Returns
+    edits: tuple[Edit, ...]
+    has_one_answer: bool = True
+    """Whether the paper prescribes the result, so that any other result deserves a remark."""
+
+
+_BOOL = Returns("True or False", lambda result: type(result) is bool)
+_INT = Returns("an int", lambda result: type(result) is int and abs(result) < 1 << 63)
+_TERMS = Returns("a list of terms", lambda result: type(result) is list and all(map(_INT.accepts, result)))
+_SECONDS = Returns(
+    "a positive number of seconds",
+    lambda result: (type(result) is float or _INT.accepts(result)) and 0 < result < math.inf,
+)
+_ACTION = Returns(
+    '"process", "adopt" or "reject"',
+    lambda result: type(result) is str and result in ("process", "adopt", "reject"),
+)
+
+_EXERCISES = (
+    Exercise(
+        "handle_term",
+        "Terms",
+        _ACTION,
+        (
+            Edit(
+                "raft.Raft.step",
+                "if message.term > self.term:",
+                "if (action := learner.handle_term(self, message)) == 'adopt':",
+            ),
+            Edit("raft.Raft.step", "elif message.term < self.term and", "elif action == 'reject' and"),
+        ),
+    ),
+    Exercise(
+        "election_timeout",
+        "The election timer",
+        _SECONDS,
+        (
+            Edit(
+                "election_timer.ElectionTimer._wait",
+                "shortest * (1 + self._random.random())",
+                "learner.election_timeout(self._config.id, shortest, self._random.random())",
+            ),
+        ),
+        has_one_answer=False,
+    ),
+    Exercise(
+        "grant_vote",
+        "Granting a vote",
+        _BOOL,
+        (
+            Edit(
+                "votes.request_vote",
+                "if raft.voted_for not in (NOBODY, message.sender):",
+                "if (refusal := learner.refusal(raft, message, raft.voted_for)) is Reason.ALREADY_VOTED:",
+            ),
+            Edit("votes.request_vote", "elif log_is_behind(raft, message):", "elif refusal:"),
+            # A pre-vote asks about the next term, in which the member has not voted yet.
+            Edit(
+                "pre_vote.handle_request",
+                "votes.log_is_behind(raft, message)",
+                "learner.refusal(raft, message, NOBODY)",
+            ),
+        ),
+    ),
+    Exercise(
+        "is_up_to_date",
+        "The up-to-date check",
+        _BOOL,
+        (
+            Edit(
+                "votes.log_is_behind",
+                "raft.log.up_to_date(message.last_log_index, message.last_log_term)",
+                "learner.is_up_to_date(raft, message)",
+            ),
+        ),
+    ),
+    Exercise(
+        "majority",
+        "Counting a majority",
+        _INT,
+        (Edit("quorum.majority", "size // 2 + 1", "learner.majority(size)"),),
+    ),
+    Exercise(
+        "log_matches",
+        "The consistency check",
+        _BOOL,
+        (
+            Edit(
+                "follower.append_entries",
+                "raft.log.term_at(message.previous_index) != message.previous_term",
+                "not learner.log_matches(raft, message)",
+            ),
+        ),
+    ),
+    Exercise(
+        "repair_log",
+        "Repairing a log",
+        _TERMS,
+        (Edit("follower.accept", "_store_entries(raft, message)", "learner.repair_log(raft, message)"),),
+    ),
+    Exercise(
+        "new_commit_index",
+        "The commit rule",
+        _INT,
+        (
+            Edit(
+                "leader.advance_commit",
+                "agreed(raft.configuration, matches, 0)",
+                "learner.new_commit_index(raft, matches)",
+            ),
+            Edit("leader.advance_commit", " or raft.log.term_at(index) != raft.term", ""),
+        ),
+    ),
+    Exercise(
+        "joint_quorum",
+        "A joint quorum",
+        _BOOL,
+        (
+            Edit(
+                "quorum.agreed",
+                "min(value, _agreed_half(configuration.outgoing, values, default))",
+                "learner.jointly_agreed(configuration, values, default)",
+            ),
+            Edit(
+                "quorum.vote_result",
+                "halves.append(_vote_half(configuration.outgoing, votes))",
+                "return learner.joint_vote_result(configuration, votes)",
+            ),
+        ),
+    ),
+    Exercise(
+        "entries_after_snapshot",
+        "Snapshots",
+        _TERMS,
+        (
+            Edit(
+                "snapshots._covered",
+                "raft.log.term_at(snapshot.index) == snapshot.term",
+                "learner.keeps_log(raft, snapshot)",
+            ),
+            Edit(
+                "snapshots.SnapshotState.taken",
+                "self.describing = 0",
+                "self.describing = 0; learner.snapshot_taken(raft, stored.snapshot)",
+            ),
+        ),
+    ),
+)
+
+EXERCISES = {exercise.name: exercise for exercise in _EXERCISES}
+"""All exercises by the name of their function, in the order of the learner's file."""

@@ -1,0 +1,63 @@
+"""The result of checking one of a learner's functions. The terminal and the page show the same fields."""
+
+from __future__ import annotations
+
+import reprlib
+from typing import Literal
+
+import msgspec
+
+from oarlock.lab.run import Run
+
+FILE_NAME = "<exercises>"
+"""The name of the learner's file in tracebacks."""
+FILE = "file"
+"""The name of the verdict on whether the file can be loaded."""
+TOGETHER = "together"
+"""The name of the verdict on all functions that have passed, in the same cluster."""
+
+_repr = reprlib.Repr()
+_repr.maxlist = _repr.maxset = 60
+
+
+class Call(msgspec.Struct, frozen=True):
+    """One call of a learner's function."""
+
+    text: str
+    """The call as Python source, with the names of the arguments."""
+    result: str | None
+    """None if the function gave no usable result."""
+    expected: str | None
+    """What the rule in the paper gives, if it prescribes one result."""
+    time: float | None = None
+    """None if the call was not part of a run."""
+    member: int = 0
+    """The member that made the call, or 0 if it is not known."""
+    output: str = ""
+    """What the call printed."""
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """Whether a function is correct, and if not, why."""
+
+    name: str
+    """The name of the function, `FILE` or `TOGETHER`."""
+    status: Literal["passed", "failed", "empty", "missing", "skipped"]
+    runs: int = 0
+    """The number of scenarios that the function has passed."""
+    violated: str | None = None
+    """The name of the violated property, or None if the code itself failed."""
+    promise: str = ""
+    """What that property promises."""
+    text: str = ""
+    """What went wrong."""
+    line: int | None = None
+    call: Call | None = None
+    """The call that decided a failure. If the function passed: a call that departs from the paper."""
+    run: Run | None = None
+    """The shrunk run, which ends with the failure. If the function passed: its first run."""
+
+
+def shown(value: object) -> str:
+    """Return a value as Python source of bounded length, with the elements of a set in order."""
+    return _repr.repr(value)

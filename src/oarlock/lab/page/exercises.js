@@ -1,0 +1,146 @@
+// The exercises: the learner's functions, their verdicts, and on the static site an editor. See `oarlock.lab.exercises`.
+
+import { html, say, set } from "./dom.js";
+import { Editor } from "./editor.js";
+import { checkExercise, inBrowser } from "./engine.js";
+import { download } from "./source.js";
+import { seconds } from "./words.js";
+
+const FILE = "file";
+const TOGETHER = "together";
+const SIGNS = { passed: "✓ ", failed: "✕ " };
+
+const $ = (id) => document.getElementById(id);
+const button = (text, onclick) => html("button", { type: "button", onclick }, text);
+
+export class Exercises {
+  /** `play` shows a recorded run with a title, and `go` pauses it at a time. */
+  constructor({ template, titles, verdicts }, { play, go }) {
+    Object.assign(this, { titles, play, go, selected: null, editor: null });
+    this.verdicts = new Map(verdicts.map((verdict) => [verdict.name, verdict]));
+    this.names = Object.keys(titles).filter((name) => name !== FILE && name !== TOGETHER);
+    this.buttons = new Map(Object.keys(titles).map((name) => [name, button("", () => this.select(name, true))]));
+    $("functions").append(...[...this.buttons.values()].map((each) => html("li", {}, each)));
+    if (inBrowser) this.addEditor(template);
+  }
+
+  addEditor(template) {
+    const unsaved = () => {
+      say($("editor-keys"), "This browser does not let the page save your work. Download it before you leave.");
+      set($("editor-keys"), "class", "wrong");
+    };
+    this.editor = new Editor(template, { submit: () => this.check(), unsaved });
+    $("check").onclick = () => this.check();
+    $("download").onclick = () => download("my_raft.py", "text/x-python", this.editor.text);
+    $("start-over").onclick = () => {
+      if (!confirm("Replace your code with the empty exercises?")) return;
+      this.editor.replace(template);
+      this.verdicts.clear();
+      this.select(null);
+    };
+    for (const id of ["editor", "editor-tools"]) $(id).hidden = false;
+  }
+
+  /** Select the first failure, or else what has passed last. */
+  show() {
+    const verdicts = [...this.verdicts.values()];
+    const passed = verdicts.filter(({ name, status }) => status === "passed" && name !== FILE);
+    const shown = verdicts.find(({ status }) => status === "failed") ?? passed.find(({ call }) => call) ?? passed.at(-1);
+    this.select(shown?.name ?? null);
+  }
+
+  async check() {
+    if (this.checking) return;
+    this.checking = true;
+    const source = this.editor.text;
+    const passed = [];
+    this.verdicts.clear();
+    this.selected = null;
+    for (const name of Object.keys(this.titles)) {
+      this.drawButtons();
+      const doing = name === FILE ? "Loading your code…" : `Checking: ${this.titles[name]}…`;
+      $("outcome").replaceChildren(html("p", { class: "quiet" }, doing));
+      const verdict = await checkExercise(source, name, passed).catch((error) => ({ name, status: "failed", text: error.message }));
+      this.verdicts.set(name, verdict);
+      if (name === FILE && verdict.status === "failed") break;
+      if (this.names.includes(name) && verdict.status === "passed") passed.push(name);
+    }
+    this.checking = false;
+    this.checked = source;
+    this.show();
+  }
+
+  /** Show a verdict and play its run. With `reveal`, also scroll the editor to the function. */
+  select(name, reveal = false) {
+    const verdict = this.verdicts.get(name);
+    this.selected = name;
+    this.drawButtons();
+    $("outcome").replaceChildren(...this.outcome(name, verdict));
+    if (reveal) this.editor?.reveal(this.editor.lineOf(name));
+    this.editor?.blame(this.editor.text === this.checked ? verdict?.line : null);
+    if (verdict?.run) this.playRun(verdict);
+  }
+
+  playRun({ name, status, run }) {
+    const code = name === TOGETHER ? "your functions" : `your ${name}`;
+    this.play(run, status === "failed" ? `The shortest run found in which ${code} ${name === TOGETHER ? "fail" : "fails"}.` : `One of the runs that ${code} passed.`);
+  }
+
+  drawButtons() {
+    for (const [name, element] of this.buttons) {
+      const status = this.verdicts.get(name)?.status;
+      const matters = this.names.includes(name) || status === "failed" || (name === TOGETHER && status === "passed");
+      say(element, `${SIGNS[status] ?? ""}${this.titles[name]}`);
+      set(element, "class", status);
+      set(element, "aria-current", name === this.selected && "true");
+      set(element.parentElement, "hidden", !matters);
+    }
+  }
+
+  outcome(name, verdict) {
+    if (verdict?.status === "failed") return this.failure(verdict);
+    if (verdict?.status === "passed") return this.success(verdict);
+    if (!this.editor) {
+      const commands = "oarlock lab exercises my_raft.py   # writes ten empty functions\noarlock lab check my_raft.py       # runs them, and plays a failure here";
+      return [html("p", {}, "Write the rules of Raft in your own editor, and the production core runs them."), html("pre", {}, commands)];
+    }
+    const task = name ? `Fill in ${name}` : this.verdicts.size ? "All functions are still empty. Fill in the first" : "Fill in one function at a time";
+    return [html("p", {}, `${task}, and press Check. Your code is kept and run only in this browser.`)];
+  }
+
+  success({ name, runs, call }) {
+    const remaining = this.names.filter((each) => this.verdicts.get(each)?.status !== "passed");
+    const count = `${this.names.length - remaining.length} of ${this.names.length} functions pass.`;
+    const done = !remaining.length && this.verdicts.get(TOGETHER)?.status === "passed";
+    const next = remaining.length ? [button(`Next: ${this.titles[remaining[0]]} ›`, () => this.select(remaining[0], true))] : [];
+    return [
+      html("h2", { class: "right" }, `${this.titles[name]}: passed ${runs} runs`),
+      ...(call ? [html("p", {}, "No run went wrong, but this result departs from the paper:"), ...described(call)] : []),
+      html("p", {}, done ? `${count} You have written Raft.` : count),
+      ...next,
+    ];
+  }
+
+  failure(verdict) {
+    const { name, violated, promise, text, line, call, run } = verdict;
+    const where = `${call?.member ? ` on n${call.member}` : ""}${run ? ` at ${seconds(call.time)}` : ""}`;
+    const actions = [
+      ...(run ? [button("go to the call", () => this.go(call.time)), button("play again", () => this.playRun(verdict))] : []),
+      ...(line && this.editor ? [button(`edit line ${line}`, () => this.editor.edit(line))] : []),
+    ];
+    return [
+      html("h2", { class: "wrong" }, `${this.titles[name]}: ${violated ? `violates ${violated}` : line ? `error in line ${line}` : "error"}`),
+      html("p", {}, violated ? `${promise} But: ${text}` : text),
+      ...(call ? [html("p", {}, `The call${violated ? " that decided it" : ""}${where}:`), ...described(call)] : []),
+      html("div", { class: "acts" }, ...actions),
+    ];
+  }
+}
+
+function described({ text, result, expected, output }) {
+  const needed = expected !== null && expected !== result ? `, where Raft needs ${expected}` : "";
+  return [
+    html("pre", {}, result === null ? text : `${text}\nreturned ${result}${needed}`),
+    ...(output ? [html("p", {}, "It printed:"), html("pre", {}, output)] : []),
+  ];
+}

@@ -1,0 +1,52 @@
+"""`oarlock lab check` plays a failure in the lab. `tests.lab.check_site` checks the static site's editor."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.lab.exercises.solutions import file_with
+
+
+@pytest.fixture
+def failure(tmp_path):
+    """The address at which `oarlock lab check` shows two wrong functions."""
+    file = tmp_path / "my_raft.py"
+    file.write_text(
+        file_with(grant_vote="print('<b>hi</b>')\nreturn up_to_date", majority="return size // 0")
+    )
+    command = [sys.executable, "-m", "oarlock", "lab", "check", str(file), "--lab", "--no-browser"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield next(found[0] for line in process.stdout if (found := re.search(r"http://\S+", line)))
+        finally:
+            process.terminate()
+        assert process.wait() == 1
+
+
+def test_the_first_failure_is_played_with_its_deciding_call(open_page, failure):
+    page = open_page(failure)
+    outcome = page.locator("#outcome")
+    expect(outcome).to_contain_text("3. Granting a vote: violates election safety")
+    expect(outcome).to_contain_text("<b>hi</b>")
+    expect(page.locator("#violation")).to_contain_text("n1 and n3 both lead term 2")
+    expect(page.locator("#ring .member.leader")).to_have_count(2)
+    page.get_by_role("button", name="go to the call").click()
+    expect(page.locator("#violation")).to_be_hidden()
+    expect(page.locator("#story")).to_contain_text("Your grant_vote(voted_for=1, candidate=3")
+    page.get_by_role("button", name="5. Counting a majority").click()
+    expect(outcome).to_contain_text("ZeroDivisionError")
+
+
+def test_the_local_lab_has_no_editor_and_takes_no_code(open_page, lab):
+    page = open_page(f"{lab}#exercises")
+    expect(page.locator("#outcome")).to_contain_text("oarlock lab check my_raft.py")
+    expect(page.locator("#editor")).to_be_hidden()
+    assert page.request.post(f"{lab}check", data=[file_with(), "file", []]).status == 404
+    page.select_option("#lesson", "cluster 3")
+    expect(page.locator("#exercises")).to_be_hidden()
+    expect(page.locator("#rules")).to_have_text("all rules enabled")
