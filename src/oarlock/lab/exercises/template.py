@@ -28,10 +28,12 @@ commands. Raft counts entries from 1, so `log[0]` is a placeholder with term 0:
     log = [0, 1, 2, 2]    # entry 1 is from term 1, entries 2 and 3 from term 2
     len(log) - 1          # the index of the last entry: 3
 
-The runs differ from the paper in three ways, none of which changes your
-answers. Entry 1 lists the members, so the first election is for term 2. A new
-leader at once appends an empty entry, a *no-op*. And before a member
-campaigns, it asks the others whether they would vote for it, in a *pre-vote*.
+You will see a few things in the runs that figure 2 of the paper lacks. None of
+them changes your answers. Entry 1 lists the members, so the first election is
+for term 2. A new leader at once appends an empty entry, a *no-op*, and steps
+down if it cannot reach a majority. Before a member campaigns, it asks the
+others whether they would vote for it, in a *pre-vote*. They refuse if they
+have recently heard from a leader.
 """
 
 
