@@ -1,4 +1,6 @@
-# An image of `oarlock serve`: docker build -t oarlock -f deploy/Dockerfile .
+# docker build -t oarlock -f deploy/Dockerfile .
+# By default, the image runs the server. For a ready member, mount its file, and give these arguments:
+#   replica serve --config /run/secrets/member.toml --data-dir /data --monitor http://0.0.0.0:7201
 FROM python:3.12-slim AS build
 COPY pyproject.toml README.md LICENSE /source/
 COPY src /source/src
@@ -6,10 +8,10 @@ RUN python -m venv /opt/oarlock && /opt/oarlock/bin/pip install --no-cache-dir /
 
 FROM python:3.12-slim
 COPY --from=build /opt/oarlock /opt/oarlock
-RUN useradd --system oarlock && install --directory --owner oarlock /data
+RUN useradd --system --uid 999 oarlock && install --directory --owner oarlock /data
 USER oarlock
 VOLUME /data
-EXPOSE 2379 2380
+EXPOSE 2379 2380 7001 7101 7201
 ENV PATH=/opt/oarlock/bin:$PATH
 ENTRYPOINT ["oarlock"]
 CMD ["serve", "--data-dir", "/data", "--listen-client-urls", "http://0.0.0.0:2379"]

@@ -40,3 +40,70 @@ groups:
         annotations:
           summary: "The store of {{ $labels.instance }} has reached 80 % of its quota"
           description: "Compact the history, or raise --quota-backend-bytes."
+  # Ready members. All of them report the same structures, so `max` makes one alert of their series. If one job
+  # scrapes several clusters, add the label that distinguishes them to each `by`.
+  - name: oarlock-ready-members
+    rules:
+      - alert: OarlockStructuresFull
+        expr: max by (job) (oarlock_structures_bytes{job="oarlock"} - oarlock_structures_limit_bytes{job="oarlock"}) >= 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The structures have reached their limit, so writes that add data are refused"
+          description: "`oarlock replica status` says whether to raise the limit or to free disk space."
+      - alert: OarlockStructuresAlmostFull
+        expr: max by (job) (oarlock_structures_bytes{job="oarlock"} / oarlock_structures_limit_bytes{job="oarlock"}) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The structures have reached {{ $value | humanizePercentage }} of their limit"
+          description: "`oarlock replica list` shows their sizes."
+      - alert: OarlockTooManyStructures
+        expr: max by (job) (oarlock_structures{job="oarlock"} / oarlock_structures_limit{job="oarlock"}) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The number of structures has reached {{ $value | humanizePercentage }} of its limit"
+          description: "Delete some, or use keys in one structure."
+      - alert: OarlockBudgetAlmostUsed
+        expr: >-
+          max by (job, structure)
+          (oarlock_structure_bytes{job="oarlock"} / oarlock_structure_budget_bytes{job="oarlock"}) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.structure }} has used {{ $value | humanizePercentage }} of its budget"
+          description: "Remove items, or raise the budget: writes that would exceed it are refused."
+      - alert: OarlockQueueBacklog
+        expr: max by (job, queue) (oarlock_queue_oldest_seconds{job="oarlock"}) >= 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An item of the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}"
+          description: "Check that its workers run, or start more."
+      - alert: OarlockDeadLetters
+        expr: max by (job, queue) (oarlock_queue_dead_letters{job="oarlock"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The queue {{ $labels.queue }} has dead letters: {{ $value }}"
+          description: "`oarlock replica jobs NAME --dead` shows their errors."
+      - alert: OarlockCertificateExpiresSoon
+        expr: oarlock_certificate_remaining_seconds{job="oarlock"} < 60 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 60 days"
+          description: "Run `oarlock replica renew DIRECTORY`, and copy the member's file to its host."
+      - alert: OarlockCertificateAboutToFail
+        expr: oarlock_certificate_remaining_seconds{job="oarlock"} < 7 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 7 days, or has expired"
+          description: "Run `oarlock replica renew DIRECTORY`, and copy the member's file to its host."
+      - alert: OarlockFileProblem
+        expr: oarlock_file_problem{job="oarlock"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The file of {{ $labels.instance }} has a problem: {{ $labels.problem }}"
+          description: "The member's log and `oarlock replica status` give the reason."

@@ -64,9 +64,8 @@ def test_the_image_starts_a_member_that_others_can_reach() -> None:
     assert command_name == "serve"
     settings = load_settings(flags, {})
     assert str(settings.data_dir) == lines["VOLUME"]
-    assert {str(address.port) for address in (*settings.listen_client, *settings.listen_peer)} == set(
-        lines["EXPOSE"].split()
-    )
+    ports = {address.port for address in (*settings.listen_client, *settings.listen_peer)}
+    assert ports | {7001, 7101, 7201} == set(map(int, lines["EXPOSE"].split()))
 
 
 def test_the_pods_in_kubernetes_form_a_cluster() -> None:
@@ -139,15 +138,50 @@ def test_kubeadm_can_compare_the_tag_of_the_image_with_the_version_of_etcd() -> 
     assert re.fullmatch(r"[0-2]\.\d+\.\d+", image.partition(":")[2])
 
 
+def queries(*, for_ready_members: bool) -> list[str]:
+    """Return the queries of the alerts and panels that are for all members, or only for ready ones."""
+    groups = yaml.safe_load((DEPLOY / "prometheus-rules.yaml").read_text())["groups"]
+    panels = json.loads((DEPLOY / "grafana-dashboard.json").read_text())["panels"]
+    row = [panel["title"] for panel in panels].index("Ready members")
+    panels = panels[row + 1 :] if for_ready_members else panels[:row]
+    alerts = [rule["expr"] for rule in groups[for_ready_members]["rules"]]
+    return alerts + [target["expr"] for panel in panels for target in panel["targets"]]
+
+
+def metrics_in(expressions: list[str]) -> set[str]:
+    return set(re.findall(r"\b(?:etcd|oarlock|grpc|process)_\w+(?={)", " ".join(expressions)))
+
+
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not in the PATH: CI installs it")
+def test_promtool_accepts_all_queries_and_sees_the_alerts_fire(tmp_path: Path) -> None:
+    expressions = [*queries(for_ready_members=False), *queries(for_ready_members=True)]
+    rules = [
+        {"record": f"query_{number}", "expr": each.replace("$__rate_interval", "1m")}
+        for number, each in enumerate(expressions)
+    ]
+    (tmp_path / "queries.yaml").write_text(yaml.safe_dump({"groups": [{"name": "all", "rules": rules}]}))
+    for arguments in (
+        ("check", "rules", DEPLOY / "prometheus-rules.yaml", tmp_path / "queries.yaml"),
+        ("test", "rules", ROOT / "tests/ready/alerts.yaml"),
+    ):
+        done = subprocess.run(["promtool", *arguments], capture_output=True, text=True, timeout=PATIENCE)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.skipif(
+    shutil.which("docker-compose") is None, reason="docker-compose is not in the PATH: CI installs it"
+)
+@pytest.mark.parametrize("name", ["compose.yaml", "compose-replica.yaml"])
+def test_compose_accepts_the_file(name: str) -> None:
+    command = ["docker-compose", "--file", DEPLOY / name, "--profile", "admin", "config"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == 0, done.stderr
+    assert set(yaml.safe_load(done.stdout)["services"]) - {"admin"} == set("abc")
+
+
 @pytest.mark.processes
 async def test_alerts_and_dashboard_use_metrics_that_members_have(tmp_path: Path) -> None:
-    rules = yaml.safe_load((DEPLOY / "prometheus-rules.yaml").read_text())
-    dashboard = json.loads((DEPLOY / "grafana-dashboard.json").read_text())
-    queries = [rule["expr"] for group in rules["groups"] for rule in group["rules"]]
-    queries += [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
-    used = {
-        name for query in queries for name in re.findall(r"\b(?:etcd|oarlock|grpc|process)_\w+(?={)", query)
-    }
+    used = metrics_in(queries(for_ready_members=False))
     async with ProcessCluster(tmp_path, size=3, flags=("--unsafe-no-fsync",)) as cluster:
         pages = [(await http_get(member.client_port, "/metrics"))[1].decode() for member in cluster.members]
     missing = [name for name in sorted(used) if not any(f"\n{name}" in page for page in pages)]

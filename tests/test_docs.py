@@ -109,7 +109,7 @@ def check_command(arguments: str) -> None:
     }
     if command is ROOT_COMMAND:
         known.add("--version")  # which is handled before the options are parsed
-    if command.name == "serve":
+    if command is ROOT_COMMAND.get_command(context, "serve"):
         known |= {f"--{flag}" for flag in flag_table.KNOWN}
     assert set(given) <= known, f"oarlock {arguments}: no such option: {sorted(set(given) - known)}"
 

@@ -117,8 +117,9 @@ def define_boats(api: Api) -> None:
 
 
 def create_members(api: Api) -> None:
-    """Create what `deploy/kubernetes.yaml` describes. Unknown fields and wrong values are refused."""
-    for each in yaml.safe_load_all((ROOT / "deploy/kubernetes.yaml").read_text()):
+    """Create what the manifests in `deploy` describe. Unknown fields and wrong values are refused."""
+    texts = [(ROOT / "deploy" / name).read_text() for name in ("kubernetes.yaml", "kubernetes-replica.yaml")]
+    for each in yaml.safe_load_all("\n---\n".join(texts)):
         version, kind = each["apiVersion"], each["kind"].lower()
         group = f"apis/{version}" if "/" in version else f"api/{version}"
         api.call("POST", f"/{group}/namespaces/default/{kind}s?fieldValidation=Strict", each)

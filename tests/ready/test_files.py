@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import base64
+import json
 import shutil
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -46,6 +49,10 @@ def test_each_file_is_private_and_has_only_its_own_secrets() -> None:
         ("init new a=localhost b=localhost:7201", "another port"),
         ("init new a=localhost:80", "another port"),
         ("init new a=0.0.0.0", "other hosts reach"),
+        ("init new a=10.0.0.256", "neither an IP address nor a host name"),
+        ("init new a=10.0.1:7101", "neither an IP address nor a host name"),
+        ("init new a=010.0.0.1", "neither an IP address nor a host name"),
+        ("init new a=7101", "neither an IP address nor a host name"),
         ("init new a=localhost b=b.example", "loopback"),
         ("renew new", "no member's file"),
         ("serve --config cluster/client.toml", "is a client's file"),
@@ -79,6 +86,21 @@ def test_renewing_keeps_edits_and_the_files_of_clients() -> None:
     assert round((expiry("cluster/a.toml") - until) / 86400) == 822
 
 
+@pytest.mark.parametrize("layout", ["{key} = {value}\n", '  "{key}"={value}  # tls = """\r\n'])
+def test_files_that_a_tool_has_written_again_work_and_can_be_changed(layout: str) -> None:
+    for name, text in contents().items():
+        if name.endswith(".toml"):
+            pairs = sorted(tomllib.loads(text).items(), reverse=True)
+            lines = [layout.format(key=key, value=json.dumps(value)) for key, value in pairs]
+            Path("cluster", name).write_text("".join(lines))
+    before = tomllib.loads(contents()["a.toml"])
+    assert run(["replica", "renew", "cluster"]) == 0
+    after = tomllib.loads(contents()["a.toml"])
+    assert [key for key in before | after if before.get(key) != after.get(key)] == ["tls"]
+    change_endpoints(Path("cluster"), read_file("cluster/admin.toml", ClientFile).tls, add="https://[::1]:1")
+    assert [each.port for each in find_endpoints("cluster/client.toml").all] == [7101, 7101, 1]
+
+
 def test_the_authority_of_another_cluster_renews_nothing() -> None:
     assert run(["replica", "init", "other", "a=127.0.0.1"]) == 0
     shutil.copy("other/authority.pem", "cluster")
@@ -108,3 +130,24 @@ def test_a_client_finds_its_cluster_in_the_environment(monkeypatch: pytest.Monke
     for wrong, message in (("", "not be empty"), ("localhost:7101", "scheme"), ("x.toml", "No such file")):
         with pytest.raises(UsageError, match=message):
             find_endpoints(wrong)
+
+
+@pytest.mark.parametrize("encode", [bytes.strip, base64.b64encode, base64.encodebytes])
+def test_the_environment_may_have_the_content_of_a_file_which_no_error_repeats(
+    encode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    token = read_file("cluster/client.toml", ClientFile).token
+    content = encode(Path("cluster/client.toml").read_bytes()).decode()
+    member = encode(Path("cluster/a.toml").read_bytes()).decode()
+    shutil.rmtree("cluster")
+    monkeypatch.setenv("OARLOCK_CLUSTER", content)
+    endpoints = find_endpoints(None)
+    assert [each.host for each in endpoints.all] == ["127.0.0.1", "::1"]
+    assert token.encode() in endpoints.greeting()
+    for command, wrong in (("add c=::1", content), ("list", content[:401]), ("status", member)):
+        monkeypatch.setenv("OARLOCK_CLUSTER", wrong)
+        assert run(["replica", *command.split()]) == 2
+        message = capsys.readouterr().err
+        assert ".toml" in message
+        assert token not in message
+        assert wrong[100:130] not in message

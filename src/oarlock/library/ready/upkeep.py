@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from oarlock.monitoring.findings import Severity
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.ready_advice import for_ready_member
 from oarlock.monitoring.ready_findings import member_findings, usage_findings
+from oarlock.raft import Member
 from oarlock.runtime import Runtime
 from oarlock.runtime.status import ReadyStatus, Status
 
@@ -46,7 +48,7 @@ class Upkeep:
         self._meter = UsageMeter(frontend)
         jobs = [self._meter.run(), self._log_findings(frontend.runtime)]
         if self._own is not None:
-            jobs.append(self._follow_peers(self._own, frontend.runtime))
+            jobs.append(self._follow_peers(frontend.runtime))
         self._tasks = [asyncio.create_task(job) for job in jobs]
 
     def stop(self) -> None:
@@ -83,14 +85,17 @@ class Upkeep:
                     _log.log(level, "%s: %s", finding.text, finding.advice)
             await asyncio.sleep(_POLL_SECONDS)
 
-    async def _follow_peers(self, own: OwnFile, runtime: Runtime) -> None:
+    async def _follow_peers(self, runtime: Runtime) -> None:
         await catch_up(runtime, _POLL_SECONDS)  # Until then, it goes through the memberships of the past.
         while True:
-            await self._update_peers(own, runtime)
+            await self.update_peers(runtime.committed_configuration.members)
             await asyncio.sleep(_POLL_SECONDS)
 
-    async def _update_peers(self, own: OwnFile, runtime: Runtime) -> None:
-        members, file = runtime.committed_configuration.members, own.current()
+    async def update_peers(self, members: Sequence[Member]) -> None:
+        """Write the current members into the file, or remember why that is impossible."""
+        if (own := self._own) is None:
+            return
+        file = own.current()
         if changes := peer_changes(own.first, members):
             self.origin = changes
         # An operator who writes a new initial_cluster is about to move the members.
@@ -101,6 +106,7 @@ class Upkeep:
         try:
             if await asyncio.to_thread(update_peers, own.path, members):
                 _log.info("updated the peers in %s", own.path)
+            self._outdated = ""
         except (OSError, UsageError) as error:
             why = error.strerror if isinstance(error, OSError) else None
             self._outdated = (why or str(error)) if is_stranded(file, members) else ""

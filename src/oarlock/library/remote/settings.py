@@ -72,7 +72,7 @@ def _parse_content(content: str) -> ClientFile:
     try:
         data = base64.b64decode(content) if _BASE64.fullmatch(content) else os.fsencode(content)
         return parse_file(decode_text(data, _CONTENT), _CONTENT, ClientFile)
-    except ValueError as error:
+    except (UsageError, ValueError) as error:
         problem = error if isinstance(error, UsageError) else f"{_CONTENT} is not valid base64"
         raise UsageError(
             f"{problem}. Give all of client.toml, with its line breaks, or the output of "

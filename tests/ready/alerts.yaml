@@ -1,0 +1,38 @@
+# For `promtool test rules`: the alerts for ready members are quiet below their thresholds, and fire above them.
+rule_files: [../../deploy/prometheus-rules.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'oarlock_structures_bytes{job="oarlock",instance="a"}', values: 790x10 1000x10}
+      - {series: 'oarlock_structures_limit_bytes{job="oarlock",instance="a"}', values: 1000x21}
+      - {series: 'oarlock_structures{job="oarlock",instance="a"}', values: 15000x10 16000x10}
+      - {series: 'oarlock_structures_limit{job="oarlock",instance="a"}', values: 20000x21}
+      - {series: 'oarlock_structure_bytes{job="oarlock",instance="a",structure="cache"}', values: 79x10 90x10}
+      - {series: 'oarlock_structure_budget_bytes{job="oarlock",instance="a",structure="cache"}', values: 100x21}
+      - {series: 'oarlock_queue_oldest_seconds{job="oarlock",instance="a",queue="mail"}', values: 899x10 900x10}
+      - {series: 'oarlock_queue_dead_letters{job="oarlock",instance="a",queue="mail"}', values: 0x10 1x10}
+      - {series: 'oarlock_queue_dead_letters{job="oarlock",instance="b",queue="mail"}', values: 0x10 1x10}
+      - {series: 'oarlock_certificate_remaining_seconds{job="oarlock",instance="a"}', values: 5200000x10 600000x10}
+      - {series: 'oarlock_file_problem{job="oarlock",instance="a",problem="rejected"}', values: 0x10 1x10}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="OarlockStructuresFull"}', value: 1}
+          - {labels: '{alertname="OarlockStructuresAlmostFull"}', value: 1}
+          - {labels: '{alertname="OarlockTooManyStructures"}', value: 1}
+          - {labels: '{alertname="OarlockBudgetAlmostUsed"}', value: 1}
+          - {labels: '{alertname="OarlockQueueBacklog"}', value: 1}
+          - {labels: '{alertname="OarlockDeadLetters"}', value: 1}
+          - {labels: '{alertname="OarlockCertificateExpiresSoon"}', value: 1}
+          - {labels: '{alertname="OarlockCertificateAboutToFail"}', value: 1}
+          - {labels: '{alertname="OarlockFileProblem"}', value: 1}
+    alert_rule_test:
+      - alertname: OarlockBudgetAlmostUsed
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: oarlock, severity: warning, structure: cache}
+            exp_annotations:
+              summary: cache has used 90% of its budget
+              description: "Remove items, or raise the budget: writes that would exceed it are refused."

@@ -1,0 +1,72 @@
+"""Every command and flag in a ready member's advice exists for it."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+
+import pytest
+import yaml
+
+from oarlock.monitoring.ready_advice import _PHRASES, for_ready_member
+from tests.test_docs import ROOT, check_command
+
+SOURCE = ROOT / "src/oarlock"
+PACKAGES = "batteries host library machine monitoring node raft runtime storage tls transport wire"
+ELSEWHERE = ("node/force_flag.py", "host/concurrency/background.py", "monitoring/ready_advice.py")
+"""A flag of the server, advice for uWSGI, and the phrases that are translated."""
+ALARMS = ("oarlock alarm", "oarlock compaction")
+"""Only the key-value store raises alarms."""
+COMMANDS = ("replica ", "inspect", "member recover", "member replace")
+"""The last three work on any member's data directory."""
+
+
+def messages() -> Iterator[str]:
+    """Yield the strings in all code that a ready member runs, except docstrings."""
+    paths = [path for name in PACKAGES.split() for path in (SOURCE / name).rglob("*.py")]
+    for path in (*paths, SOURCE / "errors.py", SOURCE / "cli/replica_cluster.py"):
+        if path.relative_to(SOURCE).as_posix() in ELSEWHERE:
+            continue
+        nodes = list(ast.walk(ast.parse(path.read_text())))
+        skipped = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
+        skipped |= {id(part) for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
+        for node in nodes:
+            if isinstance(node, ast.JoinedStr):
+                yield "".join(part.value if isinstance(part, ast.Constant) else "X" for part in node.values)
+            elif isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in skipped:
+                yield node.value
+
+
+MESSAGES = [text for text in messages() if " " in text]
+
+
+def check(text: str) -> None:
+    for arguments in re.findall(r"`oarlock ([^`]*)`", text):
+        assert arguments.startswith(COMMANDS), text
+        check_command(arguments)
+    for flag in re.findall(r"(?<![\w-])--[a-z][a-z-]+", re.sub(r"`oarlock [^`]*`", "", text)):
+        check_command(f"replica serve {flag}")
+
+
+def test_every_command_and_flag_in_the_advice_exists_for_a_ready_member() -> None:
+    advice = [text for text in MESSAGES if not any(alarm in text for alarm in ALARMS)]
+    assert sum("`oarlock " in text for text in advice) > 30
+    for text in advice:
+        check(for_ready_member(text))
+    rules = yaml.safe_load((ROOT / "deploy/prometheus-rules.yaml").read_text())["groups"][1]["rules"]
+    for rule in rules:
+        check(rule["annotations"]["description"])
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["run `oarlock member add`", "use `--join URL`", "use --endpoints", "`oarlock replica list --all`"],
+)
+def test_advice_for_the_server_is_detected(text: str) -> None:
+    with pytest.raises(AssertionError):
+        check(text)
+
+
+def test_each_phrase_that_is_translated_occurs_in_a_message() -> None:
+    assert [phrase for phrase in _PHRASES if not any(phrase in text for text in MESSAGES)] == []

@@ -1,0 +1,92 @@
+"""When the peers in a member's file change, and what it reports about its file and its limits."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from oarlock.cli import run
+from oarlock.library.config_files import MemberFile, read_file
+from oarlock.library.members import new_member
+from oarlock.library.ready import files
+from oarlock.library.ready.own_file import OwnFile
+from oarlock.library.ready.peers import peer_changes
+from oarlock.library.ready.upkeep import Upkeep
+from oarlock.monitoring.doctor import diagnose
+from oarlock.raft import Member
+from oarlock.runtime.status import QueueStatus, ReadyStatus, UsageStatus
+from tests.runtime.test_doctor import leader, texts, well
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> Path:
+    assert run(["replica", "init", str(tmp_path), "a=a.test", "b=b.test", "c=c.test"]) == 0
+    return tmp_path / "a.toml"
+
+
+def added(names: str) -> list[Member]:
+    return [new_member(name, f"https://{name}.test:7001") for name in names]
+
+
+def test_initial_cluster_stays_while_it_names_a_member_or_the_members_move(path: Path) -> None:
+    file = read_file(path, MemberFile)
+    a, b, _ = sorted(files.origin_of(file).members, key=lambda each: each.name)
+    moved = replace(b, peer_urls=("https://old.test:7001",))
+    for members in ([a], added("acd"), [a, moved], added("de")):
+        assert peer_changes(file, members) == {}
+    assert peer_changes(file, added("ade")) == {
+        "initial_cluster": None,
+        "join": ["https://d.test:7001", "https://e.test:7001"],
+        "peer_url": "https://a.test:7001",
+    }
+
+
+def test_a_read_only_file_is_reported_once_it_names_no_member(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*arguments: object, **options: object) -> None:
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    def findings(names: str) -> list[str]:
+        asyncio.run(upkeep.update_peers(added(names)))
+        return texts(diagnose(well(**{"a:1": upkeep.describe(leader())})))
+
+    upkeep = Upkeep(OwnFile(path, lambda file: None))
+    with monkeypatch.context() as patch:
+        patch.setattr(files.tempfile, "mkstemp", refuse)  # No mode keeps root from writing.
+        assert findings("abd") == []
+        assert findings("ade") == [
+            "the file of a (1) names no other current member, and cannot be updated: Read-only file system"
+        ]
+        assert upkeep.origin["join"] == ["https://d.test:7001", "https://e.test:7001"]
+    assert findings("ade") == []
+
+
+def test_a_first_certificate_that_cannot_work_is_reported(path: Path) -> None:
+    files.change_keys(path, path.read_text(), {"tls": read_file(path.with_name("b.toml"), MemberFile).tls})
+    status = Upkeep(OwnFile(path, lambda file: None)).describe(leader())
+    [text] = texts(diagnose(well(**{"a:1": status})))
+    assert "the certificate of a (1) does not work" in text
+    assert "not valid for 'a.test'" in text
+
+
+@pytest.mark.parametrize(
+    ("changes", "finding"),
+    [
+        ({"queues": (QueueStatus("mail", 5, 0, 0, 899),)}, ""),
+        ({"queues": (QueueStatus("mail", 5, 0, 0, 900),)}, "INFO the queue 'mail' has a backlog of 5"),
+        ({"bytes": 800}, "WARNING the structures have 800 bytes, and their limit is 1,000"),
+        ({"disk_bytes_max": 799}, "CRITICAL the structures have 799 bytes, and the members' disks have room"),
+        ({"structures": 8}, "WARNING there are 8 structures"),
+    ],
+)
+def test_usage_is_reported_from_its_thresholds_on(changes: dict, finding: str) -> None:
+    usage = replace(UsageStatus(bytes=799, bytes_max=1000, structures=7, structures_max=10), **changes)
+    found = diagnose(well(**{"a:1": leader(ready=ReadyStatus(usage=usage))}))
+    assert [f"{each.severity.name} {each.text}"[: len(finding)] for each in found] == [finding] * bool(
+        finding
+    )
