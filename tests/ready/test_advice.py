@@ -1,4 +1,4 @@
-"""Every command and flag in a ready member's advice exists for it."""
+"""Every command and flag in a ready member's advice exists for it, and its manual lists them."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
+from oarlock.cli.replica import replica_command
+from oarlock.library.config_files import ClientFile, MemberFile
 from oarlock.monitoring.ready_advice import _PHRASES, for_ready_member
-from tests.test_docs import ROOT, check_command
+from tests.test_docs import ROOT, blocks, check_command
 
 SOURCE = ROOT / "src/oarlock"
 PACKAGES = "batteries host library machine monitoring node raft runtime storage tls transport wire"
@@ -70,3 +72,16 @@ def test_advice_for_the_server_is_detected(text: str) -> None:
 
 def test_each_phrase_that_is_translated_occurs_in_a_message() -> None:
     assert [phrase for phrase in _PHRASES if not any(phrase in text for text in MESSAGES)] == []
+
+
+def test_the_reference_lists_every_command_and_key() -> None:
+    page = (ROOT / "docs/reference/ready-member.md").read_text()
+    assert set(re.findall(r"^\| `oarlock replica (\w+)", page, re.MULTILINE)) == set(replica_command.commands)
+    keys = re.findall(r"^\| `([a-z_]+)` \|", page, re.MULTILINE)
+    assert keys == [*MemberFile.__struct_fields__, *ClientFile.__struct_fields__]
+
+
+@pytest.mark.parametrize("name", ["compose-replica.yaml", "kubernetes-replica.yaml"])
+def test_the_guide_has_the_commands_that_the_test_of_the_containers_follows(name: str) -> None:
+    commands = re.findall(r"^#   (.*?)(?:    #.*)?$", (ROOT / "deploy" / name).read_text(), re.MULTILINE)
+    assert "\n".join([*commands, ""]) in blocks(ROOT / "docs/guide/ready-member.md", "sh")

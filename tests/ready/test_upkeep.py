@@ -66,6 +66,17 @@ def test_a_read_only_file_is_reported_once_it_names_no_member(
     assert findings("ade") == []
 
 
+def test_a_stale_copy_is_updated_again_but_not_a_file_that_prepares_a_move(path: Path) -> None:
+    stale = path.read_text()
+    asyncio.run(Upkeep(OwnFile(path, lambda file: None)).update_peers(added("ade")))
+    current, upkeep = path.read_text(), Upkeep(OwnFile(path, lambda file: None))
+    move = stale.replace("b=https://b", "d=https://new-d").replace("c=https://c", "e=https://new-e")
+    for written, expected in ((stale, current), (move, move)):
+        path.write_text(written)
+        asyncio.run(upkeep.update_peers(added("ade")))
+        assert path.read_text() == expected != stale
+
+
 def test_a_first_certificate_that_cannot_work_is_reported(path: Path) -> None:
     files.change_keys(path, path.read_text(), {"tls": read_file(path.with_name("b.toml"), MemberFile).tls})
     status = Upkeep(OwnFile(path, lambda file: None)).describe(leader())

@@ -1,4 +1,4 @@
-"""Follows docs/start.md with one network namespace and one directory per host.
+"""Follows docs/start.md and docs/guide/ready-member.md, with one network namespace and directory per host.
 
 Run it in an empty directory with ``unshare --map-root-user --net --mount``, so that it reaches no other
 network. It uses the `oarlock` and `python` on the PATH. Only `scp` is replaced, by a local copy.
@@ -21,8 +21,11 @@ import msgspec
 from oarlock.runtime.startup import unfinished
 from oarlock.runtime.status import Status
 
-PAGE = (Path(__file__).parents[2] / "docs/start.md").read_text().partition("## The etcd server")[0]
-BLOCKS = re.findall(r"^```(\w+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+DOCS = Path(__file__).parents[2] / "docs"
+PAGES = (DOCS / "start.md").read_text().partition("## The etcd server")[0] + (
+    DOCS / "guide/ready-member.md"
+).read_text().partition("## Run it in containers")[0]
+BLOCKS = re.findall(r"^ *```(\w+)\n(.*?)^ *```", PAGES, re.MULTILINE | re.DOTALL)
 LINES = {
     line.partition("#")[0].strip() for kind, code in BLOCKS if kind == "sh" for line in code.splitlines()
 }
@@ -185,8 +188,7 @@ def recover_without_a_backup() -> None:
     assert produce("recovered").wait(PATIENCE) == 0
     wipe("b")
     assert stop([members["a"]]) == [0]
-    (identity,) = Path("a").glob("*/IDENTITY")
-    run(f"oarlock member recover --data-dir {identity.parent.name}", "a")
+    run(step("oarlock member recover"), "a")
     start("a")
     add = step("oarlock replica add").replace(f"d={HOSTS['d']}", f"b={HOSTS['b']}")
     assert "b.toml is the file of an earlier member: delete it" in run(add, ok=False)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import UsageError
 from oarlock.library.member.frontend import Frontend
+from oarlock.library.ready.files import origin_of
 from oarlock.library.ready.own_file import OwnFile
 from oarlock.library.ready.peers import is_stranded, peer_changes, update_peers
 from oarlock.library.ready.usage import UsageMeter
@@ -98,8 +99,9 @@ class Upkeep:
         file = own.current()
         if changes := peer_changes(own.first, members):
             self.origin = changes
-        # An operator who writes a new initial_cluster is about to move the members.
-        is_edited = file.initial_cluster not in (None, own.first.initial_cluster)
+        # An operator who lists all members in a new initial_cluster is about to move them.
+        lists_all = {each.name for each in origin_of(file).members} == {each.name for each in members}
+        is_edited = lists_all and file.initial_cluster != own.first.initial_cluster
         if own.rejected or is_edited or not peer_changes(file, members):
             self._outdated = ""
             return
