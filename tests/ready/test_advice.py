@@ -46,7 +46,8 @@ MESSAGES = [text for text in messages() if " " in text]
 def check(text: str) -> None:
     for arguments in re.findall(r"`oarlock ([^`]*)`", text):
         assert arguments.startswith(COMMANDS), text
-        check_command(arguments)
+        if not arguments.startswith("replica X"):  # That part of the message is computed.
+            check_command(arguments)
     for flag in re.findall(r"(?<![\w-])--[a-z][a-z-]+", re.sub(r"`oarlock [^`]*`", "", text)):
         check_command(f"replica serve {flag}")
 

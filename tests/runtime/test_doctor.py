@@ -115,6 +115,18 @@ def test_the_guide_shows_the_advice_as_it_is() -> None:
     assert [finding.severity for finding in shown] == [Severity.CRITICAL, Severity.WARNING, Severity.WARNING]
 
 
+@pytest.mark.parametrize(
+    ("fields", "verdict"),
+    [({}, "has a quorum"), ({"learner": True}, "does not answer"), ({"leader": ""}, "there is no leader")],
+)
+def test_no_recovery_is_advised_while_a_member_is_connected_to_the_silent_ones(fields, verdict: str) -> None:
+    silent = {f"http://client-{name}:1": "no answer in time" for name in "ac"}
+    findings = diagnose({"b:1": status("2", peers=(peer("1"), peer("3")), **fields), **silent})
+    assert not [finding for finding in findings if "recover" in finding.advice]
+    assert any(verdict in text for text in texts(findings))
+    assert any("has a quorum" in text for text in texts(findings)) == (not fields)
+
+
 def test_a_healthy_cluster_has_no_findings() -> None:
     assert diagnose(well()) == []
     assert diagnose({}) == []

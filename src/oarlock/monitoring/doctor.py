@@ -137,15 +137,20 @@ class _ClusterView:
     def follower_of_silent_leader(self) -> Status | None:
         """Return a member that is in contact with a leader whose own status is missing.
 
-        That proves a quorum: a leader without one steps down, and its followers then forget it.
+        That proves a quorum: a leader without one steps down, and its followers then forget it. But a learner
+        does not, nor does a member whose disk keeps it from campaigning.
         """
         term = max((status.term for status in self.participating), default=0)
         for status in self.participating:
-            links = [peer.connection for peer in status.peers if peer.id == status.leader]
-            is_connected = any(link is not None and link.connected for link in links)
-            if is_connected and status.term == term and status.leader not in self.by_id:
+            would_campaign = not (status.learner or status.disk.stalled)
+            if would_campaign and status.term == term and status.leader in self.silent_peers_of(status):
                 return status
         return None
+
+    def silent_peers_of(self, status: Status) -> set[str]:
+        """Return the members whose status is missing, although this member is connected to them."""
+        connected = {peer.id for peer in status.peers if peer.connection and peer.connection.connected}
+        return connected - self.by_id.keys()
 
     def progressing(self) -> bool:
         """Return whether there is a leader in contact with a quorum."""
@@ -268,13 +273,14 @@ def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
             )
         return
     working = {status.id for status in view.participating}
+    unknown = {*view.not_queried, *(id_ for each in view.participating for id_ in view.silent_peers_of(each))}
     undo = ""
     if any(status.state == "suspect" for status in view.by_id.values()):
         undo = (
             "stop members whose replacement was requested, and run `oarlock member replace --cancel`. Then "
         )
     for half in view.halves:
-        absent = [voter for voter in half if voter not in working and voter not in view.not_queried]
+        absent = [voter for voter in half if voter not in working and voter not in unknown]
         here, needed = sum(voter in working for voter in half), len(half) // 2 + 1
         if len(half) - len(absent) < needed:
             which = "" if len(view.halves) == 1 else " (of one half of a membership change)"

@@ -44,7 +44,10 @@ def usage_findings(usage: UsageStatus) -> Findings:
     for each in usage.budgets:
         if each.bytes >= NEARLY_FULL * each.budget:
             text = f"{each.name!r} has {each.bytes:,} bytes, and its budget is {each.budget:,}"
-            advice = "remove items, or raise the budget: writes that would exceed it are refused"
+            advice = (
+                "remove items, or raise the budget with `oarlock replica limit NAME BYTES`: writes that "
+                "would exceed it are refused"
+            )
             yield f"budget of {each.name}", warning(text, advice)
     yield from _queues(usage)
 
@@ -57,7 +60,8 @@ def _queues(usage: UsageStatus) -> Findings:
                 f"the queue {queue.name!r} has a backlog of {queue.waiting:,}, with {queue.in_progress:,} in "
                 f"progress: the oldest item has waited for {queue.oldest / 60:,.0f} minutes"
             )
-            yield f"backlog of {queue.name}", info(text, "check that its workers run, or start more")
+            advice = "`oarlock replica jobs NAME` says why. Check that its workers run, or start more"
+            yield f"backlog of {queue.name}", info(text, advice)
         if queue.dead_letters:
             plural = "s" if queue.dead_letters > 1 else ""
             text = f"the queue {queue.name!r} has {queue.dead_letters:,} dead letter{plural}"
