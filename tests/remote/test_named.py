@@ -216,6 +216,24 @@ async def test_a_command_wakes_only_the_callers_of_its_name_and_key(members, mon
     await asyncio.wait([other, idle])
 
 
+async def test_a_watch_of_several_keys_is_only_evaluated_for_those(members, monkeypatch):
+    await members.start(kind=Structures)
+    flags = members.connect(kind=Structures).dict("flags", int)
+    await flags.set("a", 1)
+    watch = flags.watch_many(["a", "b", "a"])
+    assert await anext(watch) == {"a": 1}
+    changed = asyncio.ensure_future(anext(watch))
+    await members.until_waiting(1)
+    evaluated, evaluate = [], waits.Waits._evaluate
+    with monkeypatch.context() as patch:
+        patch.setattr(waits.Waits, "_evaluate", lambda *both: (evaluated.append(both), evaluate(*both)))
+        await flags.set("other", 1)
+        await flags.set("b", 2)
+        assert (await changed, len(evaluated)) == ({"a": 1, "b": 2}, 1)
+    await flags.clear()
+    assert await anext(watch) == {}
+
+
 def random_call(random):
     key, value, ttl = random.choice("abcd") * 2, named_value(random), random.choice((None, 0.5, 3.0))
     token = random.randrange(1, 12)

@@ -38,6 +38,10 @@ class NamedDict(DictCalls[V], _Blocks):
         """Iterate over the value of a key: first the current one, then each changed one."""
         return QueryWatch(self._watch("get", key, convert=self._read))
 
+    def watch_many(self, keys: Iterable[str]) -> QueryWatch[dict[str, V]]:
+        """Like `watch`, for those of several keys that exist."""
+        return QueryWatch(self._watch("get_many", self._listed(keys, "watch_many"), convert=self._read_all))
+
     def watch_all(self) -> QueryWatch[dict[str, V]]:
         """Like `watch`, for all items."""
         return QueryWatch(self._watch("copy", convert=self._read_all))

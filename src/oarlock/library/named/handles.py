@@ -94,11 +94,11 @@ class EitherIterator(Generic[P, R]):
         return MethodType(self._blocking if isinstance(handle, Blocking) else self._method, handle)
 
 
-class Named:
-    """A structure of a ready member. Creating this object sends no request.
+class Handle:
+    """A structure or a channel of a ready member. Creating this object sends no request.
 
     Attributes:
-        name: The name of the structure.
+        name: The name of the structure or the channel.
     """
 
     _kind: ClassVar[str]
@@ -119,6 +119,18 @@ class Named:
     def within(self, seconds: Duration, *, fail_fast: bool = False) -> Self:
         """Override the timeout: see `Replica.within`."""
         return self._with(self._requests.within(seconds, fail_fast=fail_fast))
+
+    def _with(self, requests: Requests[Any]) -> Self:
+        other = object.__new__(type(self))
+        vars(other).update(vars(self), _requests=requests)
+        return other
+
+    def _encode(self, value: object) -> bytes:
+        return self._values.write(value, self.name, self._retired)
+
+
+class Named(Handle):
+    """The calls that all structures have."""
 
     def stale(self, max_staleness: Duration) -> Self:
         """Allow reads with bounded staleness: see `Replica.stale`."""
@@ -145,16 +157,8 @@ class Named:
         await require_jobs(self._requests, "a budget")
         await self._requests.submit(Structures.budget, self.name, self._kind, total_bytes)
 
-    def _with(self, requests: Requests[Any]) -> Self:
-        other = object.__new__(type(self))
-        vars(other).update(vars(self), _requests=requests)
-        return other
-
     def _linearizable(self) -> Self:
         return self._with(self._requests._with(self._requests.machine, ""))
-
-    def _encode(self, value: object) -> bytes:
-        return self._values.write(value, self.name, self._retired)
 
     def _submit(self, method: str, *args: Any) -> Awaitable[Any]:
         return self._requests.submit(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
@@ -204,10 +208,13 @@ class KeyCalls(Named):
         return bool(await self._submit("expire", key, in_seconds(ttl)))
 
     def _get_many(self, keys: Iterable[str]) -> Awaitable[Any]:
+        return self._query("get_many", self._listed(keys, "get_many"))
+
+    def _listed(self, keys: Iterable[str], call: str) -> list[str]:
         if isinstance(keys, str):
-            raise UsageError(f"get_many takes several keys, not the string {keys!r:.50}")
+            raise UsageError(f"{call} takes several keys, not the string {keys!r:.50}")
         check_keys(len(keys := list(keys)))
-        return self._query("get_many", keys)
+        return keys
 
 
 class DictCalls(KeyCalls, Generic[V]):
@@ -424,6 +431,10 @@ class NamedDict(DictCalls[V]):
     def watch(self, key: str) -> Watch[V | None]:
         """Iterate over the value of a key: first the current one, then each changed one."""
         return self._watch("get", key, convert=self._read)
+
+    def watch_many(self, keys: Iterable[str]) -> Watch[dict[str, V]]:
+        """Like `watch`, for those of several keys that exist."""
+        return self._watch("get_many", self._listed(keys, "watch_many"), convert=self._read_all)
 
     def watch_all(self) -> Watch[dict[str, V]]:
         """Like `watch`, for all items."""

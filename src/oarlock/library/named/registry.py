@@ -67,6 +67,11 @@ def reads_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
     return [(arguments[0], (arguments[1],)), (arguments[0], "all keys")]
 
 
+def reads_keys(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    name, keys = arguments
+    return [*((name, (key,)) for key in dict.fromkeys(keys)), (name, "all keys")]
+
+
 def reads_all(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
     return [(arguments[0], "any key")]
 

@@ -19,7 +19,7 @@ from oarlock.errors import OarlockError, UsageError
 from oarlock.library.named.consumer_commands import ConsumerCommands
 from oarlock.library.named.kinds import ITEM_BYTES, DictKind, Keyed, StructureInfo
 from oarlock.library.named.queue_commands import QueueCommands
-from oarlock.library.named.registry import changes_all, changes_key, reads_all, reads_key
+from oarlock.library.named.registry import changes_all, changes_key, reads_all, reads_key, reads_keys
 from oarlock.library.named.schemas import completed
 from oarlock.library.named.steps import (
     Draft,
@@ -298,7 +298,7 @@ class Structures(QueueCommands, ConsumerCommands):
         return completed(value, found.schemas.table)
 
     @query
-    @topics(reads_all)
+    @topics(reads_keys)
     def dict_get_many(self, name: str, keys: list[str]) -> dict[str, bytes]:
         check_keys(len(keys))
         found = self._find("dict", name) or DictKind()
