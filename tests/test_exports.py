@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import ast
 import importlib
 import inspect
 import pkgutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -68,3 +70,13 @@ def test_importing_oarlock_is_fast_because_it_loads_no_other_module() -> None:
     command = [sys.executable, "-c", script]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
     assert not heavy & set(done.stdout.split())
+
+
+@pytest.mark.parametrize("adapter", ["celery", "django"])
+def test_an_adapter_imports_only_the_public_api(adapter: str) -> None:
+    for path in (Path(oarlock.__file__).parent / adapter).rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.ImportFrom) and (module := node.module or "").startswith("oarlock."):
+                if not module.startswith(f"oarlock.{adapter}"):
+                    assert module in ("oarlock.batteries", "oarlock.errors", "oarlock.sync"), path
+                    assert not [each.name for each in node.names if each.name.startswith("_")], path

@@ -234,7 +234,7 @@ def register(sender, **_):
 def test_celery_beat_sends_the_same_tasks_to_the_same_queues(oarlock_member: Any, tmp_path: Path) -> None:
     (tmp_path / "proj.py").write_text(PROJECT)
     (tmp_path / "tasks.py").write_text(TASKS)
-    guide = (Path(__file__).parents[1] / "docs/guide/library/celery.md").read_text()
+    guide = (Path(__file__).parents[2] / "docs/guide/library/celery.md").read_text()
     [ours] = (line for line in guide.splitlines() if line.startswith("celery "))
 
     def start(command: str) -> subprocess.Popen[bytes]:

@@ -1,0 +1,46 @@
+"""The app of `celery_against_redis.py`, and its producer. `SETTINGS` selects the system."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+
+from celery import Celery
+from kombu.exceptions import OperationalError
+
+app = Celery("celery_app")
+app.conf.update(json.loads(os.environ["SETTINGS"]), task_acks_late=True)
+
+
+def append(file: str, line: str) -> None:
+    with open(file, "a") as ledger:
+        ledger.write(line + "\n")
+
+
+@app.task(name="work")
+def work(name: str, seconds: float) -> str:
+    if seconds:
+        append("started", name)
+        time.sleep(0 if os.path.exists("hurry") else seconds)
+    append("ran", name)
+    return name
+
+
+def produce(name: str, count: int, pause: float, seconds: float) -> None:
+    """Send tasks once the parent closes the standard input, and note those that the broker accepts."""
+    work.delay("warm-up", 0)
+    print("ready", flush=True)
+    sys.stdin.read()
+    for number in range(count):
+        time.sleep(pause)
+        try:
+            work.delay(task := f"{name}.{number}", seconds)
+        except OperationalError:
+            continue
+        append("accepted", task)
+
+
+if __name__ == "__main__":
+    produce(*json.loads(sys.argv[1]))

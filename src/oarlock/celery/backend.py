@@ -1,0 +1,293 @@
+"""`Backend`: Celery's result backend, which `result_backend = "oarlock://"` selects."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from typing import Any
+from weakref import WeakValueDictionary
+
+from celery import states
+from celery.backends.base import BaseKeyValueStoreBackend
+from celery.canvas import maybe_signature
+from celery.exceptions import BackendStoreError, ChordError
+from celery.exceptions import TimeoutError as ResultTimeout
+from celery.result import GroupResult, ResultSet, allow_join_result
+from kombu.exceptions import EncodeError
+from kombu.utils.compat import detect_environment
+
+from oarlock.celery.budgets import ensure_budget
+from oarlock.celery.chords import Chords, Part
+from oarlock.celery.clusters import SCHEME, cluster_in, file_in, is_full, prefix_in, timeout_in
+from oarlock.celery.waiting import changes, has_listener, read_many
+from oarlock.errors import Busy, ConditionFailed, OutcomeUnknown, RequestError, RequestTimeout
+from oarlock.sync import Cluster, NamedDict
+
+_log = logging.getLogger("oarlock.celery")
+
+BUDGET_BYTES = 256 << 20
+_RESULT_BYTES_MAX = (2 << 20) - 4096
+"""The limit of a command, less the room for a key and for the steps of a transaction."""
+_CALLBACK_SECONDS = 1.0
+"""How soon the greenlet that serves `AsyncResult.then` also waits for a new result."""
+
+Meta = dict[str, Any]
+"""Celery's record of a task's state."""
+
+
+class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
+    """Stores results in a named dictionary, and waits for them without polling.
+
+    It reads `global_keyprefix` and `timeout` from `result_backend_transport_options`.
+    """
+
+    key_t = str
+    task_keyprefix, group_keyprefix = "task/", "group/"
+    supports_autoexpire = supports_native_join = True
+    supports_result_compression = supports_failure_expires = True
+    is_async = True
+
+    def __init__(self, app: Any, url: str | None = None, **kwargs: Any) -> None:
+        super().__init__(app, url=url or SCHEME, **kwargs)
+        self._options = app.conf.get("result_backend_transport_options") or {}
+        self._failure_expires = self.prepare_expires(app.conf.get("result_failure_expires"))
+        self._promised: WeakValueDictionary[int, Any] = WeakValueDictionary()
+        self._kept: dict[int, Any] = {}
+        """Under gevent, the results that may have callbacks, and those of them that must not be collected."""
+        self._greenlet: Any = None
+
+    def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
+        return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
+
+    def as_uri(self, include_password: bool = False) -> str:
+        return str(self.url if include_password or "@" not in self.url else f"{SCHEME}**")
+
+    def exception_safe_to_retry(self, exc: BaseException) -> bool:
+        return isinstance(exc, RequestTimeout | OutcomeUnknown | Busy)
+
+    def _add_global_keyprefix(self) -> None:
+        """Do nothing, because the prefix is part of the dictionary's name."""
+
+    @cached_property
+    def _cluster(self) -> Cluster:
+        return cluster_in(file_in(self.url))
+
+    @cached_property
+    def _results(self) -> NamedDict[Any]:
+        return self._cluster.dict(f"{prefix_in(self._options)}-results")
+
+    @property
+    def _stored(self) -> NamedDict[Any]:
+        return self._results.within(timeout_in(self._options))
+
+    @property
+    def _chords(self) -> Chords:
+        expires = self.chord_expires or None
+        return Chords(self._cluster, prefix_in(self._options), expires, timeout_in(self._options))
+
+    # ---- Storing
+
+    def get(self, key: str) -> Any:
+        return self._stored.get(key)
+
+    def mget(self, keys: Iterable[str]) -> dict[str, Any]:
+        return read_many(self._stored, list(keys))
+
+    def set(self, key: str, value: str | bytes) -> None:
+        with self._storing(value):
+            self._stored.set(key, value, self.expires or None)
+
+    def delete(self, key: str) -> None:
+        self._stored.pop(key)
+
+    def expire(self, key: str, value: float | None) -> None:
+        self._stored.expire(key, value or None)
+
+    def _store_result(
+        self, task_id: str, result: Any, state: str, traceback: Any = None, request: Any = None, **_: Any
+    ) -> Any:
+        """Store a state unless the task has succeeded, which a second run or a late timeout must not undo."""
+        meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
+        key, value = self.get_key_for_task(task_id), self.encode({**meta, "task_id": str(task_id)})
+        ttl = (self._failure_expires if state == states.FAILURE else self.expires) or None
+        try:
+            with self._storing(value):
+                if not self._stored.add(key, value, ttl):
+                    self._overwrite(key, value, ttl)
+        except BackendStoreError as error:
+            if state not in states.EXCEPTION_STATES:
+                raise
+            # Raising would keep Celery from retrying the task, calling its errbacks or failing its chord.
+            _log.error("the state %s of the task %s is not stored: %s", state, task_id, error)
+        return result
+
+    def _overwrite(self, key: str, value: str | bytes, ttl: float | None) -> None:
+        stored = self._stored
+        while (before := stored.get(key)) is None or self.decode(before)["status"] != states.SUCCESS:
+            with suppress(ConditionFailed):
+                with self._cluster.transaction(timeout=timeout_in(self._options)) as tx:
+                    # Two large values would exceed the size of a command, so the later write wins.
+                    if _size_of(before or "") + _size_of(value) <= _RESULT_BYTES_MAX:
+                        tx.on(stored).require(key, before)
+                    tx.on(stored).set(key, value, ttl)
+                return
+
+    @contextmanager
+    def _storing(self, value: str | bytes) -> Iterator[None]:
+        if (size := _size_of(value)) > _RESULT_BYTES_MAX:
+            # For this error, Celery marks the task as failed, and those who wait for it learn why.
+            raise EncodeError(f"the result has {size:,} bytes, but the limit is {_RESULT_BYTES_MAX:,}")
+        try:
+            ensure_budget(self._cluster, self._results, BUDGET_BYTES, timeout_in(self._options))
+            yield
+        except RequestError as error:
+            if not is_full(error):
+                raise
+            raise BackendStoreError(
+                f"there is no room for a result: lower result_expires, or raise the budget of "
+                f"{self._results.name!r}: {error}"
+            ) from error
+
+    # ---- Waiting
+
+    def wait_for_pending(
+        self, result: Any, callback: Any = None, propagate: bool = True, **options: Any
+    ) -> Any:
+        for _, meta in self._finished([result.id], **options):
+            result._maybe_set_cache(meta)
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def iter_native(self, result: Any, **options: Any) -> Iterator[tuple[str, Any]]:
+        waiting: dict[str, list[Any]] = {}
+        for each in result.results:
+            if isinstance(each, ResultSet):
+                yield each.id, each.results
+            elif each._cache:
+                yield each.id, each._cache
+            else:
+                waiting.setdefault(each.id, []).append(each)
+        for task_id, meta in self._finished(list(waiting), **options):
+            for each in waiting[task_id]:
+                each._maybe_set_cache(meta)
+            yield task_id, meta
+
+    def _finished(
+        self,
+        task_ids: list[str],
+        timeout: float | None = None,
+        interval: float | None = None,
+        on_interval: Callable[[], object] | None = None,
+        on_message: Callable[[Meta], object] | None = None,
+        **_: Any,
+    ) -> Iterator[tuple[str, Meta]]:
+        """Yield each task's final state as it arrives. Raises Celery's `TimeoutError`."""
+        self._ensure_not_eager()
+        pending = {self.get_key_for_task(each): each for each in task_ids}
+        interval = (interval or 1.0) if has_listener(on_interval) else None
+        for news in changes(self._results, pending, timeout, interval):
+            for key, value in news:
+                meta = self.decode_result(value)
+                if on_message is not None:
+                    on_message(meta)
+                if meta["status"] in states.READY_STATES:
+                    yield pending.pop(key), meta
+            if pending and on_interval is not None:
+                on_interval()
+        if pending:
+            raise ResultTimeout("The operation timed out.")
+
+    def add_pending_result(self, result: Any, weak: bool = False) -> Any:
+        """Under gevent, call a result's callbacks when it arrives. Elsewhere, `get` or `ready` does that."""
+        if detect_environment() == "gevent":
+            import gevent
+
+            self._promised[id(result)] = result
+            if not weak:
+                self._kept[id(result)] = result
+            if not self._greenlet:  # A greenlet is false once it has ended.
+                self._greenlet = gevent.spawn(self._keep_promises)
+        return result
+
+    def remove_pending_result(self, result: Any) -> Any:
+        self._promised.pop(id(result), None)
+        self._kept.pop(id(result), None)
+        return result
+
+    def _keep_promises(self) -> None:
+        while task_ids := [each.id for each in list(self._promised.values())]:
+            with suppress(ResultTimeout):
+                for task_id, meta in self._finished(task_ids, _CALLBACK_SECONDS):
+                    for each in [each for each in list(self._promised.values()) if each.id == task_id]:
+                        self.remove_pending_result(each)
+                        each._maybe_set_cache(dict(meta))
+
+    # ---- Chords
+
+    def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
+        """Save a header that has groups in it, because its results have to be nested in the same way."""
+        group_id, results = header_result_args
+        if type(results) in (list, tuple) and any(isinstance(each, GroupResult) for each in results):
+            self.app.GroupResult(group_id, results).save(backend=self)
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        self._chords.set_size(group_id, chord_size)
+
+    def add_to_chord(self, chord_id: str, result: Any) -> None:
+        self._chords.expect_one_more(chord_id)
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        if not (request.group and request.id):
+            return
+        chords, body = self._chords, maybe_signature(request.chord, app=self.app)
+        part = Part(request.group_index, self.encode([request.id, state, self.encode_result(result, state)]))
+        try:
+            is_complete = chords.record(request.group, request.id, part)
+        except RequestError as error:
+            if not is_full(error):
+                raise
+            return self._fail(body, ChordError(f"there is no room for the result of {request.id}: {error}"))
+        if is_complete:
+            with chords.finishing(request.group) as parts:
+                if parts is not None:
+                    self._finish(request.group, parts, body)
+
+    def _finish(self, group_id: str, parts: list[Part], body: Any) -> None:
+        try:
+            results = self._join(group_id, parts)
+        except ChordError as error:
+            return self._fail(body, error)
+        except Exception as error:
+            return self._fail(body, ChordError(f"Join error: {error!r}"))
+        try:
+            body.delay(results)
+        except Exception as error:
+            self._fail(body, ChordError(f"Callback error: {error!r}"))
+
+    def _join(self, group_id: str, parts: list[Part]) -> Any:
+        """Return the results of a chord's header. Raises the error of the first part that has failed."""
+        if (header := self.restore_group(group_id, cache=False)) is not None:
+            with allow_join_result():
+                return header.join_native(timeout=self.app.conf.result_chord_join_timeout, propagate=True)
+        results = []
+        for each in parts:
+            task_id, state, result = self.decode(each.outcome)
+            if state in states.EXCEPTION_STATES:
+                result = self.exception_to_python(result)
+            if state in states.PROPAGATE_STATES:
+                cause = result if isinstance(result, BaseException) else None
+                raise ChordError(f"Dependency {task_id} raised {result!r}") from cause
+            results.append(result)
+        return results
+
+    def _fail(self, body: Any, error: Exception) -> None:
+        _log.error("a chord has failed: %r", error)
+        try:
+            raise error
+        except ChordError:  # Celery takes the traceback from the exception that is being handled.
+            self.chord_error_from_stack(body, error)
+
+
+def _size_of(value: str | bytes) -> int:
+    return len(value.encode() if isinstance(value, str) else value)

@@ -1,0 +1,173 @@
+"""`Publisher`: routes a message to queues and channels, and stores it once.
+
+A kombu queue is a named queue, and its bindings are stored in a dictionary. The exception is a queue that
+belongs to one process, such as those for control commands, replies and events: it is a subscription to its
+exchange's channel, and so ends with the lease of that process.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, NamedTuple
+from zlib import crc32
+
+from kombu.transport.virtual.exchange import TopicExchange
+
+from oarlock.celery.clusters import prefix_in
+from oarlock.celery.envelopes import Envelope, Outgoing
+from oarlock.errors import ConditionFailed
+from oarlock.sync import Cluster, NamedChannel, NamedDict, NamedQueue, Transaction
+
+_log = logging.getLogger("oarlock.celery")
+_STALE_SECONDS = 1.0
+"""How old the bindings may be with which an event or a control command is routed."""
+_Bindings = NamedDict[list[tuple[str, str, str]]]
+
+
+class Binding(NamedTuple):
+    """Tells which messages of an exchange a queue gets. `kind` is the type of the exchange."""
+
+    queue: str
+    kind: str
+    key: str
+
+    def matches(self, routing_key: str) -> bool:
+        if self.kind == "topic":
+            return re.match(TopicExchange(None).key_to_pattern(self.key), routing_key) is not None
+        return self.kind == "fanout" or self.key == routing_key
+
+
+class Condition(NamedTuple):
+    """Adds steps to the transaction that publishes a task. If they do not hold, the task is not published."""
+
+    cluster: Cluster
+    add_steps: Callable[[Transaction], None]
+    is_optional: bool
+
+
+_condition: ContextVar[Condition | None] = ContextVar("oarlock.celery.condition", default=None)
+
+
+@contextmanager
+def publishing_with(
+    cluster: Cluster, add_steps: Callable[[Transaction], None], *, is_optional: bool = False
+) -> Iterator[None]:
+    """Publish each task of the block in one transaction with more steps, if its broker is this cluster.
+
+    Args:
+        is_optional: Whether to omit a task in silence if a condition fails, instead of raising.
+    """
+    token = _condition.set(Condition(cluster, add_steps, is_optional))
+    try:
+        yield
+    finally:
+        _condition.reset(token)
+
+
+class Publisher:
+    """The exchanges and bindings of one connection.
+
+    Attributes:
+        kinds: The type of each exchange that the connection has declared.
+    """
+
+    def __init__(self, cluster: Cluster, options: Mapping[str, Any]) -> None:
+        self.cluster = cluster
+        self.kinds: dict[str, str] = {}
+        self._prefix = prefix_in(options)
+        self._stored: _Bindings = cluster.dict(f"{self._prefix}-bindings", list[tuple[str, str, str]])
+        self._declared: dict[str, dict[Binding, None]] = {}
+        """The connection's own bindings by exchange, which apply even if a restore has lost them."""
+        self._queues: dict[str, NamedQueue[Envelope]] = {}
+
+    def queue(self, name: str) -> NamedQueue[Envelope]:
+        if name not in self._queues:
+            self._queues[name] = self.cluster.queue(f"{self._prefix}/{name}")
+        return self._queues[name]
+
+    def channel(self, exchange: str, kind: str, key: str) -> NamedChannel[Envelope]:
+        """Return the channel for a binding. Each key of a direct exchange has its own, as for replies."""
+        suffix = f"/{crc32(key.encode()):08x}" if kind == "direct" else ""
+        return self.cluster.channel(f"{self._prefix}/{exchange}{suffix}")
+
+    # ---- Bindings
+
+    def bind(self, exchange: str, binding: Binding, timeout: float) -> None:
+        self._declared.setdefault(exchange, {})[binding] = None
+        stored = self._stored.within(timeout)
+        _change(stored, exchange, lambda bindings: list(dict.fromkeys([*bindings, binding])))
+
+    def unbind(self, exchange: str, is_meant: Callable[[Binding], bool]) -> None:
+        declared = self._declared.get(exchange, ())
+        self._declared[exchange] = {each: None for each in declared if not is_meant(each)}
+        _change(self._stored, exchange, lambda bindings: [each for each in bindings if not is_meant(each)])
+
+    def unbind_queue(self, queue: str) -> None:
+        for exchange in self._stored.copy():
+            self.unbind(exchange, lambda each: each.queue == queue)
+
+    # ---- Publishing
+
+    def publish(self, message: Outgoing, timeout: float, *, fail_fast: bool = False) -> None:
+        """Store a message in all its queues and channels with one command. Raises `OarlockError`."""
+        queues, channels = self._route(message, timeout, fail_fast)
+        envelope, delay, priority = message.envelope, message.delay, message.priority
+        condition = _condition.get() if message.is_task else None
+        if condition is not None and condition.cluster is not self.cluster:
+            condition = None
+        if condition is None and len(queues) == 1 and not channels:
+            queues[0].within(timeout, fail_fast=fail_fast).put(envelope, delay=delay, priority=priority)
+            return
+        if not message.is_task and len(channels) == 1 and not queues:
+            channels[0].within(timeout, fail_fast=fail_fast).broadcast(envelope)
+            return
+        try:
+            with self.cluster.transaction(timeout=timeout) as tx:
+                if condition is not None:
+                    condition.add_steps(tx)
+                for queue in queues:
+                    tx.on(queue).put(envelope, delay=delay, priority=priority)
+                audiences = [tx.on(each).broadcast(envelope) for each in channels]
+        except ConditionFailed:
+            if condition is None or not condition.is_optional:
+                raise
+            return
+        if message.is_task and not queues and not any(each.result for each in audiences):
+            _log.warning(
+                "a task was dropped, because no queue is bound to the exchange %r with the key %r",
+                message.exchange,
+                message.routing_key,
+            )
+
+    def _route(
+        self, message: Outgoing, timeout: float, fail_fast: bool
+    ) -> tuple[list[NamedQueue[Envelope]], list[NamedChannel[Envelope]]]:
+        exchange, key = message.exchange, message.routing_key
+        if not exchange:
+            return [self.queue(key)], []
+        stored = self._stored.within(timeout, fail_fast=fail_fast)
+        if not message.is_durable:
+            stored = stored.stale(_STALE_SECONDS)
+        bindings = [*self._declared.get(exchange, ()), *map(Binding._make, stored.get(exchange) or ())]
+        queues = list(dict.fromkeys(each.queue for each in bindings if each.matches(key)))
+        kind = self.kinds.get(exchange)
+        if kind is None:  # Celery does not declare the exchange of a `Broadcast` queue.
+            kinds = ["direct", "fanout"]
+        elif kind == "direct" and queues:  # A broadcast would double the size of an ordinary task.
+            kinds = []
+        else:
+            kinds = [kind]
+        return list(map(self.queue, queues)), [self.channel(exchange, each, key) for each in kinds]
+
+
+def _change(stored: _Bindings, exchange: str, change: Callable[[list[Binding]], list[Binding]]) -> None:
+    """Change an exchange's stored bindings, although other processes may do the same."""
+    while True:
+        before = stored.get(exchange)
+        after = [(each.queue, each.kind, each.key) for each in change(list(map(Binding._make, before or ())))]
+        if after == (before or []) or stored.replace(exchange, before, after or None):
+            return

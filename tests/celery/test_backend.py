@@ -1,0 +1,140 @@
+"""Results and chords, with the calls that a worker would make in the test's own process."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from typing import Any
+
+import pytest
+from celery import exceptions
+from celery.app.task import Context
+from celery.canvas import group
+
+from oarlock.celery import backend as backend_module
+from oarlock.celery import waiting
+from oarlock.library.member import waits
+from tests.celery.conftest import Shop
+from tests.polling import PATIENCE
+
+pytestmark = pytest.mark.slow
+
+
+class Chord:
+    """A chord whose parts the test finishes."""
+
+    def __init__(self, shop: Shop, member: Any, size: int, body: Any = None) -> None:
+        self._shop, self._body = shop, body or shop.total.s()
+        self.result = self._body.freeze()
+        self._queue = member.client.queue(f"{shop.prefix}/celery")
+        shop.app.backend.set_chord_size("g", size)
+
+    def finish(self, position: int) -> None:
+        request = Context(id=f"part{position}", group="g", group_index=position, chord=dict(self._body))
+        self._shop.app.backend.mark_as_done(request.id, position * 10, request)
+
+    def sent(self) -> list[str]:
+        return [each.item["body"].partition("]]")[0] for each in self._queue.jobs("waiting")]
+
+
+def test_a_part_that_runs_twice_counts_once(shop: Shop, oarlock_member: Any) -> None:
+    chord = Chord(shop, oarlock_member, 3)
+    for position in (2, 2, 0, 2):
+        chord.finish(position)
+    assert not chord.sent()
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(chord.finish, [1] * 4))
+    chord.finish(0)
+    assert chord.sent() == ["[[[0, 10, 20"]
+
+
+def test_a_worker_that_dies_while_it_sends_the_body_is_continued(
+    shop: Shop, oarlock_member: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    chord = Chord(shop, oarlock_member, 1, group(shop.total.s(), shop.size.s(), app=shop.app))
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):  # noqa: PT012
+        patch.setattr(shop.size, "apply_async", lambda *_, **__: sys.exit())
+        chord.finish(0)
+    assert len(chord.sent()) == 1
+    chord.finish(0)
+    assert len(chord.sent()) == 2
+    oarlock_member.advance(1)
+    assert oarlock_member.client.dict(f"{shop.prefix}-chords").size() == 0
+
+
+def test_a_chord_that_makes_progress_outlives_its_ttl(shop: Shop, oarlock_member: Any) -> None:
+    shop.app.conf.result_chord_expires = 10
+    chord = Chord(shop, oarlock_member, 6)
+    for position in range(6):
+        oarlock_member.advance(8)
+        chord.finish(position)
+    assert chord.sent() == ["[[[0, 10, 20, 30, 40, 50"]
+
+
+def test_a_success_is_final_and_expires(shop: Shop, oarlock_member: Any) -> None:
+    backend = shop.app.backend
+    backend.mark_as_started("id")
+    backend.mark_as_done("id", 1)
+    backend.mark_as_failure("id", LookupError("the second run"))
+    assert shop.app.AsyncResult("id").get(0) == 1
+    oarlock_member.advance(86400)
+    assert shop.app.AsyncResult("id").state == "PENDING"
+
+
+def test_results_at_their_budget_do_not_stop_tasks(shop: Shop, oarlock_member: Any) -> None:
+    backend, cluster = shop.app.backend, oarlock_member.client
+    backend.mark_as_done("first", 1)
+    assert [each.budget for each in cluster.structures()] == [backend_module.BUDGET_BYTES]
+    cluster.dict(f"{shop.prefix}-results").budget(1)
+    with pytest.raises(exceptions.BackendStoreError, match="lower result_expires, or raise the budget"):
+        backend.mark_as_done("second", 2)
+    backend.mark_as_failure("second", LookupError())  # Celery still has to call the errbacks.
+    shop.note.delay(3)
+
+
+def test_an_operators_budget_is_kept(shop: Shop, oarlock_member: Any) -> None:
+    oarlock_member.client.dict(f"{shop.prefix}-results").budget(12345)
+    shop.app.backend.mark_as_done("id", 1)
+    assert [each.budget for each in oarlock_member.client.structures()] == [12345]
+
+
+def test_waiting_sends_one_request_for_each_change(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    requests, wait, is_waiting = [], waits.Waits.wait, threading.Event()
+
+    def counted(*arguments: Any) -> Any:
+        requests.append(arguments)
+        is_waiting.set()
+        return wait(*arguments)
+
+    monkeypatch.setattr(waits.Waits, "wait", counted)
+    results = shop.app.ResultSet([shop.app.AsyncResult(each) for each in "ab"])
+    with pytest.raises(exceptions.TimeoutError):
+        results.get(timeout=0.3, interval=0.01)
+    assert len(requests) <= 2  # The wait may end a moment before the deadline.
+    is_waiting.clear()
+    with ThreadPoolExecutor(1) as pool:
+        joined = pool.submit(results.get, PATIENCE)
+        assert is_waiting.wait(PATIENCE)
+        shop.app.backend.mark_as_failure("b", LookupError("no oars"))
+        with pytest.raises(LookupError, match="no oars"):  # It does not wait for the first one.
+            joined.result()
+
+
+def test_a_group_is_larger_than_one_request(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(waiting, "_WINDOW", 2)
+    for number in range(7):
+        shop.app.backend.mark_as_done(str(number), number)
+    for timeout in (0, PATIENCE):
+        results = shop.app.ResultSet([shop.app.AsyncResult(str(each)) for each in range(7)])
+        assert results.get(timeout) == list(range(7))
+
+
+def test_chords_work_with_another_broker(tmp_path: Any, oarlock_member: Any) -> None:
+    with closing(Shop(tmp_path, broker_url="memory://", broker_transport="memory")) as shop:
+        chord = Chord(shop, oarlock_member, 2)
+        for position in (0, 0, 1, 1):
+            chord.finish(position)
+        with shop.app.connection_for_read() as connection:
+            assert connection.default_channel.queue_purge("celery") == 1
