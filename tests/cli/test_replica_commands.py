@@ -17,11 +17,14 @@ from typing import Any, NamedTuple
 import msgspec
 import pydantic
 import pytest
+from msgspec.structs import replace
 
 import oarlock
 from oarlock.batteries import Counter
 from oarlock.cli import replica_changes, run
+from oarlock.cli.stuck_queues import explain
 from oarlock.library.named.structures import Structures
+from oarlock.library.named.summaries import Traffic
 from oarlock.library.recipes import lock
 from tests.polling import PATIENCE, insist, until
 
@@ -218,7 +221,9 @@ def test_jobs_says_why_a_queue_is_stuck(oarlock_member, cluster, cli):
     with mail.take(ttl=3600):
         oarlock_member.advance(300)
         assert "has held one job for 5 min, with 1 job waiting" in cli("jobs mail")
-    mail.clear()
+    with mail.take(ttl=3600):
+        oarlock_member.advance(900)
+        assert "has held one job for 15 min.\n" in cli("jobs mail")
     fail(mail, 3, "try later", attempts=5, retry_delay=600)
     assert "It has failed with: LookupError: try later" in cli("jobs mail")
     fail(mail, 4)
@@ -227,6 +232,18 @@ def test_jobs_says_why_a_queue_is_stuck(oarlock_member, cluster, cli):
     assert "a new item of the usual size is refused" in cli("jobs mail")
     cli("limit 100")
     assert "every write that adds data fails" in cli("jobs mail")
+
+
+def test_a_worker_between_two_jobs_is_not_missing(oarlock_member, cluster):
+    mail = cluster.queue("mail", int)
+    mail.put_many([1, 2])
+    with mail.take(ttl=3600):
+        oarlock_member.advance(300)
+    [queue] = cluster.query(Structures.overview).structures
+    assert (queue.running, queue.traffic) == (0, Traffic(added=2, done=1))
+    assert queue.untouched_for < 300
+    for seconds, label in {0.1: "behind", 30.0: "no worker"}.items():
+        assert [each.label for each in explain(replace(queue, untouched_for=seconds))] == [label]
 
 
 def test_jobs_are_retried(cluster, cli):

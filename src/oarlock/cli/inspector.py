@@ -44,6 +44,9 @@ def overview_of(structures: list[StructureInfo]) -> Overview:  # compat: 0.3, wh
         Summary(
             *(each.name, each.kind, each.size, each.bytes),
             waiting=each.waiting,
+            delayed=each.size - each.waiting - each.in_progress - each.dead_letters
+            if each.kind == "queue"
+            else 0,
             running=each.in_progress,
             dead=each.dead_letters,
             oldest=each.oldest,

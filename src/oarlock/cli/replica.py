@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oarlock.cli import replica_changes, replica_jobs, replica_values
+from oarlock.cli import dashboard, replica_changes, replica_jobs, replica_values
 from oarlock.cli.failure import Failure
 from oarlock.cli.flags import Command, group
 from oarlock.cli.options import json_option
@@ -45,6 +45,7 @@ def replica_command() -> None:
 
 for _each in (*COMMANDS, *replica_values.COMMANDS, *replica_jobs.COMMANDS, *replica_changes.COMMANDS):
     replica_command.add_command(_each)
+replica_command.add_command(dashboard.dashboard_command)
 
 
 class _CallCommand(Command):

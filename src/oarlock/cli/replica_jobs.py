@@ -12,7 +12,6 @@ from oarlock.cli.flags import command
 from oarlock.cli.options import json_option
 from oarlock.cli.output import json_line
 from oarlock.cli.replica_client import client_options, report
-from oarlock.cli.stuck_queues import explain, explain_total
 from oarlock.cli.wording import counted, duration, json_text, shortened
 from oarlock.errors import UsageError
 from oarlock.host.escaping import one_line
@@ -67,6 +66,8 @@ def _jobs(name: str, limit: int | None, **options: Any) -> None:
 
 
 def _print_diagnosis(inspector: Inspector, queue: Summary) -> None:
+    from oarlock.cli.stuck_queues import explain, explain_total
+
     counts = ", ".join(f"{getattr(queue, state):,} {state}" for state in reversed(STATES))
     click.echo(one_line(f"{queue.name}: {counts}"))
     totals = inspector.overview(queue.name)

@@ -7,16 +7,17 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from oarlock.cli.wording import counted, duration, size
+from oarlock.monitoring.ready_findings import NEARLY_FULL
 
 if TYPE_CHECKING:
     from oarlock.library.named.summaries import Summary
 
-NEARLY_FULL = 0.8
-"""The share of a limit from which it is reported."""
 _UNTAKEN_SECONDS = 5.0
 """An idle worker takes a job within milliseconds, so a job that is this old has none."""
 _BEHIND_SECONDS = 60.0
 """A backlog, or an attempt that holds one up, is reported from this age."""
+_LONG_SECONDS = 600.0
+"""An attempt is mentioned from this age even if no job waits."""
 
 
 class Reason(NamedTuple):
@@ -49,16 +50,20 @@ def explain_total(used: int, limit: int | None) -> list[Reason]:
 
 
 def _backlog(queue: Summary) -> Iterator[Reason]:
+    held = f"{queue.worker or 'A worker'} has held one job for {duration(queue.running_for)}"
+    hangs = "if that process hangs, end it: its jobs then return to the queue"
     if not queue.waiting or queue.oldest < _UNTAKEN_SECONDS:
+        if queue.running_for >= _LONG_SECONDS:
+            yield Reason("info", "long job", f"{held}.", hangs, "running")
         return
     waiting = f"{counted(queue.waiting, 'job')} waiting, the oldest for {duration(queue.oldest)}"
-    if not queue.running:
+    # A busy worker holds no job between two of them.
+    if not queue.running and (queue.untouched_for is None or queue.untouched_for >= _UNTAKEN_SECONDS):
         advice = "start a worker. If there is one, check that it uses this name and has room for another job"
         yield Reason("critical", "no worker", f"No worker is taking jobs: {waiting}.", advice, "waiting")
     elif queue.running_for >= _BEHIND_SECONDS:
-        text = f"{queue.worker or 'A worker'} has held one job for {duration(queue.running_for)}"
-        advice = "if that process hangs, end it: its jobs then return to the queue. Otherwise, add workers"
-        yield Reason("warning", "held up", f"{text}, with {waiting}.", advice, "running")
+        advice = f"{hangs}. Otherwise, add workers"
+        yield Reason("warning", "held up", f"{held}, with {waiting}.", advice, "running")
     elif queue.oldest >= _BEHIND_SECONDS:
         text = f"The workers are behind: {queue.running:,} running, and {waiting}."
         yield Reason("warning", "behind", text, "add workers, or raise their prefetch", "waiting")
@@ -89,7 +94,9 @@ def _failures(queue: Summary) -> Iterator[Reason]:
         yield Reason("warning", "dead letters", text, f"fix the cause, then run `{command} --dead`", "dead")
     if not queue.delayed:
         return
-    delayed = f"{counted(queue.delayed, 'job')} delayed, and the next is due in {duration(queue.due_in)}"
+    delayed = f"{counted(queue.delayed, 'job')} delayed"
+    if queue.due_in:  # compat: 0.3 does not report it
+        delayed += f", and the next is due in {duration(queue.due_in)}"
     advice = f"`{command} ID` makes a job available now"
     if queue.delayed_error:
         text = f"Jobs are failing: {delayed}. It has failed with: {queue.delayed_error}"

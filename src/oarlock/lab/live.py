@@ -38,6 +38,7 @@ class Live:
 
     Args:
         endpoints: client addresses of one or more members. The other members are discovered automatically.
+            Or a `Polling` that reaches the members in another way.
         ssl: the TLS context for https addresses. If given, addresses without a scheme use TLS, too.
         processes: returns the server processes that the user may stop and start from the page. By default,
             the page controls no processes.
@@ -45,11 +46,11 @@ class Live:
 
     def __init__(
         self,
-        endpoints: Sequence[str],
+        endpoints: Sequence[str] | Polling,
         ssl: SSLContext | None = None,
         processes: Callable[[], list[dict[str, Any]]] = list,
     ) -> None:
-        self.polling = Polling(endpoints, ssl)
+        self.polling = endpoints if isinstance(endpoints, Polling) else Polling(endpoints, ssl)
         self._processes = processes
 
     async def __aenter__(self) -> Live:

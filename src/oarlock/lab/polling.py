@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from ssl import SSLContext
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from oarlock.client.endpoints import Address
 from oarlock.client.status_pages import fetch_page
@@ -29,6 +29,15 @@ _LATEST: Final = 2.0**32
 """Upper bound for timestamps (the year 2106), because browsers cannot format arbitrary numbers as dates."""
 
 Answer = TypeVar("Answer")
+
+
+class Fetch(Protocol):
+    """Fetches the status pages of members."""
+
+    async def __call__(self, url: str, kind: type[Answer]) -> Answer | str:
+        """Return the decoded page at a URL, or why there is none."""
+
+    def close(self) -> None: ...
 
 
 class Source:
@@ -96,8 +105,8 @@ class Source:
             self.remember(history)
 
 
-class Fetch:
-    """Fetches the status pages of members, in worker threads."""
+class HttpFetch:
+    """Fetches the status pages of members over HTTP, in worker threads."""
 
     def __init__(self, ssl: SSLContext | None) -> None:
         self._ssl = ssl
@@ -117,6 +126,7 @@ class Polling:
     Args:
         endpoints: client addresses of one or more members. The other members are discovered automatically.
         ssl: the TLS context for https addresses. If given, addresses without a scheme use TLS, too.
+        fetch: replaces HTTP.
 
     Attributes:
         sources: the members and addresses that are polled.
@@ -126,12 +136,14 @@ class Polling:
         UsageError: an endpoint cannot be parsed.
     """
 
-    def __init__(self, endpoints: Sequence[str], ssl: SSLContext | None = None) -> None:
+    def __init__(
+        self, endpoints: Sequence[str], ssl: SSLContext | None = None, fetch: Fetch | None = None
+    ) -> None:
         urls = [Address(endpoint, ssl is not None).url for endpoint in endpoints]
         self.sources = [Source([url], given=True) for url in dict.fromkeys(urls)][:MEMBERS_MAX]
         self.members: dict[str, MemberStatus] = {}
         self._configuration_index = -1
-        self._fetch = Fetch(ssl)
+        self._fetch = fetch or HttpFetch(ssl)
         self._tasks: dict[Source, asyncio.Task[None]] = {}
 
     def start(self) -> None:

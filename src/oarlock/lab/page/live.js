@@ -5,7 +5,7 @@
 import { each, html, say, set } from "./dom.js";
 
 const PERIOD = 1000;
-const TIMEOUT = 3000; // milliseconds until the lab itself counts as gone
+const TIMEOUT = 3000; // milliseconds until the program itself counts as gone
 const ELECTIONS_MAX = 12;
 const ELECTIONS = new Set(["election", "vote", "leader"]);
 const COLUMNS = ["Member", "Role", "Term", "Last index", "Committed", "Missing entries", "Last contact with leader", "Last response"];
@@ -15,13 +15,15 @@ export function start(app) {
   document.title = "Oarlock: cluster";
   const style = html("link", { rel: "stylesheet", href: "live.css" });
   document.head.append(style);
-  const view = new View();
+  const view = new View("cluster", "oarlock lab");
   app.replaceChildren(view.header, view.main);
   view.run();
 }
 
-class View {
-  constructor() {
+/** The header and the sections. `title` follows the word Oarlock, and `program` is the command that serves the page. */
+export class View {
+  constructor(title, program) {
+    this.program = program;
     this.answeredAt = performance.now();
     this.headline = html("p", { id: "headline", role: "status" });
     this.advice = html("p", { class: "advice" });
@@ -33,7 +35,7 @@ class View {
     this.header = html(
       "header",
       {},
-      html("h1", {}, "Oarlock ", html("b", {}, "cluster")),
+      html("h1", {}, "Oarlock ", html("b", {}, title)),
       html("nav", { "aria-label": "This cluster" }, html("a", { href: "ticket", download: "", id: "ticket" }, "save for a ticket")),
     );
     const head = html("tr", {}, ...COLUMNS.map((name) => html("th", { scope: "col" }, name)));
@@ -63,12 +65,12 @@ class View {
     }
   }
 
-  /** The lab's process is gone, so nothing on the page is current. */
+  /** The program is gone, so nothing on the page is current. */
   growOld() {
     const age = ago((performance.now() - this.answeredAt) / 1000);
     set(this.main, "data-old", true);
     set(this.headline, "class", "critical");
-    say(this.headline, `oarlock lab does not answer. Everything below is from ${age}.`);
+    say(this.headline, `${this.program} does not answer. Everything below is from ${age}.`);
   }
 
   draw(cluster) {
@@ -137,7 +139,7 @@ function drawMember(row, member) {
   set(cells[4], "class", member.missing > 0 ? "behind" : false);
 }
 
-function section(title, ...children) {
+export function section(title, ...children) {
   return html("section", { "aria-label": title }, html("h2", {}, title), ...children);
 }
 
@@ -151,11 +153,11 @@ function drawPast(list, points, now) {
   });
 }
 
-function clock(seconds) {
+export function clock(seconds) {
   return new Date(seconds * 1000).toLocaleTimeString([], { hour12: false });
 }
 
-function ago(seconds) {
+export function ago(seconds) {
   const value = Math.max(0, seconds);
   if (value < 10) return `${value.toFixed(1)} s ago`;
   if (value < 120) return `${Math.round(value)} s ago`;

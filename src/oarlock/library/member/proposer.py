@@ -40,6 +40,8 @@ _GRANT_SECONDS = 0.05
 """How long the response to `acquire` waits for the lock. A long wait would stall the client's session."""
 _SHARE = 0.1
 """No delay exceeds this fraction of the request's timeout, or of the lock's TTL."""
+_DELAY_MIN = 0.001
+"""On uvloop, a timer with a shorter delay has no `when`."""
 
 
 class Proposer:
@@ -117,7 +119,7 @@ class Proposer:
         elif self._timer is None or self._loop.time() + delay < self._timer.when():
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer = self._loop.call_later(delay, self.flush)
+            self._timer = self._loop.call_later(max(delay, _DELAY_MIN), self.flush)
 
     def flush(self) -> None:
         """Propose the deferred commands."""

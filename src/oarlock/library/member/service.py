@@ -45,11 +45,14 @@ from oarlock.library.remote.messages import (
     Cancel,
     ChangeMembership,
     EncodeCall,
+    GetEvents,
+    GetIdleWorkers,
     GetSchema,
     GetStatus,
     NextChange,
     Query,
     ReadBackup,
+    ReportRequest,
     Request,
     Result,
     Submit,
@@ -81,7 +84,7 @@ _TIMEOUT_MAX = 24 * 60 * 60.0
 _FAREWELL_SECONDS = 1.0
 """How long a rejected client may take to read the reason."""
 
-_OtherRequest = WaitForLeader | NextChange | Wait | EncodeCall | GetStatus | GetSchema | AdminRequest
+_OtherRequest = WaitForLeader | NextChange | Wait | EncodeCall | GetSchema | ReportRequest | AdminRequest
 
 
 class Service(ABC):
@@ -537,6 +540,11 @@ class Connection(asyncio.Protocol):
             case GetStatus():
                 self._service.check_status(self)
                 return msgspec.json.encode(frontend.runtime.status())
+            case GetEvents(since):
+                self._service.check_status(self)
+                return msgspec.json.encode(frontend.runtime.turning_points(since))
+            case GetIdleWorkers():
+                return encode({queue: len(each.waiters) for queue, each in frontend.waits.workers.items()})
         return await self._administer(request, timeout)
 
     def require_admin(self) -> Access:

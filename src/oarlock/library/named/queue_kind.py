@@ -41,6 +41,8 @@ class QueueKind(Structure):
     def __init__(self) -> None:
         super().__init__()
         self._traffic = Traffic()
+        self._worked_at: float | None = None
+        """When a worker has last taken or ended a job. Like `_traffic`, this is no part of the state."""
 
     def size(self, shared: bool) -> int:
         return super().size(shared) + self.battery.history_bytes
@@ -88,6 +90,7 @@ class QueueKind(Structure):
         self.battery._last_token = max(self.battery._last_token, above)
         if (entry := self.battery.start(until, attempts, worker, consumer)) is None:
             return None
+        self._worked_at = now()
         return Taken(entry.token, completed(entry.item, self.schemas.table), entry.attempts, name, entry.job)
 
     def _done(self, token: int) -> bool:
@@ -99,6 +102,7 @@ class QueueKind(Structure):
             # The work was done, so nobody should repeat it. But a restore may have undone its effects.
             is_late = report.outcome == "done" and report.job and token > running_epoch()
             return bool(is_late) and self._finish(battery.find(report.job, to_change=True))
+        self._worked_at = now()
         if report.outcome == "done":
             return self._finish(entry)
         if report.outcome != "refund":
@@ -123,7 +127,9 @@ class QueueKind(Structure):
         return self._remove(self.battery.find(job, to_change=True))
 
     def _finish(self, entry: JobEntry | None) -> bool:
-        self._traffic.done += entry is not None
+        if entry is not None:
+            self._traffic.done += 1
+            self._worked_at = now()
         return self._remove(entry)
 
     def _remove(self, entry: JobEntry | None) -> bool:
@@ -166,6 +172,7 @@ class QueueKind(Structure):
             "running": info.in_progress,
             "dead": info.dead_letters,
             "oldest": info.oldest,
+            "untouched_for": None if self._worked_at is None else round(time - self._worked_at, 3),
             "traffic": msgspec.structs.replace(self._traffic),
         }
         if clock is not None and info.size:  # makes an idle cluster log the time

@@ -45,6 +45,8 @@ class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
     """The duration of the longest attempt in progress."""
     worker: str = ""
     """The worker of that attempt."""
+    untouched_for: float | None = None
+    """The time since a worker has last taken or ended a job, or None if the member has seen none."""
     dead_error: str = ""
     """The first line of the first dead letter's error."""
     traffic: Traffic | None = None

@@ -41,6 +41,8 @@ class Channel(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._pending: dict[int, tuple[asyncio.Future[object], Deadlines]] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
+        """When `_timer` fires. On uvloop, a timer that is due at once has no `when`."""
         self._output: list[bytes] = []
 
     @property
@@ -118,10 +120,10 @@ class Channel(asyncio.Protocol):
     def _wake_at(self, when: float) -> None:
         """Arm the one timer of all requests, most of which end long before it fires."""
         if self._timer is not None:
-            if self._timer.when() <= when:
+            if self._timer_at <= when:
                 return
             self._timer.cancel()
-        self._timer = self._loop.call_at(when, self._on_timer, when)
+        self._timer, self._timer_at = self._loop.call_at(when, self._on_timer, when), when
 
     def _on_timer(self, when: float) -> None:
         """Let the event loop read the socket first: see `abort_if_silent`."""

@@ -1,0 +1,43 @@
+// Asks before an action that destroys something, sends it, and shows its outcome.
+
+import { html, say, set } from "./dom.js";
+import { ask } from "./parts.js";
+
+const SHOWN = 8000; // milliseconds for which a success stays on the page
+
+export class Actions {
+  constructor(onDone) {
+    this.onDone = onDone;
+    this.question = html("h2", { id: "question" });
+    this.details = html("p");
+    this.agree = html("button", { type: "button", class: "broken", onclick: () => this.dialog.close("yes") });
+    const cancel = html("button", { type: "button", autofocus: true, onclick: () => this.dialog.close() }, "Cancel");
+    this.dialog = html("dialog", { "aria-labelledby": "question" }, this.question, this.details, cancel, this.agree);
+    this.outcome = html("p", { id: "outcome", role: "status", onclick: () => this.tell("") });
+  }
+
+  /** Send an action once the operator has agreed to a question. */
+  confirm(action, verb, question, details) {
+    say(this.question, question);
+    say(this.details, details);
+    say(this.agree, verb);
+    this.dialog.returnValue = "";
+    this.dialog.onclose = () => this.dialog.returnValue === "yes" && this.send(action);
+    this.dialog.showModal();
+  }
+
+  async send(action) {
+    this.tell("Waiting for the cluster…");
+    const request = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(action) };
+    const { done, problem } = await ask("act", {}, request).catch((error) => ({ problem: `the outcome is unknown: ${error.message}` }));
+    this.tell(done ?? `Failed: ${problem}`, !done);
+    if (done) this.timer = setTimeout(() => this.tell(""), SHOWN);
+    this.onDone();
+  }
+
+  tell(text, hasFailed = false) {
+    clearTimeout(this.timer);
+    say(this.outcome, text);
+    set(this.outcome, "class", hasFailed && "critical");
+  }
+}

@@ -1,0 +1,170 @@
+"""`DashboardSite`: serves the page and its data, on loopback and below a secret path.
+
+`Site` rejects the requests of other sites. The secret also keeps out the other users of this machine, who
+could otherwise act with the operator's file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import webbrowser
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qsl
+
+import click
+import msgspec
+
+from oarlock.cli.dashboard.actions import Action, perform
+from oarlock.cli.dashboard.links import Links
+from oarlock.cli.dashboard.members import Members
+from oarlock.cli.dashboard.reader import Reader
+from oarlock.cli.dashboard.views import jobs_view, structures_view
+from oarlock.cli.inspector import new_cluster
+from oarlock.cli.lab import _has_display, until_stopped
+from oarlock.cli.replica_client import endpoints_of
+from oarlock.decoders import json_decoder
+from oarlock.errors import DECODE_ERRORS, OarlockError, UsageError
+from oarlock.lab.export import page_files
+from oarlock.lab.site import Site, _file, is_json_post, say
+from oarlock.library.named.job_queue import JobState
+from oarlock.library.remote.client import Cluster
+from oarlock.rpc.http2.exchange import Exchange, Handler
+
+_FROM_THE_LAB = ("style.css", "live.css", "live.js", "dom.js")
+_REQUESTS_MAX = 32
+"""Limit on the requests that wait for the cluster."""
+
+
+class _JobsQuery(msgspec.Struct):
+    queue: str
+    state: JobState
+    count: int
+
+
+class DashboardSite(Site):
+    """The web server of the dashboard.
+
+    Args:
+        cluster: The client that carries out actions, or None for a page without any.
+    """
+
+    def __init__(self, port: int, members: Members, reader: Reader, cluster: Cluster | None) -> None:
+        self._reader, self._cluster = reader, cluster
+        self._secret = f"/{secrets.token_urlsafe(16)}/"
+        self._requests: set[asyncio.Task[None]] = set()
+        files = {name: content for name, content in page_files().items() if name in _FROM_THE_LAB}
+        files |= {each.name: each.read_text("utf-8") for each in Path(__file__).with_name("page").iterdir()}
+        pages: dict[str, Handler] = {
+            **{name: _file(name, content) for name, content in files.items()},
+            "": _file("index.html", files["index.html"]),
+            "live": members.pages["/live"],
+            "ticket": members.pages["/ticket"],
+            "structures": self._structures,
+            "jobs": lambda exchange: self._respond_later(exchange, self._jobs),
+            "act": self._act,
+        }
+        super().__init__(port, {self._secret + name: handler for name, handler in pages.items()})
+
+    @property
+    def address(self) -> str:
+        """The address to open, with the secret."""
+        return self.url + self._secret[1:]
+
+    async def close(self) -> None:
+        await super().close()
+        for task in self._requests:
+            task.cancel()
+
+    def _answer(self, exchange: Exchange) -> None:
+        beginning = exchange.target[: len(self._secret)].encode(errors="replace")
+        if secrets.compare_digest(beginning, self._secret.encode()):
+            super()._answer(exchange)
+        else:
+            say(exchange, 403, "open the whole address that `oarlock replica dashboard` has printed")
+
+    def _structures(self, exchange: Exchange) -> None:
+        asked = _parameters(exchange)
+        view = structures_view(self._reader, asked.get("filter", ""), asked.get("queue", ""))
+        _respond(exchange, {**view, "readOnly": self._cluster is None})
+
+    async def _jobs(self, exchange: Exchange) -> dict[str, Any]:
+        asked = msgspec.convert(_parameters(exchange), _JobsQuery, strict=False)
+        return await jobs_view(self._reader, asked.queue, asked.state, max(asked.count, 1))
+
+    def _act(self, exchange: Exchange) -> None:
+        async def act(exchange: Exchange) -> dict[str, Any]:
+            if self._cluster is None:
+                raise UsageError("this dashboard was started with --read-only")
+            done = await perform(self._cluster, json_decoder(Action).decode(exchange.body))  # type: ignore[arg-type]
+            self._reader.hurry()
+            return {"done": done}
+
+        if is_json_post(exchange):
+            self._respond_later(exchange, act)
+
+    def _respond_later(
+        self, exchange: Exchange, work: Callable[[Exchange], Awaitable[dict[str, Any]]]
+    ) -> None:
+        """Respond with a result, or with the cluster's refusal as ``problem``."""
+
+        async def respond() -> None:
+            try:
+                _respond(exchange, await work(exchange))
+            except OarlockError as error:
+                _respond(exchange, {"problem": str(error)})
+            except DECODE_ERRORS as error:
+                say(exchange, 400, str(error))
+
+        if len(self._requests) >= _REQUESTS_MAX:
+            say(exchange, 503, "too many requests are waiting for the cluster")
+            return
+        self._requests.add(task := asyncio.create_task(respond()))
+        task.add_done_callback(self._requests.discard)
+
+
+def _parameters(exchange: Exchange) -> dict[str, str]:
+    return dict(parse_qsl(exchange.target.partition("?")[2]))
+
+
+def _respond(exchange: Exchange, data: dict[str, Any]) -> None:
+    exchange.respond(200, [("content-type", "application/json")], msgspec.json.encode(data))
+
+
+async def serve(ports: list[int], browser: bool, read_only: bool, options: dict[str, Any]) -> int:
+    """Serve the page on the first free one of some ports, until the process is told to stop."""
+    async with AsyncExitStack() as parts:
+        links = await parts.enter_async_context(Links(endpoints_of(options)))
+        # The client gets endpoints of its own, because it updates them in another thread.
+        cluster = new_cluster(endpoints_of(options), options["timeout"])
+        parts.push_async_callback(cluster.close)
+        reader = Reader(links, options["timeout"])
+        await parts.enter_async_context(members := Members(links, reader))
+        site = await _listen(
+            ports, lambda port: DashboardSite(port, members, reader, None if read_only else cluster)
+        )
+        parts.push_async_callback(site.close)
+        async with asyncio.TaskGroup() as tasks:  # If the reader fails, the page must not keep its old data.
+            reading, stopped = tasks.create_task(reader.run()), tasks.create_task(until_stopped())
+            click.echo(f"The cluster is shown at {site.address}\nCtrl-C closes it.")
+            if browser and _has_display():
+                await asyncio.to_thread(webbrowser.open, site.address)
+            await stopped
+            reading.cancel()
+    return 0
+
+
+async def _listen(ports: list[int], create: Callable[[int], DashboardSite]) -> DashboardSite:
+    site = create(ports[0])
+    try:
+        await site.start()
+    except OSError as error:
+        if ports[1:]:
+            return await _listen(ports[1:], create)
+        raise UsageError(
+            f"port {ports[0]} cannot be used: {error.strerror}; choose another with --port"
+        ) from None
+    return site

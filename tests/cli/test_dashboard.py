@@ -1,0 +1,96 @@
+"""The server of `oarlock replica dashboard`. tests/lab/browser has the tests of its page."""
+
+from __future__ import annotations
+
+import json
+import socket
+from contextlib import closing
+from http.client import HTTPConnection
+from urllib.parse import urlsplit
+
+import pytest
+
+from oarlock.batteries import Counter
+from oarlock.cli import run
+from oarlock.cli.dashboard.history import SECONDS, History
+from oarlock.library.named.summaries import Summary, Traffic
+from tests.cli.test_replica_commands import fail
+from tests.polling import PATIENCE, insist
+from tests.ready.dashboards import dashboard
+
+pytestmark = pytest.mark.processes
+
+
+def request(address, path, action=None, **headers):
+    """Return the status and the body of a response, which is decoded if it is JSON."""
+    url = urlsplit(address)
+    with closing(HTTPConnection(url.netloc, timeout=PATIENCE)) as connection:
+        method, body = ("GET", None) if action is None else ("POST", json.dumps(action))
+        headers = {"content-type": "application/json", **{k.replace("_", "-"): v for k, v in headers.items()}}
+        connection.request(method, path if path.startswith("/") else url.path + path, body, headers)
+        response = connection.getresponse()
+        assert response.getheader("access-control-allow-origin") is None
+        is_json = response.getheader("content-type") == "application/json"
+        return response.status, (json.loads if is_json else bytes.decode)(response.read())
+
+
+def test_only_the_page_can_read_and_act_and_only_on_what_it_has_shown(oarlock_member):
+    mail = oarlock_member.client.queue("mail", int)
+    jobs = [str(fail(mail, number)) for number in range(2)]
+    delete = {"act": "delete", "name": "mail", "id": jobs[0], "state": "dead"}
+    with dashboard("--endpoints", oarlock_member.url) as address:
+        assert urlsplit(address).hostname == "127.0.0.1"
+        for path in ("/", "/live", "/structures", "/ticket", "/lessons/x", f"/{'x' * 22}/live"):
+            assert request(address, path)[0] == 403
+        assert request(address, "/act", delete)[0] == 403
+        for path, action in (("structures", None), ("act", delete)):
+            assert request(address, path, action, host="shop.example")[0] == 403
+            assert request(address, path, action, origin="http://127.0.0.1:1")[0] == 403
+        assert request(address, "act", delete, content_type="text/plain")[0] == 405
+        assert request(address, "act")[0] == 405
+        assert request(address, "act", {"act": "clear", "name": "mail"})[0] == 400
+        assert request(address, "jobs?queue=mail&state=lost&count=1")[0] == 400
+
+        mail.retry(int(jobs[0]))
+        assert "it is waiting by now" in request(address, "act", delete)[1]["problem"]
+        delete_dead = {"act": "delete_dead", "name": "mail", "count": 0}
+        assert "nothing was deleted" in request(address, "act", delete_dead)[1]["problem"]
+        assert mail.size() == 2
+        assert "done" in request(address, "act", {**delete, "id": jobs[1]})[1]
+        assert mail.size() == 1
+        assert request(address, "ticket")[1]["members"][0]["name"] == "test"
+
+
+@pytest.mark.parametrize("oarlock_machine", [Counter[str]])
+def test_a_read_only_page_shows_the_locks_of_a_member_with_its_own_class(oarlock_member):
+    with (
+        oarlock_member.client.lock("report", ttl=3600) as held,
+        dashboard("--endpoints", oarlock_member.url, "--read-only") as address,
+    ):
+
+        def is_shown():
+            found = request(address, "structures")[1]
+            assert "locks" in found
+            assert (found["totals"], found["locks"]["rows"][0]["owner"]) == (None, held.owner)
+
+        insist(is_shown)
+        unlock = {"act": "unlock", "name": "report", "owner": held.owner}
+        assert "--read-only" in request(address, "act", unlock)[1]["problem"]
+
+
+def test_a_port_that_is_in_use_is_named(capsys):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        arguments = f"replica dashboard --no-browser --port {port} --endpoints http://127.0.0.1:{port}"
+        assert run(arguments.split()) == 2
+    assert f"port {port} cannot be used" in capsys.readouterr().err
+
+
+def test_a_rate_never_compares_the_counts_of_two_processes():
+    history, one, other = History(), object(), object()
+    readings = [(100, one), (110, one), (5000, other), (5004, other), (2, other), (8, other)]
+    for number, (added, source) in enumerate(readings):
+        history.add(2.0 * number, Summary("mail", "queue", 0, 0, traffic=Traffic(added)), source)
+    assert [each.added for each in history.samples] == [None, 5, None, 2, None, 3]
+    history.add(SECONDS + 9.0, Summary("mail", "queue", 0, 0), other)
+    assert len(history.samples) == 2

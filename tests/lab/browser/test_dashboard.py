@@ -1,0 +1,168 @@
+"""The page of `oarlock replica dashboard`, as somebody on call uses it."""
+
+from __future__ import annotations
+
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+from playwright.sync_api import expect
+
+import oarlock.sync
+from oarlock.library.named.registry import NAMES_MAX
+from oarlock.library.named.structures import Structures
+from oarlock.sync.in_memory import InMemoryMember
+from tests.lab.browser.reader import violations
+from tests.polling import PATIENCE
+from tests.ready.dashboards import dashboard, ready_cluster
+
+pytestmark = pytest.mark.processes
+
+HOSTILE = "<img src=x onerror=\"document.title='taken'\">&amp;#?=/</script>"
+
+
+@pytest.fixture
+def aside():
+    """Runs a function in another thread, because blocking calls refuse the one with Playwright's loop."""
+    with ThreadPoolExecutor(1) as thread:
+        yield lambda function, *arguments: thread.submit(function, *arguments).result()
+
+
+@pytest.fixture
+def member(aside):
+    member = aside(InMemoryMember, Structures)
+    yield member
+    aside(member.close)
+
+
+def fail(queue, item, error):
+    job = queue.put(item)
+    with pytest.raises(LookupError), queue.take(attempts=1):
+        raise LookupError(error)
+    return job
+
+
+@contextmanager
+def visit(open_page, *options, fragment="", **appearance):
+    """Open the page of a new dashboard, and leave it in time, so that none of its requests fails."""
+    with dashboard(*options) as address:
+        page = open_page(address + fragment, ready="#headline:not(:empty)", **appearance)
+        yield page
+        page.goto("about:blank")
+
+
+def row(page, section, text):
+    return page.get_by_role("region", name=section, exact=True).get_by_role("row").filter(has_text=text)
+
+
+def test_a_failed_job_is_found_retried_and_seen_to_finish(member, aside, open_page):
+    mail, sent, may_finish = member.client.queue("mail", dict[str, str]), [], threading.Event()
+    job = aside(fail, mail, {"to": "ann"}, "no such user")
+    other = aside(fail, mail, {"to": "bob"}, "mailbox full")
+
+    def work():
+        with mail.take(timeout=5 * PATIENCE) as taken:
+            assert may_finish.wait(5 * PATIENCE)
+            sent.append(taken.item)
+
+    worker = threading.Thread(target=work, daemon=True)
+    worker.start()
+    with visit(open_page, "--endpoints", member.url) as page:
+        expect(row(page, "Queues", "mail")).to_contain_text("dead letters")
+        page.get_by_role("link", name="mail").click()
+        queue = page.locator("#queue")
+        expect(queue).to_contain_text("1 idle worker")
+        failed = queue.locator(".jobs > li", has_text='{"to": "ann"}')
+        failed.get_by_text("LookupError: no such user").click()
+        expect(failed.get_by_text(re.compile(r"test_dashboard:\d+ in fail"))).to_be_visible()
+        assert violations(page) == []
+
+        page.get_by_role("button", name=f"Retry job {job}").click()
+        page.get_by_role("button", name="1 running").click()
+        expect(queue.locator(".jobs")).to_contain_text(re.compile(f"Job {job} held by .+/\\d+ for"))
+        may_finish.set()
+        expect(queue).to_contain_text("No job is running.")
+        expect(queue.locator("li.done b")).to_have_text(re.compile(r"^0\.\d*[1-9]"))
+        expect(queue.locator("path.dead")).to_have_attribute("d", re.compile(r" 0\.0.*L\S+ 50\.0"))
+        worker.join(PATIENCE)
+        assert sent == [{"to": "ann"}]
+
+        page.get_by_role("button", name="1 dead").click()
+        page.get_by_role("button", name=f"Delete job {other}").click()
+        page.get_by_role("button", name="Cancel").click()
+        page.get_by_role("button", name="Delete all").click()
+        assert aside(mail.size) == 1
+        page.get_by_role("button", name="Delete 1 job").click()
+        expect(page.locator("#outcome")).to_have_text("Deleted 1 dead letter.")
+        assert aside(mail.size) == 0
+
+
+def test_markup_stays_text_among_20000_structures(member, aside, open_page):
+    cluster, lost = member.client, threading.Event()
+
+    def fill():
+        fail(cluster.queue(HOSTILE, str), HOSTILE, HOSTILE)
+        cluster.dict(f"dict {HOSTILE}").budget(0)
+        for first in range(2, NAMES_MAX, 2000):
+            with cluster.transaction() as steps:
+                for number in range(first, min(first + 2000, NAMES_MAX)):
+                    if number % 10 == 9:
+                        steps.on(cluster.queue(f"tenant-{number}", int)).put(number, delay=86400)
+                    else:
+                        steps.on(cluster.set(f"users-{number}")).add("ann")
+
+    aside(fill)
+    held = cluster.lock(HOSTILE, ttl=3600, on_lost=lost.set)
+    aside(held.__enter__)
+    with visit(open_page, "--endpoints", member.url, width=400, scheme="dark") as page:
+        expect(page.get_by_text("in 20,000 structures")).to_be_visible()
+        expect(page.get_by_text("30 of 2,001 are shown")).to_be_visible()
+        expect(page.get_by_text(f"The dict {f'dict {HOSTILE}'!r} is full")).to_be_visible()
+        page.get_by_role("link", name=HOSTILE).click()
+        expect(page.locator("#queue h2")).to_have_text(HOSTILE)
+        expect(page.locator(".jobs summary")).to_have_text(f"LookupError: {HOSTILE}")
+        row(page, "Locks", HOSTILE).get_by_role("button", name="Unlock").click()
+        expect(page.get_by_role("dialog")).to_contain_text(f"Take {HOSTILE} away")
+        page.get_by_role("dialog").get_by_role("button", name="Unlock").click()
+        assert lost.wait(PATIENCE)
+        assert page.locator("img, body script").count() == 0
+        assert page.title().endswith("Oarlock dashboard")
+        assert page.evaluate("document.querySelectorAll('*').length") < 2000
+        assert page.evaluate("document.documentElement.scrollWidth") <= 400
+
+        page.get_by_label("Filter by name").fill("TENANT-19999")
+        expect(row(page, "Queues", "tenant")).to_have_text([re.compile("tenant-19999all delayed")])
+    with pytest.raises(oarlock.LockLost):
+        aside(held.__exit__, None)
+
+
+def test_the_page_works_without_a_quorum(tmp_path, aside, open_page):
+    def fill():
+        with oarlock.sync.connect(cluster.client, request_timeout=PATIENCE) as client:
+            fail(client.queue("mail", str), "ann", "no such user")
+        cluster.wait_until_level()
+
+    with ready_cluster(tmp_path / "cluster", "abc") as cluster:
+        aside(fill)
+        cluster.kill("b", "c")
+        with visit(open_page, "--config", cluster.client) as page:
+            expect(page.locator("#headline")).to_contain_text("it cannot reach a quorum")
+            expect(row(page, "Queues", "mail")).to_contain_text("dead letters")
+            expect(page.get_by_text("Certificates, roles and events need admin.toml.")).to_be_visible()
+        with visit(open_page, "--config", cluster.admin, fragment="#queue=mail") as page:
+            expect(page.locator("#headline.critical")).to_contain_text(re.compile("quorum", re.IGNORECASE))
+            expect(page.locator("#staleness")).to_contain_text("may be outdated")
+            expect(row(page, "Members", "does not answer")).to_have_count(2)
+            expect(row(page, "Certificates", "in 400 days")).to_have_count(1)
+            expect(page.get_by_role("region", name="Recent events")).to_contain_text("a ")
+            expect(page.locator(".jobs summary")).to_have_text("LookupError: no such user")
+            retry = page.get_by_role("button", name=re.compile("Retry job"))
+            expect(retry).to_be_disabled()
+
+            cluster.start("b")
+            expect(page.locator("#staleness")).to_be_empty()
+            expect(row(page, "Members", "does not answer")).to_have_count(1)
+            retry.click()
+            expect(page.get_by_role("button", name="1 waiting")).to_be_visible()

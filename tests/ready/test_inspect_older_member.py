@@ -1,0 +1,55 @@
+"""The commands for people, and the dashboard, work with a member of Oarlock 0.3."""
+
+from __future__ import annotations
+
+import json
+import os
+import threading
+
+import pytest
+
+import oarlock
+from tests.cli.test_dashboard import request
+from tests.older_release import environment_of
+from tests.polling import PATIENCE, insist
+from tests.ready.dashboards import dashboard
+from tests.ready.test_member import ADMIN, host  # noqa: F401
+from tests.ready.test_upgrade import serving
+
+pytestmark = pytest.mark.processes
+
+
+def test_all_but_the_ids_of_jobs_work_before_an_upgrade(host, tmp_path_factory):  # noqa: F811
+    def cli(line, code=0):
+        return host.cli(f"replica {line} --config {ADMIN} --timeout {PATIENCE}", code)
+
+    def unlock():
+        with cluster.lock("report", ttl=3600, on_lost=(told := threading.Event()).set):
+            cli("unlock report --yes")
+            assert told.wait(PATIENCE)
+
+    host.init()
+    with serving(os.environ | environment_of("10075acc", tmp_path_factory)) as cluster:
+        texts = cluster.dict("texts", str)
+        texts.update({"banner": "hello", "old": "x"})
+        cluster.queue("mail", int).put(1, delay=3600)
+        assert "no client could read" in cli("call dict_set texts banner sale", 2)
+        assert "loses its TTL" in cli("set texts banner sale")
+        cli("delete texts old --yes")
+        assert json.loads(cli("get texts")) == texts.copy() == {"banner": "sale"}
+        assert "their limit is 1 GiB" in cli("limit 1GiB")
+        listing = cli("jobs mail", 1)
+        assert "No job is due: 1 job delayed." in listing
+        assert "oarlock replica upgrade" in listing
+        with pytest.raises(oarlock.LockLost):
+            unlock()
+
+        with dashboard("--config", ADMIN) as address:
+
+            def is_shown():
+                rows = request(address, "structures")[1].get("queues", {}).get("rows", [])
+                assert [(each["name"], each["delayed"], each["idle"]) for each in rows] == [("mail", 1, None)]
+                assert [each["name"] for each in request(address, "live")[1]["certificates"]] == ["member"]
+
+            insist(is_shown)
+            assert "Oarlock 0.4" in request(address, "jobs?queue=mail&state=dead&count=1")[1]["problem"]
