@@ -76,7 +76,7 @@ def test_importing_oarlock_is_fast_because_it_loads_no_other_module() -> None:
 def test_an_adapter_imports_only_the_public_api(adapter: str) -> None:
     for path in (Path(oarlock.__file__).parent / adapter).rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.ImportFrom) and (module := node.module or "").startswith("oarlock."):
-                if not module.startswith(f"oarlock.{adapter}"):
-                    assert module in ("oarlock.batteries", "oarlock.errors", "oarlock.sync"), path
-                    assert not [each.name for each in node.names if each.name.startswith("_")], path
+            module = node.module if isinstance(node, ast.ImportFrom) else ""
+            if module.startswith("oarlock.") and not module.startswith(f"oarlock.{adapter}"):
+                assert module in ("oarlock.batteries", "oarlock.errors", "oarlock.sync"), path
+                assert not [each.name for each in node.names if each.name.startswith("_")], path
