@@ -22,6 +22,6 @@ def framework(request: pytest.FixtureRequest) -> Framework:
 
 
 @pytest.fixture
-def site(tmp_path: Path, framework: Framework, oarlock_member: Any) -> Iterator[Site]:
+def site(tmp_path: Path, framework: Framework, oarlock_member: Any, fork_programs: None) -> Iterator[Site]:
     with closing(Site(tmp_path, framework)) as site:
         yield site

@@ -83,7 +83,7 @@ class Site:
     def start(self, *arguments: str, pipe: int | None = None, **environment: str) -> subprocess.Popen[str]:
         with (self.directory / "log").open("a") as log:
             process = subprocess.Popen(
-                [self.framework.python, MANAGE, *arguments],
+                [self.framework.python, str(MANAGE), *arguments],
                 cwd=self.directory,
                 env=self.framework.environment() | self.environment | environment,
                 stdin=pipe,

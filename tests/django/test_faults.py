@@ -98,7 +98,7 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
 
 
 @pytest.fixture
-def site(members: Members, tmp_path: Path) -> Iterator[Site]:
+def site(members: Members, tmp_path: Path, fork_programs: None) -> Iterator[Site]:
     options = msgspec.json.encode({"CLUSTER": members.client_file, "PREFIX": tmp_path.name}).decode()
     with closing(Site(tmp_path, BACKPORT, OPTIONS=options)) as site:
         yield site

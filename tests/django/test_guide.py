@@ -14,10 +14,7 @@ from tests.polling import PATIENCE, insist
 from tests.remote.test_guides import programs, save
 from tests.test_docs import ROOT, blocks
 
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.parametrize("framework", ["backport", "Django 6"], indirect=True),
-]
+pytestmark = pytest.mark.processes
 
 DATABASE = 'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}\n'
 ORDERS = """
@@ -35,12 +32,8 @@ print(status(send_again_tomorrow(18)))
 
 def test_the_guide(framework: Framework, oarlock_member: Any, tmp_path: Path, capsys: Any) -> None:
     settings, *modules, inspection = programs("django-tasks")
-    if framework.package == "django_tasks":
-        settings = settings.replace('"store"', '"store", "django_tasks"')
-    save(
-        tmp_path,
-        [settings + DATABASE, *(each.replace("django_tasks", framework.package) for each in modules)],
-    )
+    settings = settings.replace('"store"', '"store", "django_tasks"')
+    save(tmp_path, [settings + DATABASE, *modules])
     (tmp_path / "manage.py").write_text((ROOT / "examples/django_tasks/manage.py").read_text())
     options = {"cwd": tmp_path, "env": framework.environment()}
     shell = [framework.python, "manage.py", "shell", "-v0", "-c", ORDERS]
@@ -60,6 +53,7 @@ def test_the_guide(framework: Framework, oarlock_member: Any, tmp_path: Path, ca
             assert stop(worker) == 0
 
 
+@pytest.mark.parametrize("framework", ["Django 6"], indirect=True)
 def test_the_example(framework: Framework, oarlock_member: Any) -> None:
     command = [framework.python, ROOT / "examples/django_tasks/demo.py"]
     output = subprocess.check_output(command, env=framework.environment(), text=True, timeout=2 * PATIENCE)

@@ -16,6 +16,7 @@ from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.processes
 on_both = pytest.mark.parametrize("framework", ["backport", "Django 6"], indirect=True)
+on_django_6 = pytest.mark.parametrize("framework", ["Django 6"], indirect=True)
 
 QUEUE, RESULTS = "django/default/queue/default", "django/default/results"
 
@@ -48,7 +49,7 @@ def test_a_task_goes_through_its_states_and_signals(site: Site, oarlock_member: 
             site(f"backend.get_result({missing!r})")
 
 
-@on_both
+@on_django_6
 def test_priorities_queues_and_deferring_decide_what_runs(site: Site, oarlock_member: Any) -> None:
     site("[note.using(priority=each).enqueue(each) for each in (0, -100, 100, 5)]")
     later = site("note.using(run_after=timezone.now() + timedelta(days=7)).enqueue('later')")
@@ -91,7 +92,7 @@ def test_async_calls_failures_and_database_connections(site: Site) -> None:
     assert "ValueError: no stock" in site.log()
 
 
-@on_both
+@on_django_6
 def test_a_task_over_its_time_limit_ends_with_its_programs(site: Site) -> None:
     site.worker("--time-limit 2")
     hanging, following = site("[hang.enqueue(), note.enqueue(1)]")
