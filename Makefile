@@ -16,7 +16,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo lint quick test wine mutations coverage timings check package bench sim site site-check proto clean
+.PHONY: help setup demo lint quick test wine celery mutations coverage timings check package bench sim site site-check proto clean
 
 help: ## Show the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -60,6 +60,9 @@ $(WINDOWS)/.ready: $(READY)
 
 wine: $(WINDOWS)/.ready ## Run the clients, the lab and the fixture on a Windows Python. Needs wine and micromamba.
 	WINDOWS=$(WINDOWS) $(PYTEST) tests/systems/wine.py
+
+celery: $(READY) ## Fetch Celery's and kombu's own tests, and run them on Redis and on Oarlock. Needs redis-server.
+	$(BIN)/python scripts/celery_suites.py
 
 mutations: $(READY) ## Test the tests: the simulator and the random schedules must find each planted bug.
 	$(PYTEST) -n 2 -m mutations $$(grep -rl --include='test_*.py' 'mark.mutations' tests | sort)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from celery import chain, chord, group
-from celery.exceptions import ChordError, TaskRevokedError
+from celery.exceptions import TaskRevokedError
 from kombu.exceptions import EncodeError
 
 from tests.celery.conftest import Shop, kill, stop
@@ -35,7 +35,7 @@ def test_a_worker_runs_what_was_sent_before_and_after_its_start(shop: Shop, pool
     assert chain(shop.text.s(3), shop.size.s()).delay().get(PATIENCE) == 3
     assert chord(map(shop.note.s, range(5)), shop.total.s()).delay().get(PATIENCE) == 10
     assert group(map(shop.text.s, range(3))).delay().get(PATIENCE) == ["", "x", "xx"]
-    with pytest.raises(ChordError, match="no oars"):
+    with pytest.raises(LookupError, match="no oars"):
         chord([shop.note.s(1), shop.fail.s()], shop.total.s()).delay().get(PATIENCE)
     assert shop.app.control.ping(["w0@shop"], timeout=PATIENCE) == [{"w0@shop": {"ok": "pong"}}]
 

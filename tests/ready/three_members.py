@@ -64,6 +64,12 @@ class Members:
             for name in names:
                 self.processes[name].send_signal(signal.SIGCONT)
 
+    def replace_tokens(self, old: str, new: str) -> None:
+        for name in "abc":
+            path = self._directory / f"{name}.toml"
+            (draft := path.with_suffix(".new")).write_text(path.read_text().replace(old, new))
+            draft.replace(path)
+
     def _statuses(self) -> list[Status]:
         statuses = []
         for number in "123":

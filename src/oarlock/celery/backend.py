@@ -193,7 +193,9 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
                     on_message(meta)
                 if meta["status"] in states.READY_STATES:
                     yield pending.pop(key), meta
-            if pending and on_interval is not None:
+            if (
+                on_interval is not None
+            ):  # At the end, this raises the error of a parent, such as a chord's part.
                 on_interval()
         if pending:
             raise ResultTimeout("The operation timed out.")
