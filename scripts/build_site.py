@@ -127,9 +127,12 @@ def collect_pages() -> dict[str, str]:
         texts[name] = text
         texts[index] = texts[index].replace(f"`{module}`", f"[`{module}`](../{name})", 1)
     texts["index.md"] = texts["index.md"].replace("\n```", f"{BUTTONS}\n```", 1)
-    texts["guide/lab.md"] = texts["guide/lab.md"].replace(
-        "\n", '\n\n<p><a class="md-button md-button--primary" href="../lab/">Open the lab</a></p>\n', 1
-    )
+    for page, target, label in (
+        ("guide/lab.md", "../lab/", "Open the lab"),
+        ("guide/write-raft.md", "../lab/#exercises", "Open the editor"),
+    ):
+        button = f'<a class="md-button md-button--primary" href="{target}">{label}</a>'
+        texts[page] = texts[page].replace("\n", f"\n\n<p>{button}</p>\n", 1)
     return texts
 
 

@@ -94,7 +94,7 @@ def _call(call: Call) -> Iterator[str]:
     yield f"    {call.text}"
     if call.result is not None:
         differs = call.expected not in (None, call.result)
-        yield f"    returned {call.result}" + (f", where Raft needs {call.expected}" if differs else "")
+        yield f"    returned {call.result}" + (f", but the paper's rule gives {call.expected}" if differs else "")
     if call.output:
         yield "It printed:"
         yield textwrap.indent(call.output.rstrip(), "    ")

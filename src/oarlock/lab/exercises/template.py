@@ -64,7 +64,8 @@ def election_timeout(minimum: float, chance: float) -> float:
 
     This is called whenever a member restarts its timer. All members run the
     same function, and often at the same moment. Yet one of them has to win an
-    election, within a few times `minimum`.
+    election, within a few times `minimum`, even if a message takes a fifth of
+    `minimum` to arrive.
 
     Args:
         minimum: seconds for which a healthy leader may be silent. It is not

@@ -12,6 +12,7 @@ export class Editor {
   constructor(initial, { submit, unsaved }) {
     Object.assign(this, { submit, unsaved, area: $("source"), blamed: null, leaving: false });
     this.area.value = stored() ?? initial;
+    this.area.setSelectionRange(0, 0);
     this.area.addEventListener("input", () => this.changed());
     this.area.addEventListener("keydown", (event) => this.key(event));
     // Follow other tabs, so that an old copy in this one cannot overwrite the work done there.
@@ -45,6 +46,12 @@ export class Editor {
   reveal(line) {
     const row = $("listing").children[line - 1];
     if (row) $("editor").scrollTop = row.offsetTop - 8;
+  }
+
+  /** Scroll to a line, unless it is visible. */
+  revealIfHidden(line) {
+    const top = $("listing").children[line - 1]?.offsetTop - $("editor").scrollTop;
+    if (top < 0 || top > $("editor").clientHeight - 20) this.reveal(Math.max(1, line - 5));
   }
 
   /** Put the cursor at the end of a line. */

@@ -54,20 +54,28 @@ export class Exercises {
     this.checking = true;
     const source = this.editor.text;
     const passed = [];
+    let failed = false;
     this.verdicts.clear();
     this.selected = null;
+    this.checked = source;
+    say($("check"), "Checking…");
     for (const name of Object.keys(this.titles)) {
       this.drawButtons();
       const doing = name === FILE ? "Loading your code…" : `Checking: ${this.titles[name]}…`;
-      $("outcome").replaceChildren(html("p", { class: "quiet" }, doing));
+      if (!failed) $("outcome").replaceChildren(html("p", { class: "quiet" }, doing));
       const verdict = await checkExercise(source, name, passed).catch((error) => ({ name, status: "failed", text: error.message }));
       this.verdicts.set(name, verdict);
+      if (verdict.status === "failed" && !failed) {
+        failed = true;
+        this.select(name); // it plays while the remaining functions are checked
+      }
       if (name === FILE && verdict.status === "failed") break;
       if (this.names.includes(name) && verdict.status === "passed") passed.push(name);
     }
     this.checking = false;
-    this.checked = source;
-    this.show();
+    say($("check"), "Check");
+    if (failed) this.drawButtons();
+    else this.show();
   }
 
   /** Show a verdict and play its run. With `reveal`, also scroll the editor to the function. */
@@ -78,6 +86,7 @@ export class Exercises {
     $("outcome").replaceChildren(...this.outcome(name, verdict));
     if (reveal) this.editor?.reveal(this.editor.lineOf(name));
     this.editor?.blame(this.editor.text === this.checked ? verdict?.line : null);
+    if (this.editor?.blamed && !verdict.violated) this.editor.revealIfHidden(verdict.line);
     if (verdict?.run) this.playRun(verdict);
   }
 
@@ -138,7 +147,7 @@ export class Exercises {
 }
 
 function described({ text, result, expected, output }) {
-  const needed = expected !== null && expected !== result ? `, where Raft needs ${expected}` : "";
+  const needed = expected !== null && expected !== result ? `, but the paper's rule gives ${expected}` : "";
   return [
     html("pre", {}, result === null ? text : `${text}\nreturned ${result}${needed}`),
     ...(output ? [html("p", {}, "It printed:"), html("pre", {}, output)] : []),
