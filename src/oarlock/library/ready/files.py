@@ -59,10 +59,7 @@ def parse_hosts(words: Iterable[str], others: Iterable[str] = ()) -> dict[str, A
         place = format_host(place) if is_ip(place) else place
         has_port = re.search(r":\d+$", place)
         address = parse_peer_url(f"https://{place}" + ("" if has_port else f":{CLIENT_PORT}"), name)
-        if is_ip(address.host) and ip_address(address.host).is_unspecified:
-            raise UsageError(f"{word!r}: give the address at which the other hosts reach this one")
-        if not is_ip(address.host) and _NUMERIC.fullmatch(address.host):
-            raise UsageError(f"{word!r}: {address.host} is neither an IP address nor a host name")
+        _check_host(word, address.host)
         if taken and is_loopback(taken[0].host) != is_loopback(address.host):
             raise UsageError(f"{word!r}: either all members are on loopback addresses, or none")
         ports = [each.port for each in taken if each.host == address.host]
@@ -74,6 +71,13 @@ def parse_hosts(words: Iterable[str], others: Iterable[str] = ()) -> dict[str, A
         hosts[name] = address
         taken.append(address)
     return hosts
+
+
+def _check_host(word: str, host: str) -> None:
+    if is_ip(host) and ip_address(host).is_unspecified:
+        raise UsageError(f"{word!r}: give the address at which the other hosts reach this one")
+    if not is_ip(host) and _NUMERIC.fullmatch(host):
+        raise UsageError(f"{word!r}: {host} is neither an IP address nor a host name")
 
 
 def create(directory: Path, hosts: Mapping[str, Address], days: float) -> None:
