@@ -93,8 +93,9 @@ def _failure(verdict: Verdict, file: str, source: str) -> Iterator[str]:
 def _call(call: Call) -> Iterator[str]:
     yield f"    {call.text}"
     if call.result is not None:
-        differs = call.expected not in (None, call.result)
-        yield f"    returned {call.result}" + (f", but the paper's rule gives {call.expected}" if differs else "")
+        agrees = call.expected in (None, call.result)
+        contrast = "" if agrees else f", but the paper's rule gives {call.expected}"
+        yield f"    returned {call.result}{contrast}"
     if call.output:
         yield "It printed:"
         yield textwrap.indent(call.output.rstrip(), "    ")
