@@ -14,6 +14,7 @@ from oarlock.batteries import Counter
 from oarlock.cli import run
 from oarlock.cli.dashboard.history import SECONDS, History
 from oarlock.library.named.summaries import Summary, Traffic
+from oarlock.server.processes import HOST, PortReservation
 from tests.cli.test_replica_commands import fail
 from tests.polling import PATIENCE, insist
 from tests.ready.dashboards import dashboard
@@ -76,6 +77,18 @@ def test_a_read_only_page_shows_the_locks_of_a_member_with_its_own_class(oarlock
         insist(is_shown)
         unlock = {"act": "unlock", "name": "report", "owner": held.owner}
         assert "--read-only" in request(address, "act", unlock)[1]["problem"]
+
+
+def test_the_headline_says_why_no_member_answers():
+    with (
+        closing(PortReservation()) as ports,
+        dashboard("--endpoints", f"http://{HOST}:{ports.take()}") as address,
+    ):
+
+        def is_named():
+            assert request(address, "live")[1]["headline"].endswith("does not answer: connection refused.")
+
+        insist(is_named)
 
 
 def test_a_port_that_is_in_use_is_named(capsys):

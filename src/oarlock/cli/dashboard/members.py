@@ -116,6 +116,12 @@ class Members(Live):
         view = super().view() if self._fetch.is_admin else self._view_of_client()
         view.update(admin=self._fetch.is_admin, certificates=self._certificates())
         view["findings"] = self._lasting(view["findings"])
+        problems = {link.problem for link in self._links.by_url.values()}
+        if len(problems) == 1 and (problem := problems.pop()):  # The cause may be this file's token.
+            view["headline"] = f"{view['headline'].removesuffix('.')}: {problem}."[:TEXT_MAX]
+            view["advice"] = (
+                "check that the members run and are reachable, and that the file is this cluster's"
+            )
         if (reading := self._reader.latest) is None or not reading.is_current or self._reader.problem:
             return view
         troubled = [each for each in reading.structures.values() if each.needs_attention]
