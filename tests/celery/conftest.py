@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from celery import current_app
 from kombu import pools
 
 from tests.celery import shop as project
@@ -26,8 +27,9 @@ class Shop:
         self.directory, self._url, self._settings = directory, url, settings
         self.prefix = f"{directory.name}/celery"
         self.app = project.create(directory, url, dict(settings))
-        self.app.set_current()
         self._stack, self._numbers = ExitStack(), count()
+        self._stack.callback(current_app._get_current_object().set_current)
+        self.app.set_current()
         for name in ("ledger", "gate", "log"):
             (directory / name).touch()
 

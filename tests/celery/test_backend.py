@@ -13,6 +13,7 @@ from celery import exceptions
 from celery.app.task import Context
 from celery.canvas import group
 
+from oarlock import UsageError
 from oarlock.celery import backend as backend_module
 from oarlock.celery import waiting
 from oarlock.library.member import waits
@@ -138,3 +139,36 @@ def test_chords_work_with_another_broker(tmp_path: Any, oarlock_member: Any) -> 
             chord.finish(position)
         with shop.app.connection_for_read() as connection:
             assert connection.default_channel.queue_purge("celery") == 1
+
+
+def test_a_worker_that_stalls_beyond_its_lock_does_not_send_the_body_again(
+    shop: Shop, oarlock_member: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    chord, join = Chord(shop, oarlock_member, 1), backend_module.Backend._join
+
+    def stall(*arguments: Any) -> Any:
+        monkeypatch.setattr(backend_module.Backend, "_join", join)
+        oarlock_member.advance(60)
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(chord.finish, 0).result()
+        oarlock_member.advance(1)
+        return join(*arguments)
+
+    monkeypatch.setattr(backend_module.Backend, "_join", stall)
+    chord.finish(0)
+    assert len(chord.sent()) == 1
+
+
+def test_a_chord_without_room_fails_once_and_frees_its_room(shop: Shop, oarlock_member: Any) -> None:
+    parts = oarlock_member.client.dict(f"{shop.prefix}-chords")
+    parts.budget(1000)
+    chord = Chord(shop, oarlock_member, 20, shop.total.s().on_error(shop.note.si("errback")))
+    for position in range(20):
+        chord.finish(position)
+    oarlock_member.advance(1)
+    assert (chord.result.state, len(chord.sent()), parts.size()) == ("FAILURE", 1, 0)
+
+
+def test_the_rpc_backend_is_refused(tmp_path: Any, oarlock_member: Any) -> None:
+    with closing(Shop(tmp_path, result_backend="rpc://")) as shop, pytest.raises(UsageError, match="rpc://"):
+        shop.note.delay(1)

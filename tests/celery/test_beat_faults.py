@@ -14,17 +14,18 @@ import pytest
 from celery import signals
 from celery.schedules import crontab
 from kombu import pools
+from kombu.exceptions import OperationalError
 
 import oarlock
 from oarlock import OutcomeUnknown
-from oarlock.celery import Scheduler
+from oarlock.celery import Scheduler, beat
 from oarlock.library.named.structures import Structures
 from oarlock.library.named.transaction import TransactionCalls
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import Replica
 from tests.celery.conftest import Shop, kill
 from tests.celery.test_beat import App
-from tests.polling import insist
+from tests.polling import have_started, insist
 
 pytestmark = pytest.mark.slow
 
@@ -50,12 +51,16 @@ def hours(app: App) -> list[int]:
     return [at.hour for at, *_ in app.sent]
 
 
+@pytest.mark.parametrize("has_results", [False, True])
 def test_a_standby_sends_the_run_of_a_scheduler_that_cannot_reach_the_broker(
-    app: App, oarlock_member: Any
+    app: App, oarlock_member: Any, has_results: bool
 ) -> None:
     with App() as cut_off, closing(PortReservation()) as ports:
+        url = f"redis://{HOST}:{ports.take()}"
         cut_off.conf.update(
-            broker_url=f"redis://{HOST}:{ports.take()}",
+            broker_url=url,
+            result_backend=url if has_results else None,
+            result_backend_transport_options={"retry_policy": {"max_retries": 0}},
             result_expires=None,
             broker_connection_timeout=0.01,
             broker_connection_max_retries=1,
@@ -84,6 +89,23 @@ def test_a_send_that_hangs_does_not_keep_the_lock(app: App, oarlock_member: Any)
     assert is_free
 
 
+def test_a_task_that_never_reaches_the_broker_does_not_starve_the_others(
+    app: App, oarlock_member: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: Any, **__: Any) -> None:
+        raise OperationalError("the connection was reset")
+
+    monkeypatch.setattr(beat, "_YIELD_SECONDS", 0)
+    app.conf.beat_schedule["huge"] = {"task": "huge", "schedule": 3600}
+    with closing(Scheduler(app)) as scheduler:
+        send = scheduler.send_task
+        scheduler.send_task = lambda name, *rest, **options: (refuse if name == "huge" else send)(
+            name, *rest, **options
+        )
+        app.run(scheduler, 10)
+    assert hours(app) == [7, 12]
+
+
 def test_a_faulty_task_does_not_hold_up_the_others(app: App, ours: Any, caplog: Any) -> None:
     app.conf.beat_schedule["faulty"] = {"task": "faulty", "schedule": 3600, "args": [threading.Lock()]}
     with closing(Scheduler(app)) as scheduler:
@@ -106,7 +128,11 @@ def test_a_full_cluster_stops_no_task_that_has_a_record(app: App, oarlock_member
     assert [task for _, task, _ in app.sent[130:]] == ["new"]
 
 
-def test_a_run_for_which_its_queue_has_no_room_is_sent_later(app: App, ours: Any) -> None:
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_run_for_which_its_queue_has_no_room_is_sent_later(
+    app: App, ours: Any, oarlock_member: Any, caplog: Any, is_named: bool
+) -> None:
+    app.conf.oarlock_cluster = oarlock_member.url if is_named else None
     app.conf.beat_schedule["other"] = {"task": "other", "schedule": 3 * 3600, "options": {"queue": "other"}}
     ours.budget(0)
     with closing(Scheduler(app)) as scheduler:
@@ -114,6 +140,7 @@ def test_a_run_for_which_its_queue_has_no_room_is_sent_later(app: App, ours: Any
         ours.budget(None)
         scheduler.tick()
     assert [(at.hour, task) for at, task, _ in app.sent] == [(5, "other"), (8, "other"), (9, "poll")]
+    assert caplog.text.count("poll is sent once the cluster has room") == 1
 
 
 def test_a_restore_does_not_repeat_a_daily_task(app: App, tmp_path: Path) -> None:
@@ -132,6 +159,7 @@ def test_a_restore_does_not_repeat_a_daily_task(app: App, tmp_path: Path) -> Non
         app.conf.beat_schedule = {"bill": {"task": "bill", "schedule": crontab(0, 14)}}
         scheduler, token = stack.enter_context(closing(Scheduler(app))), 0
         with member("before") as before:
+            insist(lambda: have_started([before.status()]))
             insist(is_active)
             before.backup(tmp_path / "backup")
             app.run(scheduler, 2)

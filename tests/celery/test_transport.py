@@ -12,6 +12,7 @@ from kombu import Connection, Exchange, Queue, exceptions
 from oarlock import OutcomeUnknown, RequestTimeout, Stopped
 from oarlock.celery import Transport
 from oarlock.library.named.queue_handles import QueueCalls
+from oarlock.library.named.structures import Structures
 from oarlock.sync import Consumer
 from tests.polling import PATIENCE
 
@@ -115,3 +116,26 @@ def test_a_message_that_is_requeued_is_marked_and_one_that_is_rejected_is_kept(
         message.reject()
     [dead] = oarlock_member.client.queue("celery/mail").jobs("dead")
     assert "rejected" in dead.error
+
+
+def test_a_new_binding_does_not_keep_a_consumer_from_draining_a_full_cluster(
+    connection: Any, oarlock_member: Any
+) -> None:
+    connection.Producer().publish("hello", routing_key="mail")
+    oarlock_member.client.submit(Structures.limit, 0)
+    with closing(connection.SimpleQueue("mail")) as mail:
+        assert mail.get(timeout=PATIENCE).payload == "hello"
+
+
+def test_a_job_that_returns_with_a_new_lease_is_not_delivered_twice(
+    connection: Any, oarlock_member: Any
+) -> None:
+    with closing(connection.SimpleQueue("mail")) as mail:
+        mail.put("first")
+        first = mail.get(timeout=PATIENCE)
+        oarlock_member.advance(60)
+        mail.put("second")
+        second = mail.get(timeout=PATIENCE)
+        assert second.payload == "second"
+        first.requeue()
+        assert mail.get(timeout=PATIENCE).payload == "first"

@@ -93,8 +93,15 @@ def test_a_task_that_is_due_in_a_week_waits_in_the_cluster(shop: Shop, oarlock_m
     assert shop.note.apply_async([2], countdown=0.3).get(PATIENCE) == 2
     assert time.time() - began >= 0.3
     [job] = queue.jobs("delayed")
-    assert job.due_in == pytest.approx(timedelta(weeks=1).total_seconds() - 30, abs=PATIENCE)
+    assert job.due_in == pytest.approx(3600, abs=PATIENCE)
     assert (job.attempts, result.state) == (0, "PENDING")
+
+    queue.retry(job.id)  # This is what the end of the hour does.
+    shop.until(lambda: [each.worker for each in queue.jobs("delayed") if each.attempts == 0 and each.worker])
+    shop.app.control.revoke(result.id, reply=True, timeout=PATIENCE, limit=1)
+    queue.retry(job.id)
+    shop.until(lambda: queue.size() == 0)
+    assert shop.ledger("note") == [2]
 
 
 def test_a_new_worker_learns_of_revocations_and_a_dead_one_leaves_nothing(

@@ -84,7 +84,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
 
     @property
     def _chords(self) -> Chords:
-        expires = self.chord_expires or None
+        expires = getattr(self, "chord_expires", self.expires) or None  # Celery 5.6 lacks the former.
         return Chords(self._cluster, prefix_in(self._options), expires, timeout_in(self._options))
 
     # ---- Storing
@@ -193,9 +193,8 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
                     on_message(meta)
                 if meta["status"] in states.READY_STATES:
                     yield pending.pop(key), meta
-            if (
-                on_interval is not None
-            ):  # At the end, this raises the error of a parent, such as a chord's part.
+            # After the last result, this raises the error of a parent, such as a part of a chord.
+            if on_interval is not None:
                 on_interval()
         if pending:
             raise ResultTimeout("The operation timed out.")
@@ -249,7 +248,9 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         except RequestError as error:
             if not is_full(error):
                 raise
-            return self._fail(body, ChordError(f"there is no room for the result of {request.id}: {error}"))
+            if chords.abandon(request.group):
+                self._fail(body, ChordError(f"there is no room for the result of {request.id}: {error}"))
+            return
         if is_complete:
             with chords.finishing(request.group) as parts:
                 if parts is not None:

@@ -90,8 +90,10 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._lock: ReplicaLock | None = None
         self._unsent: Any = None
         """The due entry, until the outcome of its claim is known."""
-        self._refused: dict[str, Any] = {}
-        """The due entries for which the cluster has no room."""
+        self._postponed: dict[str, Any] = {}
+        """The due entries that wait for room in the cluster, or for the others to be sent first."""
+        self._failed: dict[str, None] = {}
+        """The tasks whose latest send has failed, in that order. The fault may be their own."""
         self._yields_until = 0.0
         self._state = ""
         self._missed: list[str] = []
@@ -136,34 +138,44 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
             self._release()  # This machine's clock was set back, and taking over corrects the runs.
         (self._lock or self._take_over()).check()
         self._report(logging.INFO, "is active")
-        for entry in list(self._refused.values()):
-            self.apply_entry(entry)
         seconds = float(super().tick(*args, **kwargs) or 0)
-        return min(seconds, _RETRY_SECONDS) if self._refused else seconds
+        for name in [each for each in self._failed if each in self._postponed] if seconds > 0 else ():
+            self._apply(self._postponed[name])
+        return min(seconds, _RETRY_SECONDS) if self._postponed else seconds
 
     def _ensure_connected(self) -> Any:
         """Connect with the first send, which gives up. Celery would keep trying, while it holds the lock."""
         return self.connection
 
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
-        """Record a due run, and send its task."""
+        """Record a due run, and send its task. One that has failed before waits until no other is due."""
+        beat.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
+        if entry.name in self._failed:
+            self._postponed[entry.name] = entry
+        else:
+            self._apply(entry)
+
+    def _apply(self, entry: Any) -> None:
         name, run = entry.name, self._last_run(self.schedule[entry.name])
-        if name not in self._refused:
-            beat.info("Scheduler: Sending due task %s (%s)", name, entry.task)
         try:
             with _postponing_signals():
                 if self._is_broker:
                     self._send_with_record(entry, run)
                 else:
                     self._claim_and_send(entry, run)
+        except _BrokerUnreachable:
+            self._failed.pop(name, None)
+            self._failed[name] = None
+            raise
         except RequestError as error:
             if not is_full(error):
                 raise
-            if name not in self._refused:
+            if name not in self._failed:
                 _log.warning("%s: %s is sent once the cluster has room: %s", self._name, name, error)
-            self._unsent, self._refused[name] = None, entry
+            self._unsent, self._postponed[name], self._failed[name] = None, entry, None
         else:
-            self._refused.pop(name, None)
+            self._postponed.pop(name, None)
+            self._failed.pop(name, None)
             self._runs[name], self._seen[name] = run, (self._cluster.epoch, run)
 
     def close(self) -> None:
@@ -208,8 +220,9 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         try:
             with self._releasing_if_it_hangs():
                 self._send(entry)
-        except _BrokerUnreachable:
-            self._stored.replace(name, run, before)  # The run is due again, for whoever has the lock.
+        except (_BrokerUnreachable, RequestError) as error:
+            if not (isinstance(error, RequestError) and error.outcome_unknown):
+                self._stored.replace(name, run, before)  # The run is due again, for whoever has the lock.
             raise
 
     def _send(self, entry: Any) -> bool:
@@ -218,16 +231,19 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
             self.apply_async(entry, producer=self.producer, advance=False)
         except Exception as error:
             causes = list(_causes_of(error))
-            for cause in causes if self._is_broker else ():
-                if isinstance(cause, ConditionFailed | LockLost):
-                    raise LockLost("another scheduler has taken over") from None
-                if isinstance(cause, RequestError):
-                    raise cause from None
-            if any(isinstance(each, OperationalError) for each in causes):
-                raise _BrokerUnreachable(f"it cannot reach the broker: {error}") from error
-            beat.error("Message Error: %s", error, exc_info=True)
-            return False
-        return True
+        else:
+            return True
+        for cause in causes:
+            if self._is_broker and isinstance(cause, ConditionFailed | LockLost):
+                raise LockLost("another scheduler has taken over")
+            if isinstance(cause, RequestError):
+                raise cause
+        # Redis's result backend subscribes to the result before the task is sent.
+        unreachable = OperationalError, *getattr(self.app.backend, "connection_errors", ())
+        if any(isinstance(each, unreachable) for each in causes):
+            raise _BrokerUnreachable(f"it cannot reach the broker: {causes[0]}")
+        beat.error("Message Error: %s", causes[0], exc_info=causes[0])
+        return False
 
     @contextmanager
     def _releasing_if_it_hangs(self) -> Iterator[None]:
@@ -245,7 +261,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         """Repeat a claim whose outcome is unknown."""
         if self._unsent is not None:
             self.reserve(self._unsent)  # with the old time, the task could be overdue again at once
-            self.apply_entry(self._unsent)
+            self._apply(self._unsent)
 
     # ---- The lock and the records
 
@@ -274,7 +290,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         lock = self._cluster.lock(self._name, ttl=self._ttl, timeout=0)
         self._lock = self._holding.enter_context(lock)
         self._owner = lock.owner
-        self._runs, self._refused = self._stored.copy(), {}
+        self._runs, self._postponed = self._stored.copy(), {}
         for name, run in self._runs.copy().items():
             if name not in self.schedule and run.absent_since is None:
                 self._store(name, replace(run, absent_since=self.app.now().timestamp()))

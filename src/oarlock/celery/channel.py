@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 from uuid import uuid4
 
 from amqp.protocol import queue_declare_ok_t
 from celery import current_app
-from kombu import exceptions
 from kombu.transport import base
 
 from oarlock.celery.clusters import is_worker, timeout_in
@@ -208,10 +206,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         if receiver.takes_jobs:
             shared.inbox.remove(self._publisher.queue(queue))
         # Any other queue may have more consumers, and tasks that must not be lost.
-        is_for_replies = receiver.no_ack and queue in shared.private and shared.inbox.is_ours
-        if queue in shared.auto_deleted and (queue in shared.subscriptions or is_for_replies):
-            with suppress(exceptions.ConnectionError):
-                self.queue_delete(queue)
+        if queue in shared.auto_deleted and queue in shared.subscriptions:
+            self.queue_delete(queue)
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         shared = self._shared

@@ -45,7 +45,7 @@ class Chords:
         self._ttl = expires and 2 * expires
         self._stored = cluster.dict(f"{prefix}-chords").within(timeout)
         self._counts = cluster.counter(f"{prefix}-chord-counts").within(timeout)
-        """The number of recorded parts, less those that tasks have added to the chord."""
+        """The number of recorded parts, less those that tasks have added. `GROUP/abandoned` is a marker."""
 
     def set_size(self, group: str, size: int) -> None:
         ensure_budget(self._cluster, self._stored, BUDGET_BYTES, self._timeout)
@@ -60,13 +60,14 @@ class Chords:
         key = f"{group}/part/{task}"
         try:
             with self._transaction() as tx:
+                tx.on(self._counts).require(f"{group}/abandoned", 0)
                 tx.on(self._stored).require_absent(key)
                 tx.on(self._stored).set(key, list(part), self._ttl)
                 done = tx.on(self._counts).add(group, 1, self._ttl)
                 size = tx.on(self._stored).get(f"{group}/size")
                 is_stale = tx.on(self._stored).add(f"{group}/fresh", True, self._expires)
         except ConditionFailed:
-            return self._is_complete(group)
+            return self._size_if_complete(group) is not None
         if size.result is not None and done.result >= size.result:
             return True
         if is_stale.result and self._ttl:
@@ -83,29 +84,39 @@ class Chords:
 
         def add_steps(tx: Transaction) -> None:
             key = f"{group}/sent/{next(numbers)}"
+            # If the lock was lost, another worker may have finished the chord, and deleted these keys.
+            tx.on(self._stored).require(f"{group}/size", size)
             tx.on(self._stored).require_absent(key)
             tx.on(self._stored).set(key, True, self._ttl)
 
         lock = self._cluster.lock(f"{self._stored.name}/{crc32(group.encode()):08x}", timeout=self._timeout)
         with suppress(LockLost), lock:  # The loss is only reported when the work is done.
-            if not self._is_complete(group):
+            if (size := self._size_if_complete(group)) is None:
                 yield None
                 return
             parts = [Part(*value) for _, value in self._stored.scan(f"{group}/part/")]
             parts.sort(key=lambda each: (each.position is None, each.position or 0))
             with publishing_with(self._cluster, add_steps, is_optional=True):
                 yield parts
-            self._stored.pop(f"{group}/size")  # From here on, the chord is no longer complete.
-            self._counts.pop(group)
-            for keys in self._keys(group):
-                with self._transaction() as tx:
-                    for key in keys:
-                        tx.on(self._stored).expire(key, 0.001)  # `pop` would return all results again.
+            self._forget(group)
 
-    def _is_complete(self, group: str) -> bool:
+    def abandon(self, group: str) -> bool:
+        """Free the room of a chord that cannot finish, and ignore its later parts. Return True only once."""
+        self._forget(group)
+        return self._counts.add(f"{group}/abandoned", 1, self._ttl) == 1
+
+    def _forget(self, group: str) -> None:
+        self._stored.pop(f"{group}/size")  # From here on, the chord is no longer complete.
+        self._counts.pop(group)
+        for keys in self._keys(group):
+            with self._transaction() as tx:
+                for key in keys:
+                    tx.on(self._stored).expire(key, 0.001)  # `pop` would return all results again.
+
+    def _size_if_complete(self, group: str) -> int | None:
         with self._transaction() as tx:
             done, size = tx.on(self._counts).get(group), tx.on(self._stored).get(f"{group}/size")
-        return size.result is not None and done.result >= size.result
+        return size.result if size.result is not None and done.result >= size.result else None
 
     def _prolong(self, group: str) -> None:
         """Keep the early parts of a chord that runs for longer than their TTL."""

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from kombu import exceptions
 
-from oarlock.celery.envelopes import Delivery, Envelope, unpack
+from oarlock.celery.clusters import is_worker
+from oarlock.celery.envelopes import Delivery, Envelope, delay_until, unpack
 from oarlock.celery.errors import as_connection_errors
 from oarlock.celery.inbox import Inbox
 from oarlock.celery.publishing import Binding, Publisher
@@ -193,11 +194,34 @@ class Connection:
             _log.error("the job %d of %r is now a dead letter: %s", job.id, job.source.name, error)
             self.inbox.reject(job, str(error))
             return False
+        if (delay := delay_until(message.headers.get("eta"))) and not _is_revoked(message.headers.get("id")):
+            self.inbox.requeue(job, delay=delay)
+            return False
+        if job.attempt > 1 and self._adopt(channel, job):
+            return False
         channel.unacknowledged[message.delivery_tag] = job
         if receiver.no_ack:
             channel.basic_ack(message.delivery_tag)
         receiver.callback(message)
         return True
+
+    def _adopt(self, channel: Channel, job: Delivery) -> bool:
+        """If Celery still has a job from a lease that was lost, let it settle the new delivery instead."""
+        for tag, lost in channel.unacknowledged.copy().items():
+            if (lost.source, lost.id) == (job.source, job.id):
+                channel.unacknowledged[tag] = job
+                self.inbox.requeue(lost)  # This only frees its room.
+                return True
+        return False
+
+
+def _is_revoked(task_id: object) -> bool:
+    """Whether this process is a worker that will discard a task."""
+    if not is_worker():
+        return False
+    from celery.worker.state import revoked
+
+    return isinstance(task_id, str) and task_id in revoked
 
 
 def _is_lost(job: Delivery) -> bool:

@@ -18,6 +18,8 @@ Delivery = oarlock.Delivery[Envelope]
 _TRANSIENT = 1
 _LEAD_SECONDS = 30.0
 """A worker gets a task this long before it is due. Its clock then decides, which a failover does not stop."""
+_HOP_SECONDS = 3600.0
+"""The longest delay. A worker has to see a revoked task while it remembers the revocation."""
 
 
 class Outgoing:
@@ -35,19 +37,21 @@ class Outgoing:
         self.is_task = "task" in headers
         self.is_durable = self.is_task or properties.get("delivery_mode") != _TRANSIENT
         self.priority = int(properties["priority"])
-        self.delay = _delay_until(headers.get("eta")) if self.is_task else 0.0
+        self.delay = delay_until(headers.get("eta")) if self.is_task else 0.0
         meta = {**message, "exchange": exchange, "routing_key": routing_key}
         self.envelope: Envelope = {"body": meta.pop("body"), "meta": json.dumps(meta)}
 
 
-def _delay_until(eta: object) -> float:
+def delay_until(eta: object) -> float:
+    """Return for how many seconds a task stays in the cluster before a worker looks at it."""
     try:
         due = datetime.fromisoformat(str(eta)) if eta else None
     except ValueError:
         return 0.0  # The worker reports it.
     if due is None or due.tzinfo is None:  # Only the worker knows the app's time zone.
         return 0.0
-    return max(due.timestamp() - time.time() - _LEAD_SECONDS, 0.0)
+    early = due.timestamp() - time.time() - _LEAD_SECONDS
+    return min(early, _HOP_SECONDS) if early >= 1 else 0.0
 
 
 def unpack(envelope: Envelope, channel: Any, tag: str, *, redelivered: bool = False) -> Any:

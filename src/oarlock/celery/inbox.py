@@ -106,10 +106,10 @@ class Inbox:
         with suppress(RequestError):  # The consumer keeps trying.
             self._consumer.reject(delivery, why)
 
-    def requeue(self, delivery: Delivery, why: str | None = None) -> None:
+    def requeue(self, delivery: Delivery, why: str | None = None, delay: float | None = None) -> None:
         """Return a job to its queue. With a reason, it counts as delivered."""
         with suppress(RequestError):  # The consumer keeps trying.
-            self._consumer.requeue(delivery, error=why)
+            self._consumer.requeue(delivery, delay=delay, error=why)
 
     def requeue_all(self, deliveries: list[Delivery], why: str | None = None) -> None:
         """Like `requeue`. In an outage, give up the lease rather than wait for each job."""
@@ -160,9 +160,8 @@ class Inbox:
             _log.warning("control commands, such as revocations, or events may be lost: %s", error)
             deliveries = []
         with self._changed:
-            del self._done[
-                : len(done)
-            ]  # The consumer has them now, even if it was woken before it sent them.
+            # The consumer has them now, even if it was woken before it sent them.
+            del self._done[: len(done)]
             for each in deliveries:
                 (self._jobs if each.token else self._messages).append(each)
             self._announce()

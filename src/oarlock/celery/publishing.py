@@ -17,9 +17,9 @@ from zlib import crc32
 
 from kombu.transport.virtual.exchange import TopicExchange
 
-from oarlock.celery.clusters import prefix_in
+from oarlock.celery.clusters import is_full, prefix_in
 from oarlock.celery.envelopes import Envelope, Outgoing
-from oarlock.errors import ConditionFailed
+from oarlock.errors import ConditionFailed, RequestError
 from oarlock.sync import Cluster, NamedChannel, NamedDict, NamedQueue, Transaction
 
 _log = logging.getLogger("oarlock.celery")
@@ -99,7 +99,13 @@ class Publisher:
     def bind(self, exchange: str, binding: Binding, timeout: float) -> None:
         self._declared.setdefault(exchange, {})[binding] = None
         stored = self._stored.within(timeout)
-        _change(stored, exchange, lambda bindings: list(dict.fromkeys([*bindings, binding])))
+        try:
+            _change(stored, exchange, lambda bindings: list(dict.fromkeys([*bindings, binding])))
+        except RequestError as error:
+            if not is_full(error):
+                raise
+            # A worker has to start all the same, or nobody would drain the backlog.
+            _log.warning("only processes that declare the queue %r can route to it: %s", binding.queue, error)
 
     def unbind(self, exchange: str, is_meant: Callable[[Binding], bool]) -> None:
         declared = self._declared.get(exchange, ())
@@ -116,13 +122,13 @@ class Publisher:
         """Store a message in all its queues and channels with one command. Raises `OarlockError`."""
         queues, channels = self._route(message, timeout, fail_fast)
         envelope, delay, priority = message.envelope, message.delay, message.priority
-        condition = _condition.get() if message.is_task else None
+        condition = _condition.get() if message.is_durable else None
         if condition is not None and condition.cluster is not self.cluster:
             condition = None
         if condition is None and len(queues) == 1 and not channels:
             queues[0].within(timeout, fail_fast=fail_fast).put(envelope, delay=delay, priority=priority)
             return
-        if not message.is_task and len(channels) == 1 and not queues:
+        if not message.is_durable and len(channels) == 1 and not queues:
             channels[0].within(timeout, fail_fast=fail_fast).broadcast(envelope)
             return
         try:

@@ -13,6 +13,7 @@ from oarlock.celery.channel import EXCHANGE_TYPES, Channel
 from oarlock.celery.clusters import cluster_in, file_in, is_worker
 from oarlock.celery.connection import Connection
 from oarlock.celery.errors import as_connection_errors
+from oarlock.errors import UsageError
 
 _DRIVER = "oarlock"
 
@@ -45,6 +46,12 @@ class Transport(base.Transport):  # type: ignore[misc]
         return uri if include_password or "@" not in uri else f"oarlock://{mask}"
 
     def establish_connection(self) -> Connection:
+        settings = current_app.conf
+        if settings.broker_write_url == self.client.hostname and str(settings.result_backend)[:3] == "rpc":
+            raise UsageError(
+                "with the result backend rpc://, unread results would fill the cluster: set result_backend "
+                "to the broker's URL"
+            )
         cluster = cluster_in(file_in(self.client.hostname))
         if not (is_worker() and current_app.current_worker_task):  # A task's publish waits out an outage.
             with as_connection_errors():
