@@ -158,6 +158,7 @@ WRONG = {
         "accepts half": ("return (size + 1) // 2", ELECTION_SAFETY),
         "rounds up and adds one": ("return (size + 1) // 2 + 1", PROGRESS),
         "demands all": ("return size", PROGRESS),
+        "lets one of two decide": ("return size // 2 + 1 if size > 2 else 1", ELECTION_SAFETY),
     },
     "log_matches": {
         "ignores the term": ("return prev_index < len(log)", LOG_MATCHING),
@@ -165,6 +166,10 @@ WRONG = {
         "accepts earlier terms": (
             "return prev_index < len(log) and log[prev_index] <= prev_term",
             LOG_MATCHING,
+        ),
+        "accepts later terms": (
+            "return prev_index < len(log) and log[prev_index] >= prev_term",
+            STATE_MACHINE_SAFETY,
         ),
         "only looks at the end": ("return (len(log) - 1, log[-1]) == (prev_index, prev_term)", PROGRESS),
         "always refuses": ("return False", PROGRESS),
@@ -203,6 +208,10 @@ WRONG = {
         "counts all as one group": ("return 2 * len(agreeing) > len(old | new)", ELECTION_SAFETY),
         "accepts half": (
             "return all(2 * len(agreeing & group) >= len(group) for group in (old, new))",
+            ELECTION_SAFETY,
+        ),
+        "counts both by the old size": (
+            "return all(len(agreeing & group) > len(old) // 2 for group in (old, new))",
             ELECTION_SAFETY,
         ),
         "demands all": ("return agreeing >= old | new", PROGRESS),

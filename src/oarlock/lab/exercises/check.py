@@ -205,9 +205,8 @@ class _Search:
         if violation.violated is None or not attempt.departures:
             return attempt.last
         if violation.violated == PROGRESS:
-            return attempt.departures[
-                -1
-            ]  # the core's rules could recover at any time: show what still blocks
+            # The core's rules could recover at any time, so show what still blocks.
+            return attempt.departures[-1]
         harmless, harmful = 0, len(attempt.departures)
         while harmful - harmless > 1:
             middle = (harmless + harmful) // 2

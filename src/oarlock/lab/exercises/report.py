@@ -53,7 +53,7 @@ def details(verdicts: Sequence[Verdict], file: str, source: str) -> str:
         if verdict.status == "failed":
             lines += ["", f"---- {_TITLES[verdict.name]}", *_failure(verdict, file, source)]
         elif verdict.call:
-            remark = "No run went wrong, but this result departs from the paper:"
+            remark = "No run went wrong, but this result departs from the paper, and may be unsafe:"
             lines += ["", f"---- {_TITLES[verdict.name]}", "", remark, *_call(verdict.call)]
     return "\n".join([*lines, "", _conclusion(verdicts)])
 
@@ -66,6 +66,8 @@ def _conclusion(verdicts: Sequence[Verdict]) -> str:
     remaining = [each.name for each in verdicts if each.status != "passed" and each.name in EXERCISES]
     if remaining:
         return f"{count} Next: {remaining[0]}."
+    if any(each.call for each in verdicts if each.name in EXERCISES):
+        return f"{count} Some depart from the paper: read the remarks before you trust them."
     return f"{count} You have written Raft." if verdicts[-1].status == "passed" else count
 
 

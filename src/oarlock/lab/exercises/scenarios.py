@@ -75,6 +75,7 @@ _MINORITY_OF_SEVEN = _script(
     "1 crash 3"
 )
 _ALONE = _script("0 cluster 1; 0.5 put x 1")
+_PAIR_APART = _script("0 cluster 2; 0 cut 1 2; 0.05 time_out 1; 0.05 time_out 2; 1 heal")
 _PAIR = _script("0 cluster 2; 0.05 time_out 1; 1 put x 1")
 
 # A heartbeat is overtaken by an entry, and arrives when only the leader knows that the entry is committed.
@@ -91,6 +92,12 @@ _FIGURE_8 = _script(
     "2.7 time_out 1; 2.95 time_out 1; 3.15 slow 1 3 0.2; 4.05 crash 1; 4.05 split 1 2 | 3 | 4 | 5; "
     "4.4 restart 5; 5.5 split 1 2 | 3 4 5; 5.5 time_out 5; 5.75 time_out 5; 7 heal; 7.2 restart 1"
 )
+# The other ending of figure 8: the entry of the earlier term wins, and replaces one of a later term.
+_EARLIER_TERM_WINS = _script(
+    "0 cluster 5 single_entries; 0.05 time_out 1; 1 split 1 2 | 3 | 4 | 5; 1.1 put x 1 1; 1.4 crash 1; "
+    "2.1 split 1 2 | 3 4 5; 2.1 time_out 5; 2.27 cut 5; 2.4 crash 5; 2.6 split 1 2 3 | 4 | 5; 2.6 restart 1; "
+    "2.7 time_out 1; 2.95 time_out 1; 4 heal; 4 restart 5"
+)
 _MINORITY_WRITES = _script(f"{_FIVE} 1 split 1 2 | 3 4 5; 1.1 put x 1 1; 3.5 heal")
 _INHERITED_ENTRY = _script(f"{_THREE} 1 put x 1; 1.055 crash 1")
 
@@ -101,6 +108,11 @@ _OLD_VOTERS_LEFT_OUT = _script(
 # The old voters learn of the joint configuration, but not of the new one that follows it.
 _OLD_VOTERS_STAY_JOINT = _script(
     f"{_LEARNERS} 1.4 slow 1 2 0.2; 1.4 slow 1 3 0.2; 1.5 replace 4 5 6 | 1 2 3; "
+    "2.1 split 1 4 5 6 | 2 3; 4.5 heal"
+)
+# The same, but the two old voters stay, and are a minority of the five new ones.
+_FEW_VOTERS_STAY_JOINT = _script(
+    f"{_LEARNERS} 1.4 slow 1 2 0.2; 1.4 slow 1 3 0.2; 1.5 replace 4 5 6 | 1; "
     "2.1 split 1 4 5 6 | 2 3; 4.5 heal"
 )
 _REPLACEMENT_WITH_FAILURES = _script(
@@ -141,10 +153,18 @@ AIMED: dict[str, tuple[Scenario, ...]] = {
         _FAILOVER,
         _ONE_OF_FOUR_FAILS,
         _MINORITY_OF_SEVEN,
+        _PAIR_APART,
         _PAIR,
         _ALONE,
     ),
-    "log_matches": (_CALM, _LONG_LOG_MEETS_NEXT_LEADER, _LAGGING_FOLLOWER, _LONG_LOG_IS_REPAIRED, _NEWCOMER),
+    "log_matches": (
+        _CALM,
+        _LONG_LOG_MEETS_NEXT_LEADER,
+        _LAGGING_FOLLOWER,
+        _LONG_LOG_IS_REPAIRED,
+        _NEWCOMER,
+        _EARLIER_TERM_WINS,
+    ),
     "repair_log": (
         _OVERTAKEN_HEARTBEAT,
         _OVERTAKEN_ENTRY,
@@ -167,6 +187,7 @@ AIMED: dict[str, tuple[Scenario, ...]] = {
         _OLD_VOTERS_STAY_JOINT,
         _REPLACEMENT_WITH_FAILURES,
         _JOINT_HALVES,
+        _FEW_VOTERS_STAY_JOINT,
     ),
     "entries_after_snapshot": (
         _SNAPSHOT_DURING_WRITES,

@@ -65,7 +65,8 @@ def election_timeout(minimum: float, chance: float) -> float:
     This is called whenever a member restarts its timer. All members run the
     same function, and often at the same moment. Yet one of them has to win an
     election, within a few times `minimum`, even if a message takes a fifth of
-    `minimum` to arrive.
+    `minimum` to arrive. If their timeouts differ too little, the votes split
+    again and again.
 
     Args:
         minimum: seconds for which a healthy leader may be silent. It is not
@@ -229,8 +230,8 @@ def new_commit_index(
             log, or 0. The list is not sorted.
 
     Returns:
-        The new commit index, which is `commit_index` if nothing more can be
-        committed.
+        The highest index that is now committed, or `commit_index` if nothing
+        more can be committed.
 
     Paper: sections 5.3 and 5.4.2, figure 8, and "Leaders" in figure 2.
     Dissertation: section 3.6.2.

@@ -120,11 +120,12 @@ export class Exercises {
   success({ name, runs, call }) {
     const remaining = this.names.filter((each) => this.verdicts.get(each)?.status !== "passed");
     const count = `${this.names.length - remaining.length} of ${this.names.length} functions pass.`;
-    const done = !remaining.length && this.verdicts.get(TOGETHER)?.status === "passed";
+    const hasRemarks = this.names.some((each) => this.verdicts.get(each)?.call);
+    const done = !remaining.length && !hasRemarks && this.verdicts.get(TOGETHER)?.status === "passed";
     const next = remaining.length ? [button(`Next: ${this.titles[remaining[0]]} ›`, () => this.select(remaining[0], true))] : [];
     return [
       html("h2", { class: "right" }, `${this.titles[name]}: passed ${runs} runs`),
-      ...(call ? [html("p", {}, "No run went wrong, but this result departs from the paper:"), ...described(call)] : []),
+      ...(call ? [html("p", {}, "No run went wrong, but this result departs from the paper, and may be unsafe:"), ...described(call)] : []),
       html("p", {}, done ? `${count} You have written Raft.` : count),
       ...next,
     ];
