@@ -127,6 +127,15 @@ def test_no_recovery_is_advised_while_a_member_is_connected_to_the_silent_ones(f
     assert any("has a quorum" in text for text in texts(findings)) == (not fields)
 
 
+@pytest.mark.parametrize("frozen", ["1", "13"])
+def test_the_quorum_is_lost_although_a_frozen_member_keeps_its_connections(frozen: str) -> None:
+    silent = {f"http://client-{name}:1": "no answer in time" for name in "ac"}
+    worst = diagnose({"b:1": status("2", leader="", peers=tuple(map(peer, frozen))), **silent})[0]
+    assert worst.text.startswith("quorum lost: 1 of 3 voters")
+    assert "still connected to a (1)" in worst.advice
+    assert "recover" not in worst.advice
+
+
 def test_a_healthy_cluster_has_no_findings() -> None:
     assert diagnose(well()) == []
     assert diagnose({}) == []

@@ -85,6 +85,11 @@ def _are_strangers(one: Status, other: Status) -> bool:
     return one.cluster_id != other.cluster_id or len(ids) > 1
 
 
+def _would_campaign(status: Status) -> bool:
+    """Return whether a member forgets a silent leader. A learner does not, nor a voter whose disk hangs."""
+    return not (status.learner or status.disk.stalled)
+
+
 class _ClusterView:
     """The statuses of all members of a cluster, combined for the checks of `oarlock doctor`."""
 
@@ -137,13 +142,11 @@ class _ClusterView:
     def follower_of_silent_leader(self) -> Status | None:
         """Return a member that is in contact with a leader whose own status is missing.
 
-        That proves a quorum: a leader without one steps down, and its followers then forget it. But a learner
-        does not, nor does a member whose disk keeps it from campaigning.
+        That proves a quorum: a leader without one steps down, and its followers then forget it.
         """
         term = max((status.term for status in self.participating), default=0)
         for status in self.participating:
-            would_campaign = not (status.learner or status.disk.stalled)
-            if would_campaign and status.term == term and status.leader in self.silent_peers_of(status):
+            if _would_campaign(status) and status.term == term and status.leader in self.silent_peers_of(status):
                 return status
         return None
 
@@ -273,24 +276,42 @@ def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
             )
         return
     working = {status.id for status in view.participating}
-    unknown = {*view.not_queried, *(id_ for each in view.participating for id_ in view.silent_peers_of(each))}
+    connected = {id_ for status in view.participating for id_ in view.silent_peers_of(status)}
+    for half in view.halves:
+        absent = [voter for voter in half if voter not in working and voter not in view.not_queried]
+        here, needed = sum(voter in working for voter in half), len(half) // 2 + 1
+        if (lacking := needed - (len(half) - len(absent))) <= 0:
+            continue
+        # A connection shows that a member is not lost, but not that it works: its process may be frozen.
+        running = [voter for voter in absent if voter in connected]
+        if len(running) < lacking:
+            advice = _advice_about_lost_members(view)
+        elif any(map(_would_campaign, view.participating)):
+            advice = (
+                f"a member is still connected to {view.names(running)}: check whether a process hangs or is "
+                "paused, and start the members that are down"
+            )
+        else:
+            continue  # The members that answer cannot tell whether the others have a quorum.
+        which = "" if len(view.halves) == 1 else " (of one half of a membership change)"
+        yield critical(
+            f"quorum lost: {here} of {len(half)} voters{which} answer, and {needed} are needed; "
+            f"missing: {view.names(absent)}",
+            advice,
+        )
+
+
+def _advice_about_lost_members(view: _ClusterView) -> str:
     undo = ""
     if any(status.state == "suspect" for status in view.by_id.values()):
         undo = (
             "stop members whose replacement was requested, and run `oarlock member replace --cancel`. Then "
         )
-    for half in view.halves:
-        absent = [voter for voter in half if voter not in working and voter not in unknown]
-        here, needed = sum(voter in working for voter in half), len(half) // 2 + 1
-        if len(half) - len(absent) < needed:
-            which = "" if len(view.halves) == 1 else " (of one half of a membership change)"
-            yield critical(
-                f"quorum lost: {here} of {len(half)} voters{which} answer, and {needed} are needed; "
-                f"missing: {view.names(absent)}",
-                f"{undo}start the missing members with their data directories. If these are lost for good, "
-                "continue with a member that is left: see `oarlock member recover --help`. That loses the "
-                "writes that only the missing members have",
-            )
+    return (
+        f"{undo}start the missing members with their data directories. If these are lost for good, continue "
+        "with a member that is left: see `oarlock member recover --help`. That loses the writes that only "
+        "the missing members have"
+    )
 
 
 # ---- The leader
