@@ -84,14 +84,15 @@ def test_a_success_is_final_and_expires(shop: Shop, oarlock_member: Any) -> None
     assert shop.app.AsyncResult("id").state == "PENDING"
 
 
-def test_results_at_their_budget_do_not_stop_tasks(shop: Shop, oarlock_member: Any) -> None:
+def test_results_at_their_budget_do_not_stop_tasks(shop: Shop, oarlock_member: Any, caplog: Any) -> None:
     backend, cluster = shop.app.backend, oarlock_member.client
     backend.mark_as_done("first", 1)
     assert [each.budget for each in cluster.structures()] == [backend_module.BUDGET_BYTES]
     cluster.dict(f"{shop.prefix}-results").budget(1)
-    with pytest.raises(exceptions.BackendStoreError, match="lower result_expires, or raise the budget"):
-        backend.mark_as_done("second", 2)
-    backend.mark_as_failure("second", LookupError())  # Celery still has to call the errbacks.
+    backend.mark_as_started("second")  # An error here would keep the task from running.
+    backend.mark_as_done("second", 2)
+    backend.mark_as_failure("second", LookupError())
+    assert caplog.text.count("lower result_expires, or raise the budget") == 3
     shop.note.delay(3)
 
 

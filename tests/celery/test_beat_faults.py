@@ -229,6 +229,17 @@ def test_with_our_broker_a_scheduler_that_has_lost_its_lock_sends_nothing(
     assert ours.size() == 1
 
 
+def test_deployments_with_their_own_prefixes_have_their_own_schedulers(app: App, ours: Any) -> None:
+    with App() as staging:
+        staging.conf.update(
+            broker_url="oarlock://", broker_transport_options={"global_keyprefix": "staging:"}
+        )
+        with closing(Scheduler(staging)) as other, closing(Scheduler(app)) as scheduler:
+            other.tick()
+            app.run(scheduler, 5)
+    assert ours.size() == 1
+
+
 @pytest.mark.processes
 def test_each_recorded_run_is_one_task_although_schedulers_are_killed(
     shop: Shop, oarlock_member: Any
@@ -238,7 +249,7 @@ def test_each_recorded_run_is_one_task_although_schedulers_are_killed(
         "oarlock_beat_ttl": 1,
     }
     runs, queue = (
-        oarlock_member.client.dict("celery-beat/shop"),
+        oarlock_member.client.dict(f"{shop.prefix}-beat/shop"),
         oarlock_member.client.queue(f"{shop.prefix}/celery"),
     )
     schedulers = [shop.start("beat --scheduler oarlock.celery:Scheduler", **settings) for _ in range(3)]

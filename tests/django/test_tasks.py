@@ -264,3 +264,8 @@ def test_a_worker_explains_a_mistake(site: Site, arguments: str, options: Any, m
     assert site.start("oarlock_worker", *arguments.split(), OPTIONS=json.dumps(options)).wait(PATIENCE) > 0
     assert message in site.log()
     assert "Traceback" not in site.log()
+
+
+def test_a_worker_needs_names_if_any_queue_is_allowed(site: Site) -> None:
+    assert site.start("oarlock_worker", QUEUES="[]").wait(PATIENCE) == 1
+    assert "name the queues of this worker" in site.log()

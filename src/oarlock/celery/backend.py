@@ -117,9 +117,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
                 if not self._stored.add(key, value, ttl):
                     self._overwrite(key, value, ttl)
         except BackendStoreError as error:
-            if state not in states.EXCEPTION_STATES:
-                raise
-            # Raising would keep Celery from retrying the task, calling its errbacks or failing its chord.
+            # Raising would keep Celery from running or retrying the task, or from continuing its chord.
             _log.error("the state %s of the task %s is not stored: %s", state, task_id, error)
         return result
 
@@ -233,7 +231,14 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
             self.app.GroupResult(group_id, results).save(backend=self)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        self._chords.set_size(group_id, chord_size)
+        try:
+            self._chords.set_size(group_id, chord_size)
+        except RequestError as error:
+            if not is_full(error):
+                raise
+            raise BackendStoreError(
+                f"there is no room for a chord, whose first tasks may run: {error}"
+            ) from error
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         self._chords.expect_one_more(chord_id)

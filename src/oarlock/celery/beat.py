@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 import re
 import signal
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -23,7 +24,7 @@ from celery import beat
 from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
-from oarlock.celery.clusters import SCHEME, cluster_in, file_in, is_full
+from oarlock.celery.clusters import SCHEME, cluster_in, file_in, is_full, prefix_in
 from oarlock.celery.last_runs import Run, is_in_future, is_later, padded, time_of
 from oarlock.celery.publishing import publishing_with
 from oarlock.errors import ConditionFailed, LockHeld, LockLost, RequestError
@@ -75,9 +76,10 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
     """
 
     def __init__(self, app: Any, *args: Any, **kwargs: Any) -> None:
-        self._name = app.conf.get("oarlock_beat_name") or f"celery-beat/{app.main or '__main__'}"
-        self._ttl = app.conf.get("oarlock_beat_ttl") or _TTL_SECONDS
         url, target = str(app.conf.broker_write_url), app.conf.get("oarlock_cluster")
+        prefix = prefix_in(app.conf.broker_transport_options if url.startswith(SCHEME) else {})
+        self._name = app.conf.get("oarlock_beat_name") or f"{prefix}-beat/{app.main or '__main__'}"
+        self._ttl = app.conf.get("oarlock_beat_ttl") or _TTL_SECONDS
         self._is_broker = url.startswith(SCHEME) and (not target or str(target) == file_in(url))
         """Whether the cluster is the broker, whose client this scheduler then shares."""
         self._cluster: Cluster = cluster_in(file_in(url)) if self._is_broker else connect(target)
@@ -98,7 +100,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._state = ""
         self._missed: list[str] = []
         # The path of a client's file may differ between the machines.
-        self._broker = crc32((SCHEME if self._is_broker else _CREDENTIALS.sub("", url)).encode())
+        self._broker = crc32((SCHEME + prefix if self._is_broker else _CREDENTIALS.sub("", url)).encode())
         self._ticking = False
         super().__init__(app, *args, **kwargs)
 
@@ -111,6 +113,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         """Read the app's schedule as Celery's default scheduler does, including its cleanup task."""
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)
+        if "django_celery_beat" in sys.modules:
+            _log.warning("%s: the periodic tasks in django-celery-beat's database are not sent", self._name)
 
     def tick(self, *args: Any, **kwargs: Any) -> float:
         """Send a due task, or try to get the lock. Return the seconds until the next call."""

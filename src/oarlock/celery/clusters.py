@@ -41,7 +41,10 @@ def is_worker() -> bool:
 def file_in(url: str | None) -> str | None:
     """Return the client's file that a URL names, or None for the default cluster. Raises `UsageError`."""
     if not url or not url.startswith(SCHEME):
-        raise UsageError(f"the URL of a cluster is {SCHEME}, perhaps followed by a client's file")
+        raise UsageError(
+            f"the URL begins with {str(url).partition(':')[0]!r:.30}, not with {SCHEME}: check broker_url, "
+            "and the environment variable CELERY_BROKER_URL, which overrides it"
+        )
     path = unquote(url.removeprefix(SCHEME))
     if not path.strip("/"):
         return None

@@ -56,7 +56,11 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         backend = _backend(options["backend"])
-        queues = list(dict.fromkeys(options["queues"])) or sorted(backend.queues) or ["default"]
+        queues = list(dict.fromkeys(options["queues"])) or sorted(backend.queues)
+        if not queues:
+            raise CommandError(
+                "QUEUES is empty, so tasks may be in any queue: name the queues of this worker"
+            )
         for queue in queues:
             if backend.queues and queue not in backend.queues:
                 raise CommandError(f"{queue!r} is not among the backend's QUEUES: {sorted(backend.queues)}")
