@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
 from contextlib import closing
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 from oarlock.batteries import Counter
 from oarlock.cli import run
+from oarlock.cli.dashboard import site
 from oarlock.cli.dashboard.history import SECONDS, History
 from oarlock.library.named.summaries import Summary, Traffic
 from oarlock.server.processes import HOST, PortReservation
 from tests.cli.test_replica_commands import fail
-from tests.polling import PATIENCE, insist
+from tests.polling import PATIENCE, insist, until
 from tests.ready.dashboards import dashboard
 
 pytestmark = pytest.mark.processes
@@ -89,6 +92,29 @@ def test_the_headline_says_why_no_member_answers():
             assert request(address, "live")[1]["headline"].endswith("does not answer: connection refused.")
 
         insist(is_named)
+
+
+async def test_the_browser_is_started_with_an_address_that_works_only_once(oarlock_member, monkeypatch):
+    opened, stop = [], asyncio.Event()
+    monkeypatch.setattr(site, "_has_display", lambda: True)
+    monkeypatch.setattr(site, "until_stopped", stop.wait)
+    monkeypatch.setattr(site.webbrowser, "open", opened.append)  # Every user can read a command line.
+    options = dict.fromkeys(("config", "token_file"), None) | dict.fromkeys(("cacert", "cert", "key"), "")
+    options |= {"endpoints": oarlock_member.url, "timeout": PATIENCE}
+
+    def visit():
+        with build_opener(ProxyHandler({})).open(opened[0], timeout=PATIENCE) as response:
+            assert b"dashboard.js" in response.read()
+        assert request(response.url, "structures")[0] == 200
+        assert request(opened[0], "")[0] == request(opened[0], "structures")[0] == 403
+
+    serving = asyncio.create_task(site.serve([0], True, False, options))
+    try:
+        await until(lambda: opened)
+        await asyncio.to_thread(visit)
+    finally:
+        stop.set()
+        await serving
 
 
 def test_a_port_that_is_in_use_is_named(capsys):

@@ -55,6 +55,7 @@ class DashboardSite(Site):
     def __init__(self, port: int, members: Members, reader: Reader, cluster: Cluster | None) -> None:
         self._reader, self._cluster = reader, cluster
         self._secret = f"/{secrets.token_urlsafe(16)}/"
+        self._invitation = ""
         self._requests: set[asyncio.Task[None]] = set()
         files = {name: content for name, content in page_files().items() if name in _FROM_THE_LAB}
         files |= {each.name: each.read_text("utf-8") for each in Path(__file__).with_name("page").iterdir()}
@@ -74,6 +75,11 @@ class DashboardSite(Site):
         """The address to open, with the secret."""
         return self.url + self._secret[1:]
 
+    def invite(self) -> str:
+        """Return an address that leads to the page once, for a command line, which every user can read."""
+        self._invitation = f"/{secrets.token_urlsafe(16)}/"
+        return self.url + self._invitation[1:]
+
     async def close(self) -> None:
         await super().close()
         for task in self._requests:
@@ -83,6 +89,9 @@ class DashboardSite(Site):
         beginning = exchange.target[: len(self._secret)].encode(errors="replace")
         if secrets.compare_digest(beginning, self._secret.encode()):
             super()._answer(exchange)
+        elif self._invitation and secrets.compare_digest(beginning, self._invitation.encode()):
+            self._invitation = ""
+            exchange.respond(303, [("location", self._secret), ("cache-control", "no-store")], b"")
         else:
             say(exchange, 403, "open the whole address that `oarlock replica dashboard` has printed")
 
@@ -151,7 +160,7 @@ async def serve(ports: list[int], browser: bool, read_only: bool, options: dict[
             reading, stopped = tasks.create_task(reader.run()), tasks.create_task(until_stopped())
             click.echo(f"The cluster is shown at {site.address}\nCtrl-C closes it.")
             if browser and _has_display():
-                await asyncio.to_thread(webbrowser.open, site.address)
+                await asyncio.to_thread(webbrowser.open, site.invite())
             await stopped
             reading.cancel()
     return 0
