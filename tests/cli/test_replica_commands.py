@@ -26,6 +26,7 @@ from oarlock.cli.stuck_queues import explain
 from oarlock.library.named.structures import Structures
 from oarlock.library.named.summaries import Traffic
 from oarlock.library.recipes import lock
+from oarlock.library.requests import Requests
 from tests.polling import PATIENCE, insist, until
 
 
@@ -292,6 +293,20 @@ def test_no_more_dead_letters_are_deleted_than_were_agreed(cluster, cli, monkeyp
     assert mail.size() == 2
 
 
+def test_nothing_is_deleted_that_has_changed_since_the_question(cluster, cli, monkeypatch):
+    mail, texts = cluster.queue("mail", int), cluster.dict("texts", str)
+    job = fail(mail, 1)
+    texts.set("a", "old")
+    for line, change in (
+        (f"mail {job}", lambda: mail.retry(job)),
+        ("mail", lambda: mail.put(2)),
+        ("texts a", lambda: texts.set("a", "new")),
+    ):
+        monkeypatch.setattr(replica_changes, "confirm", lambda *_, change=change: change())
+        assert "nothing was deleted" in cli(f"delete {line}", 1)
+    assert (mail.size(), texts.get("a")) == (2, "new")
+
+
 # ---- Locks
 
 
@@ -336,6 +351,20 @@ def test_holders_leave_long_polls_for_the_application(oarlock_member, cluster, m
         insist(lambda: has_waits(1 if one._renewing and other._renewing else -1))
         assert len(lock._watched[one._lease._handle._access]) == 1
     insist(lambda: has_waits(0))
+
+
+def test_a_short_block_does_not_watch_its_lock(oarlock_member, cluster, monkeypatch):
+    watches, watch = [], Requests.watch
+    monkeypatch.setattr(lock, "_WATCH_AFTER_SECONDS", 3600)  # Any block is short.
+    monkeypatch.setattr(Requests, "watch", lambda *arguments: watches.append(arguments) or watch(*arguments))
+
+    def is_attended():
+        assert held._renewing
+
+    with cluster.lock("a", ttl=3600) as held:
+        insist(is_attended)
+        cluster.structures()
+    assert watches == []
 
 
 # ---- Limits

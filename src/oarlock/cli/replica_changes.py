@@ -64,9 +64,14 @@ def _delete_dead(inspector: Inspector, queue: Summary, options: dict[str, Any]) 
     if not queue.dead:
         return 0
     confirm(options, f"This deletes {counted(queue.dead, 'dead letter')} of {queue.name!r}.")
-    if not options["yes"] and (now := inspector.queue(queue.name).dead) > queue.dead:
-        raise Failure(f"nothing was deleted, because there are {now:,} dead letters by now: try again")
+    if not options["yes"]:
+        _check_agreed(queue.dead, inspector.queue(queue.name).dead, "dead letter")
     return inspector.run(inspector.cluster.queue(queue.name).clear_dead())
+
+
+def _check_agreed(agreed: int, now: int, noun: str) -> None:
+    if now > agreed:
+        raise Failure(f"nothing was deleted, because there are {counted(now, noun)} by now: try again")
 
 
 def _delete_keys(
@@ -75,8 +80,8 @@ def _delete_keys(
     from oarlock.library.named.structures import Structures
 
     lines = [f"This deletes {counted(len(keys), noun)} of {found.name!r}:"]
-    for key in keys:
-        value = read_value(inspector, found, key)
+    values = {key: read_value(inspector, found, key) for key in keys}
+    for key, value in values.items():
         if found.kind == "queue":
             held = f" on {value['worker']}, which may still finish it" if value["state"] == "running" else ""
             lines.append(f"  {key} ({value['state']}{held}): {_preview(value['item'])}")
@@ -85,10 +90,22 @@ def _delete_keys(
         else:
             raise Failure(f"{found.name!r} has no {noun} {key!r:.200}")
     confirm(options, *lines)
+    if not options["yes"]:
+        _check_unchanged(inspector, found, values)
     if found.kind == "queue":
         return sum(inspector.submit(Structures.queue_delete, found.name, int(key)) for key in keys)
     method = getattr(Structures, "set_discard" if found.kind == "set" else f"{found.kind}_pop")
     return sum(inspector.submit(method, found.name, key) not in (None, 0) for key in keys)
+
+
+def _check_unchanged(inspector: Inspector, found: Summary, shown: dict[str, Any]) -> None:
+    """Raise `Failure` if a job's state or a dictionary's value has changed. A count may never stand still."""
+    for key, before in shown.items():
+        now = read_value(inspector, found, key)
+        if found.kind == "queue" and now["state"] != before["state"]:
+            raise Failure(f"nothing was deleted, because job {key} is {now['state']} by now")
+        if found.kind == "dict" and now != before:
+            raise Failure(f"nothing was deleted, because {key!r:.200} has changed: try again")
 
 
 def _preview(value: Any) -> str:
@@ -100,6 +117,8 @@ def _delete_structure(inspector: Inspector, found: Summary, noun: str, options: 
     contents = f"{counted(found.size, noun)} ({states + '; ' if states else ''}{size(found.bytes)})"
     confirm(options, f"This deletes the whole {found.kind} {found.name!r}, with {contents}.")
     count = inspector.existing(found.name).size
+    if not options["yes"]:
+        _check_agreed(found.size, count, noun)
     inspector.run(inspector.cluster.delete(found.name))
     return count
 

@@ -36,6 +36,8 @@ _WATCHED_MAX = 256
 
 Any other holder learns of a revocation from its next renewal.
 """
+_WATCH_AFTER_SECONDS = 0.5
+"""A shorter block sends no request for a watch."""
 _REWATCH_SECONDS = 0.5
 _watched: WeakKeyDictionary[Access, set[str]] = WeakKeyDictionary()
 """The owners that watch their locks."""
@@ -70,6 +72,7 @@ class Lock(Lease):
         self._kind: Any = LockTable if isinstance(table.machine, LockTable) else Locks
         self._permits = permits
         self._maybe_queued = False
+        self._acquired_at = 0.0
         self._watching: asyncio.Task[None] | None = None
 
     async def run(self, job: Callable[[Lock], Awaitable[R]]) -> R:
@@ -99,6 +102,7 @@ class Lock(Lease):
     async def _acquire(self, deadline: float) -> None:
         try:
             self.token = await self._wait_in_queue(deadline)
+            self._acquired_at = self._loop.time()
         except (RequestTimeout, asyncio.CancelledError):
             if self._maybe_queued:
                 await self._abandon(self._withdraw)
@@ -182,6 +186,8 @@ class Lock(Lease):
 
     async def _watch_for_revocation(self) -> None:
         """End the lease as soon as somebody else releases it, as `oarlock replica unlock` does."""
+        if (early := self._acquired_at + _WATCH_AFTER_SECONDS - self._loop.time()) > 0:
+            await asyncio.sleep(early)
         with suppress(OarlockError):  # The next renewal finds the loss, or the same error.
             while not self._why_lost():
                 with suppress(*OUTAGE):
