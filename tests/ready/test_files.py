@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import shutil
 import tomllib
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 from oarlock.cli import run
 from oarlock.errors import UsageError
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
+from oarlock.library.ready import files
 from oarlock.library.ready.files import change_endpoints, parse_hosts
 from oarlock.library.remote.settings import find_endpoints
 from oarlock.tls.authority import expiry
@@ -151,3 +153,59 @@ def test_the_environment_may_have_the_content_of_a_file_which_no_error_repeats(
         assert ".toml" in message
         assert token not in message
         assert wrong[100:130] not in message
+
+
+@pytest.mark.parametrize(
+    "mangle",
+    [
+        lambda text, encoded, token: f'"{encoded}"',  # Docker keeps the quotes in an environment file.
+        lambda text, encoded, token: f"{encoded[:76]}\\n{encoded[76:]}",
+        lambda text, encoded, token: json.dumps({"token": token, "endpoints": ["https://a:1"]}),
+        lambda text, encoded, token: f"endpoints: https://a:1\ntoken: {token}",
+        lambda text, encoded, token: Path(text),  # as from --config "$OARLOCK_CLUSTER"
+    ],
+)
+def test_no_error_repeats_content_that_was_mangled_on_its_way(mangle) -> None:
+    text = Path("cluster/client.toml").read_text()
+    encoded, token = base64.b64encode(text.encode()).decode(), tomllib.loads(text)["token"]
+    with pytest.raises(UsageError, match="the content of the client's file") as raised:
+        find_endpoints(mangle(text, encoded, token))
+    assert token not in str(raised.value)
+    assert encoded[100:130] not in str(raised.value)
+
+
+def test_a_missing_file_is_named_however_long_its_path_is() -> None:
+    with pytest.raises(UsageError, match="No such file"):
+        find_endpoints("directory/" * 40 + "client.toml")
+
+
+def test_renew_accepts_a_home_directory_that_only_the_members_host_has() -> None:
+    path = Path("cluster/a.toml")
+    path.write_text(path.read_text().replace("a.data", "~nobody-has-this-name/a"))
+    assert run(["replica", "renew", "cluster"]) == 0
+
+
+def test_a_file_keeps_its_group_and_mode_if_it_cannot_keep_its_owner(monkeypatch: pytest.MonkeyPatch) -> None:
+    chown, path = os.chown, Path("cluster/a.toml")
+
+    def chown_as_another_user(name: str, uid: int, gid: int) -> None:
+        if uid != -1:
+            raise PermissionError
+        chown(name, uid, gid)
+
+    monkeypatch.setattr(os, "chown", chown_as_another_user)
+    path.chmod(0o660)
+    assert run(["replica", "renew", "cluster"]) == 0
+    assert path.stat().st_mode & 0o777 == 0o660
+
+
+def test_renew_does_not_undo_an_edit_that_is_made_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+    issue, path = files.issue_bundle, Path("cluster/a.toml")
+
+    def issue_during_an_edit(*arguments):
+        path.write_text(path.read_text() + "# edited\n")
+        return issue(*arguments)
+
+    monkeypatch.setattr(files, "issue_bundle", issue_during_an_edit)
+    assert run(["replica", "renew", "cluster"]) == 2
+    assert path.read_text().count("# edited") == 2

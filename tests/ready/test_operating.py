@@ -12,6 +12,7 @@ import sys
 import tomllib
 from collections.abc import Iterator
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -230,6 +231,30 @@ def test_a_wiped_member_returns_after_a_recovery_on_other_hosts(site: Site) -> N
     site.start("a")
     site.wait_for_voters("ade")
     assert site.count() == 2
+
+
+def test_a_member_without_a_quorum_keeps_the_file_that_was_prepared_for_its_successor(site: Site) -> None:
+    site.init("ab")
+    site.start("ab")
+    site.wait_for_voters("ab")
+    assert site.count() == 1
+    site.kill("b")
+
+    def has_no_quorum() -> None:
+        assert "quorum lost" in site.diagnosis()
+
+    insist(has_no_quorum)
+    new = values("a.toml") | {"join": [f"https://{site.host('d')}:{PORT - 100}"]}
+    new["peer_url"] = f"https://{site.host('a')}:{PORT - 100}"
+    del new["initial_cluster"]
+    for change in ({"priority": 3}, {"auto_upgrade": False}):  # Each takes one round of the member's upkeep.
+        write("a.toml", new := new | change)
+        insist(partial(is_logged, f"{next(iter(change))} of its file"))
+        assert values("a.toml") == new
+
+
+def is_logged(text: str) -> None:
+    assert text in Path("a.log").read_text()
 
 
 def test_a_member_keeps_its_previous_file_until_a_new_one_works(

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from oarlock.cli import run
 from oarlock.library.config_files import MemberFile, read_file
 from oarlock.library.members import new_member
-from oarlock.library.ready import files
+from oarlock.library.ready import files, member
 from oarlock.library.ready.own_file import OwnFile
 from oarlock.library.ready.peers import peer_changes
 from oarlock.library.ready.upkeep import Upkeep
@@ -66,6 +66,28 @@ def test_a_read_only_file_is_reported_once_it_names_no_member(
     assert findings("ade") == []
 
 
+def test_a_file_without_write_permission_is_kept_although_its_directory_is_writable(path: Path) -> None:
+    path.chmod(0o400)
+    before, upkeep = path.read_text(), Upkeep(OwnFile(path, lambda file: None))
+    asyncio.run(upkeep.update_peers(added("ade")))
+    assert path.read_text() == before
+    assert upkeep.describe(leader()).ready.outdated_file == "it is read-only"
+
+
+def test_a_restart_in_the_same_process_joins_the_current_peers(path: Path) -> None:
+    upkeep = Upkeep(OwnFile(path, lambda file: None))
+    for names in ("ad", "ab"):
+        asyncio.run(upkeep.update_peers(added(names)))
+    assert upkeep.origin["join"] == ["https://b.test:7001"]
+
+
+def test_a_rejection_says_that_deleted_tokens_are_still_valid(path: Path) -> None:
+    upkeep = Upkeep(OwnFile(path, lambda file: None))
+    path.write_text("client_tokens = [")
+    [finding] = diagnose(well(**{"a:1": upkeep.describe(leader())}))
+    assert "the previous tokens stay valid" in finding.advice
+
+
 def test_a_stale_copy_is_updated_again_but_not_a_file_that_prepares_a_move(path: Path) -> None:
     stale = path.read_text()
     asyncio.run(Upkeep(OwnFile(path, lambda file: None)).update_peers(added("ade")))
@@ -101,3 +123,19 @@ def test_usage_is_reported_from_its_thresholds_on(changes: dict, finding: str) -
     assert [f"{each.severity.name} {each.text}"[: len(finding)] for each in found] == [finding] * bool(
         finding
     )
+
+
+@pytest.mark.parametrize(("flag", "host"), [({}, "0.0.0.0"), ({"monitor": "http://0.0.0.0:7201"}, "")])
+def test_an_upgrade_does_not_open_the_monitor_to_ipv6(
+    flag: dict, host: str, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def stop_before_listening(adapter, assembly, **options) -> None:
+        raise LookupError(assembly.serving.serve.host, assembly.monitor.host)
+
+    monkeypatch.setattr(member, "LocalAccess", stop_before_listening)
+    files.change_keys(path, path.read_text(), {"monitor": "http://0.0.0.0:7201"})
+    monkeypatch.setattr(member, "supervise", lambda ready, *_: ready.start())
+    monkeypatch.setattr(member, "run_process", lambda main, *_: asyncio.run(main))
+    with pytest.raises(LookupError) as raised:
+        member.run(path, None, None, "INFO", **flag)
+    assert raised.value.args == ("", host)

@@ -228,12 +228,12 @@ def _restore(
     token: str | None,
 ) -> None:
     """Create DATA_DIR for one member of a new cluster, from the backup FILE."""
-    from oarlock.library.config_files import MemberFile, read_file
+    from oarlock.library.config_files import MemberFile, data_path, read_file
     from oarlock.library.restore import restore
 
     if config is not None:
         own = read_file(config, MemberFile)
-        data_dir, name = data_dir or config.parent / own.data_dir, name or own.name
+        data_dir, name = data_dir or data_path(own.data_dir, config.parent), name or own.name
         initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
         if not initial_cluster:
             raise UsageError(

@@ -94,8 +94,6 @@ def parse_file(text: str, path: str | os.PathLike[str], kind: type[F]) -> F:
             raise UsageError(f"{path} is a member's file: a client needs client.toml or admin.toml")
         if kind is MemberFile and "endpoints" in content:
             raise UsageError(f"{path} is a client's file: a member needs the file that has its name")
-        if kind is MemberFile and isinstance(data_dir := content.get("data_dir"), str):
-            content["data_dir"] = expand_home(data_dir, Path(path).parent)
         return msgspec.convert(content, kind)
     except (ValueError, msgspec.ValidationError, RecursionError) as error:
         if isinstance(error, UsageError):
@@ -103,10 +101,10 @@ def parse_file(text: str, path: str | os.PathLike[str], kind: type[F]) -> F:
         raise UsageError(f"{path} is not a valid file from `oarlock replica init`: {error}") from None
 
 
-def expand_home(data_dir: str, base: Path) -> str:
-    """Expand ``~`` in a data directory that is relative to `base`. Raises `UsageError`."""
+def data_path(data_dir: str, base: Path) -> Path:
+    """Return the path of a data directory that is relative to `base` or to ``~``. Raises `UsageError`."""
     if not data_dir.startswith("~") or os.path.lexists(base / data_dir):
-        return data_dir  # Oarlock 0.3 took the name literally, and the member's data is still there.
+        return base / data_dir  # Oarlock 0.3 took ~ literally, and the member's data is still there.
     if (expanded := os.path.expanduser(data_dir)) == data_dir:
         raise UsageError(f"data_dir {data_dir!r}: that home directory is unknown: write an absolute path")
-    return expanded
+    return base / expanded

@@ -146,7 +146,11 @@ class _ClusterView:
         """
         term = max((status.term for status in self.participating), default=0)
         for status in self.participating:
-            if _would_campaign(status) and status.term == term and status.leader in self.silent_peers_of(status):
+            if (
+                _would_campaign(status)
+                and status.term == term
+                and status.leader in self.silent_peers_of(status)
+            ):
                 return status
         return None
 

@@ -81,7 +81,10 @@ def member_findings(status: Status, name: str) -> Findings:
         yield "expiry", warning(f"the certificate of {name} expires in {days:.1f} days", _RENEW, status.id)
     if ready.rejected_file:
         text = f"{name} has rejected its new file, and keeps the previous one: {ready.rejected_file}"
-        advice = "correct the file before the member restarts, because a start has no previous one to keep"
+        advice = (
+            "correct the file before the member restarts, because a start has no previous one to keep. Until "
+            "then, the previous tokens stay valid"
+        )
         yield f"file: {ready.rejected_file}", warning(text, advice, status.id)
     if ready.needs_restart:
         text = f"{name} still runs with the previous {', '.join(ready.needs_restart)} of its file"

@@ -152,12 +152,13 @@ def renew(directory: Path, days: float) -> list[Path]:
             hosts = hosts_of(file)
         except UsageError as error:
             raise UsageError(f"{path}: {error}") from None
+        text = read_text(path)
         bundle = _issue(directory, file.name, hosts, days, file.tls)
-        texts[path] = _with_keys(path, read_text(path), {"tls": bundle})
+        texts[path] = text, _with_keys(path, text, {"tls": bundle})
     if not texts:
         raise UsageError(f"{directory} has no member's file: give the directory from `oarlock replica init`")
-    for path, text in texts.items():
-        _replace(path, text)
+    for path, (old, new) in texts.items():
+        _replace(path, new, expected=old)
     return list(texts)
 
 
@@ -187,7 +188,7 @@ def write_new(path: Path, text: str) -> None:
     sync_name(path)
 
 
-def _replace(path: Path, text: str, expected: str | None = None) -> None:
+def _replace(path: Path, text: str, expected: str) -> None:
     """Replace a file atomically, and keep it readable for a member that runs as another user.
 
     Args:
@@ -197,11 +198,13 @@ def _replace(path: Path, text: str, expected: str | None = None) -> None:
     descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
         _write(descriptor, text)
-        with suppress(PermissionError):
+        with suppress(PermissionError):  # With another group, the mode would let the wrong users read it.
             if hasattr(os, "chown"):  # Windows lacks it
-                os.chown(temporary, old.st_uid, old.st_gid)
+                with suppress(PermissionError):
+                    os.chown(temporary, old.st_uid, -1)
+                os.chown(temporary, -1, old.st_gid)
             os.chmod(temporary, old.st_mode)
-        if expected is not None and read_text(path) != expected:
+        if read_text(path) != expected:
             raise UsageError(f"{path} was changed by someone else meanwhile: try again")
         os.replace(temporary, path)
         sync_name(path)

@@ -16,7 +16,7 @@ from msgspec.structs import asdict, replace
 
 from oarlock.errors import LOST_DATA, UsageError
 from oarlock.host.addresses import Address, parse_peer_url
-from oarlock.library.config_files import Credentials, MemberFile, expand_home
+from oarlock.library.config_files import Credentials, MemberFile, data_path
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.named.structures import Structures
@@ -51,13 +51,15 @@ def run(config: Path | None, machine: str | None, data_dir: Path | None, log_lev
     arguments: dict[str, Any] = dict(_WITHOUT_FILE)
     own = None
     if data_dir is not None:
-        data_dir = Path(expand_home(str(data_dir), Path()))
+        data_dir = data_path(str(data_dir), Path())
     if config is not None:
         own = OwnFile(Path(os.path.abspath(config)), partial(_check, str(config), overrides))
         arguments = _arguments_of(own.first, own.credentials)
-        machine, data_dir = machine or own.first.machine, data_dir or config.parent / own.first.data_dir
+        machine = machine or own.first.machine
+        data_dir = data_dir or data_path(own.first.data_dir, config.parent)
     arguments["data_dir"] = os.path.abspath(data_dir or arguments["data_dir"])
-    member = ReadyMember(_load(machine) if machine else Structures, arguments | overrides, own)
+    create = _load(machine) if machine else Structures
+    member = ReadyMember(create, arguments | overrides, own, widens_monitor="monitor" in overrides)
     rejoin = f"delete {arguments['data_dir']} and run `oarlock replica add`"
     return run_process(supervise(member, arguments["name"], rejoin, _log), log_level, for_ready_member)
 
@@ -97,18 +99,24 @@ def _load(name: str) -> Callable[[], StateMachine]:
 class _ReadyReplica(Replica[StateMachine]):
     """A `Replica` that also exports the metrics of its state, and has `describe` add to its status."""
 
-    def __init__(self, machine: StateMachine, describe: Callable[[Status], Status], **arguments: Any) -> None:
+    def __init__(
+        self,
+        machine: StateMachine,
+        describe: Callable[[Status], Status],
+        widens_monitor: bool,
+        **arguments: Any,
+    ) -> None:
         self._describe = describe
+        self._widens_monitor = widens_monitor
         super().__init__(machine, **arguments)
 
     def _create_access(self, assembly: Assembly, shared: bool) -> LocalAccess:
-        self.local = LocalAccess(
-            self._adapter, _on_both_families(assembly), more_metrics=state_metrics, describe=self._describe
-        )
+        assembly = _on_both_families(assembly, self._widens_monitor)
+        self.local = LocalAccess(self._adapter, assembly, more_metrics=state_metrics, describe=self._describe)
         return self.local
 
 
-def _on_both_families(assembly: Assembly) -> Assembly:
+def _on_both_families(assembly: Assembly, widens_monitor: bool) -> Assembly:
     """Make 0.0.0.0 include IPv6 for a member with a host name, which may have addresses of either family."""
 
     def widened(address: Address) -> Address:
@@ -120,7 +128,7 @@ def _on_both_families(assembly: Assembly) -> Assembly:
     return replace(
         assembly,
         address=widened(assembly.address),
-        monitor=None if monitor is None else widened(monitor),
+        monitor=widened(monitor) if monitor is not None and widens_monitor else monitor,
         serving=None if serving is None else replace(serving, serve=widened(serving.serve)),
     )
 
@@ -132,10 +140,17 @@ class ReadyMember:
         create: Returns a new state machine.
         arguments: The other arguments of `Replica`.
         own: The file from which they come, if any.
+        widens_monitor: Whether 0.0.0.0 includes IPv6 for the monitor too. That port has no authentication, so
+            a file that was written for 0.3 must not open it further.
     """
 
     def __init__(
-        self, create: Callable[[], StateMachine], arguments: dict[str, Any], own: OwnFile | None = None
+        self,
+        create: Callable[[], StateMachine],
+        arguments: dict[str, Any],
+        own: OwnFile | None = None,
+        *,
+        widens_monitor: bool = False,
     ) -> None:
         self.replica: Runtime
         self._create = create
@@ -143,6 +158,7 @@ class ReadyMember:
         self._member: _ReadyReplica
         self._stopping = asyncio.Event()
         self._upkeep = Upkeep(own)
+        self._widens_monitor = widens_monitor
 
     async def start(self) -> None:
         try:
@@ -152,7 +168,9 @@ class ReadyMember:
         if not await asyncio.to_thread(os.path.exists, self._arguments["data_dir"]):
             _log.info("%(data_dir)s does not exist, so this member starts without data", self._arguments)
         arguments = self._arguments | self._upkeep.origin
-        self._member = member = _ReadyReplica(machine, self._upkeep.describe, **arguments)
+        self._member = member = _ReadyReplica(
+            machine, self._upkeep.describe, self._widens_monitor, **arguments
+        )
         starting, stopping = asyncio.create_task(member.start()), asyncio.create_task(self._stopping.wait())
         await asyncio.wait([starting, stopping], return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
@@ -87,8 +89,9 @@ class Upkeep:
             await asyncio.sleep(_POLL_SECONDS)
 
     async def _follow_peers(self, runtime: Runtime) -> None:
-        await catch_up(runtime, _POLL_SECONDS)  # Until then, it goes through the memberships of the past.
         while True:
+            # A member that replays its log, or has no quorum, may know less than the file's author.
+            await catch_up(runtime, _POLL_SECONDS)
             await self.update_peers(runtime.committed_configuration.members)
             await asyncio.sleep(_POLL_SECONDS)
 
@@ -97,8 +100,7 @@ class Upkeep:
         if (own := self._own) is None:
             return
         file = own.current()
-        if changes := peer_changes(own.first, members):
-            self.origin = changes
+        self.origin |= peer_changes(replace(own.first, **self.origin), members)
         # An operator who lists all members in a new initial_cluster is about to move them.
         lists_all = {each.name for each in origin_of(file).members} == {each.name for each in members}
         is_edited = lists_all and file.initial_cluster != own.first.initial_cluster
@@ -106,9 +108,16 @@ class Upkeep:
             self._outdated = ""
             return
         try:
-            if await asyncio.to_thread(update_peers, own.path, members):
+            if await asyncio.to_thread(_update_if_writable, own.path, members):
                 _log.info("updated the peers in %s", own.path)
             self._outdated = ""
         except (OSError, UsageError) as error:
             why = error.strerror if isinstance(error, OSError) else None
             self._outdated = (why or str(error)) if is_stranded(file, members) else ""
+
+
+def _update_if_writable(path: Path, members: Sequence[Member]) -> bool:
+    """Respect the file's own permissions, although replacing it only needs those of its directory."""
+    if not (path.stat().st_mode & 0o222 and os.access(path, os.W_OK)):  # Root passes `access`.
+        raise UsageError("it is read-only")
+    return update_peers(path, members)

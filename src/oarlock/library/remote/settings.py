@@ -20,7 +20,10 @@ DEFAULT_URL = "http://127.0.0.1:7101"
 """Where `oarlock replica serve` accepts clients if it has no file."""
 _URLS = re.compile(r"://|:\d+\s*$|^[\s,]*$")
 """Also matches mistakes such as ``host:7101``, whose error message should be about URLs."""
-_TOML = re.compile(r"""(endpoints|tokens?)["']?\s*=""")
+_KEYS = re.compile(r"""(endpoints|tokens?)["']?\s*=|(endpoints|token)["']?:[\s"'\[]""")
+"""Also matches JSON and YAML, so that no message about a URL quotes them."""
+_ENCODED = re.compile(r"[A-Za-z0-9+]{70}|[^.,]{600}")
+"""Matches base64 with any debris, such as quotes. Paths and URLs have no such long words."""
 _BASE64 = re.compile(r"[A-Za-z0-9+/=\s]{100,}")
 _CONTENT = "the content of the client's file"
 """Names it in messages, which must not quote it: it has the token."""
@@ -54,12 +57,15 @@ def find_endpoints(
 
 def is_content(target: str) -> bool:
     """Return whether a string is the content of a client's file, as opposed to its path or to URLs."""
-    return bool(_TOML.search(target) or _BASE64.fullmatch(target)) and not os.path.exists(target)
+    resembles = _KEYS.search(target) or _BASE64.fullmatch(target) or _ENCODED.search(target)
+    return bool(resembles) and not os.path.exists(os.path.expanduser(target))
 
 
 def _client_file(target: str | Path) -> tuple[ClientFile, Credentials] | None:
     """Return the file that `target` names or contains; None for URLs."""
-    if isinstance(target, str) and is_content(target):
+    if is_content(str(target)):
+        if isinstance(target, Path):  # It has lost the double slashes of its URLs.
+            raise UsageError(f"there is no such file: {_CONTENT} belongs in OARLOCK_CLUSTER")
         file = _parse_content(target)
         return file, Credentials.fixed(_CONTENT, file)
     if isinstance(target, str) and _URLS.search(target):
