@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
@@ -133,3 +135,22 @@ def test_a_rate_never_compares_the_counts_of_two_processes():
     assert [each.added for each in history.samples] == [None, 5, None, 2, None, 3]
     history.add(SECONDS + 9.0, Summary("mail", "queue", 0, 0), other)
     assert len(history.samples) == 2
+
+
+def test_the_page_names_a_locks_next_waiter_and_a_worker_on_the_wrong_queue(oarlock_member):
+    client = oarlock_member.client
+    with (
+        ThreadPoolExecutor() as pool,
+        client.consumer(client.queue("reminder")) as consumer,
+        client.lock("ledger"),
+        dashboard("--endpoints", oarlock_member.url) as address,
+    ):
+        pool.submit(consumer.take)
+        pool.submit(client.lock("ledger").run, lambda _: None)
+
+        def is_shown():
+            found = request(address, "structures")[1]
+            assert found.get("unused") == ["reminder"]
+            assert f"/{os.getpid()}/" in found["locks"]["rows"][0]["next_waiter"]
+
+        insist(is_shown)

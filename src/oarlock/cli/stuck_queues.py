@@ -51,7 +51,10 @@ def explain_total(used: int, limit: int | None) -> list[Reason]:
 
 def _backlog(queue: Summary) -> Iterator[Reason]:
     held = f"{queue.worker or 'A worker'} has held one job for {duration(queue.running_for)}"
-    hangs = "if that process hangs, end it: its jobs then return to the queue"
+    hangs = (
+        "check with `oarlock replica locks` whether that process waits for a lock. If it hangs for another "
+        "reason, end it: its jobs then return to the queue"
+    )
     if not queue.waiting or queue.oldest < _UNTAKEN_SECONDS:
         if queue.running_for >= _LONG_SECONDS:
             yield Reason("info", "long job", f"{held}.", hangs, "running")

@@ -54,7 +54,7 @@ def _paced(chunks: Iterator[bytes]) -> Iterator[bytes]:
 def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes]) -> None:
     """Write and fsync a backup that only its owner can read. Blocks. Raises `StorageError`.
 
-    An existing file is replaced atomically.
+    An existing file is replaced atomically. A backup that this one does not continue is kept beside it.
     """
     files, temporary = RealFiles(), None
     try:
@@ -68,6 +68,7 @@ def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes]) -> Non
             writer.finish(snapshot)
         finally:
             file.close()
+        _keep_unless_continued(path, snapshot)
         files.rename(temporary, path)
         files.sync_dir(path.parent)
     except OSError as error:
@@ -76,6 +77,23 @@ def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes]) -> Non
         if temporary is not None:
             with suppress(OSError):
                 temporary.unlink(missing_ok=True)
+
+
+def _keep_unless_continued(path: Path, snapshot: Snapshot) -> None:
+    """Keep a nightly job from replacing a good backup with that of a cluster that has lost its data."""
+    try:
+        old, _ = read_backup(path)
+    except StorageError:
+        return
+    history = old.configuration.history
+    if history in (0, snapshot.configuration.history) and old.index <= snapshot.index:
+        return
+    kept = path.with_name(f"{path.name}.{history:x}-{old.index}")
+    try:
+        os.link(path, kept)
+    except OSError:  # Some file systems have no hard links.
+        os.replace(path, kept)
+    _log.warning("%s was a backup of another cluster, or of a later state: it is now %s", path, kept)
 
 
 def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:

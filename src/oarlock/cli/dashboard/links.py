@@ -151,6 +151,10 @@ class Links:
                 self.by_url[url] = link = Link(endpoints, address)
                 self._tasks[url] = asyncio.create_task(link.follow())
 
+    def awaited_queues(self) -> list[str]:
+        """Return the queues for which any worker waits."""
+        return sorted({name for link in self.by_url.values() for name in link.idle_workers or ()})
+
     def idle_workers(self, queue: str) -> int | None:
         """Return how many workers wait for a job of a queue, or None if no member says so."""
         # A member may be reached under two names. It lists its own URL first.

@@ -53,8 +53,16 @@ def structures_view(reader: Reader, wanted: str, opened: str) -> dict[str, Any]:
                 for each in nsmallest(HOLDERS_MAX, holders, lambda each: (-each.waiters, each.name))
             ],
         ),
+        "attention": sum(each.needs_attention for each in reading.structures.values()),
+        "unused": _unused(reader, reading),
         "opened": _opened(reader, reading, opened),
     }
+
+
+def _unused(reader: Reader, reading: Reading) -> list[str]:
+    """Return the names on which workers wait although nothing was ever put there, as after a typo."""
+    names = reader.links.awaited_queues() if reading.totals else []
+    return [each for each in names if each not in reading.structures][:QUEUES_MAX]
 
 
 def _table(count: int, rows: list[Any]) -> dict[str, Any]:

@@ -45,6 +45,7 @@ class Holder(msgspec.Struct, frozen=True):
     owner: str
     token: int
     waiters: int
+    next_waiter: str = ""
 
 
 class Semaphore(msgspec.Struct, array_like=True):
@@ -169,7 +170,7 @@ class LockTable(StateMachine):
     def held(self, limit: int = OWNERS_MAX) -> list[Holder]:
         """Return up to `limit` holders of any lock or semaphore."""
         found = (
-            Holder(name, owner, grant.token, len(semaphore.waiters))
+            Holder(name, owner, grant.token, len(semaphore.waiters), next(iter(semaphore.waiters), ""))
             for name, semaphore in self.semaphores.items()
             for owner, grant in semaphore.holders.items()
             if not has_passed(grant.until)

@@ -20,8 +20,10 @@ class Dashboard extends View {
     this.filter = html("input", { "aria-label": "Filter by name", placeholder: "Filter by name", oninput: () => this.poll.now() });
     this.header.querySelector("nav").prepend(this.filter);
     this.staleness = html("p", { id: "staleness", role: "status" });
+    this.attention = html("p", { id: "attention" });
+    this.unused = html("p", { id: "unused" });
     this.queues = new Table("Queue", "Status", "#Waiting", "Trend", "#Oldest", "#Delayed", "#Running", "#Dead", "#Added/s", "#Done/s", "#Idle workers");
-    this.locks = new Table("Lock", "Holder", "#Waiters", "#Token", "Action");
+    this.locks = new Table("Lock", "Holder", "#Waiters", "Next waiter", "#Token", "Action");
     this.sizes = new Table("Structure", "Kind", "#Items", "#Size", "#Budget", "Used");
     this.total = html("p", { class: "total" }, html("span"), html("meter", { hidden: true }));
     this.certificates = new Table("Member", "Expires", "Problem");
@@ -29,12 +31,12 @@ class Dashboard extends View {
     this.stored = html(
       "div",
       { id: "stored" },
-      section("Queues", ...this.queues.parts),
+      section("Queues", ...this.queues.parts, this.unused),
       this.opened.element,
       html("div", { class: "pair" }, section("Locks", ...this.locks.parts), section("Sizes", this.total, ...this.sizes.parts)),
     );
     const [top, , members] = this.main.children;
-    top.append(this.staleness);
+    top.append(this.attention, this.staleness);
     top.after(this.stored);
     members.append(...this.heartbeats.parts);
     members.after(section("Certificates", ...this.certificates.parts));
@@ -65,6 +67,8 @@ class Dashboard extends View {
     say(this.staleness, stalenessOf(found));
     if (found.queues) {
       set(this.stored, "data-read-only", found.readOnly);
+      say(this.attention, found.attention ? `Queues and other structures that need attention: ${number(found.attention)}.` : "");
+      say(this.unused, found.unused.length ? `Workers also wait for queues that have never had a job: ${found.unused.join(", ")}.` : "");
       const none = (things) => (this.filter.value ? `No ${things} match the filter.` : `There are no ${things}.`);
       const own = "The members run a class of their own, and have no named structures.";
       this.drawQueues(found.queues, isOld, found.totals ? none("queues") : own);
@@ -96,10 +100,10 @@ class Dashboard extends View {
     const make = ({ name, owner }) => {
       const details = `${owner} is told at once. The next waiter gets the lock, even if a holder that hangs is still at work.`;
       const unlock = () => this.actions.confirm({ act: "unlock", name, owner }, "Unlock", `Take ${name} away from its holder?`, details);
-      return this.locks.row("", "", "", "", button("Unlock", unlock));
+      return this.locks.row("", "", "", "", "", button("Unlock", unlock));
     };
     this.locks.draw(table, empty, (lock) => JSON.stringify([lock.name, lock.owner]), make, (row, lock) => {
-      write(row, [lock.name, lock.owner, number(lock.waiters), lock.token]);
+      write(row, [lock.name, lock.owner, number(lock.waiters), lock.next_waiter || "–", lock.token]);
     });
   }
 
