@@ -271,7 +271,7 @@ def test_delete_says_how_much_and_asks(cluster, cli):
         ("texts a", "1 key of 'texts':\n  a: \"x\"", (4, 1)),
         (f"mail {dead[1]}", f"{dead[1]} (dead): 1", (3, 1)),
         ("mail --dead", "2 dead letters", (1, 1)),
-        ("mail", "the whole queue 'mail', with 1 job (1 waiting;", (0, 1)),
+        ("mail --all", "the whole queue 'mail', with 1 job (1 waiting;", (0, 1)),
     ):
         before = mail.size(), texts.size()
         assert "pass --yes" in cli(f"delete {line}", 1)
@@ -281,7 +281,8 @@ def test_delete_says_how_much_and_asks(cluster, cli):
         assert (mail.size(), texts.size()) == left
     assert "has no key 'c'" in cli("delete texts b c --yes", 1)
     assert "has no key ''" in cli("delete texts '' --yes", 1)
-    assert cli("delete texts --yes -w json") == {"deleted": 1}
+    assert "or --all" in cli("delete texts --yes", 2)
+    assert cli("delete texts --all --yes -w json") == {"deleted": 1}
     assert cluster.structures() == []
 
 
@@ -299,7 +300,7 @@ def test_nothing_is_deleted_that_has_changed_since_the_question(cluster, cli, mo
     texts.set("a", "old")
     for line, change in (
         (f"mail {job}", lambda: mail.retry(job)),
-        ("mail", lambda: mail.put(2)),
+        ("mail --all", lambda: mail.put(2)),
         ("texts a", lambda: texts.set("a", "new")),
     ):
         monkeypatch.setattr(replica_changes, "confirm", lambda *_, change=change: change())

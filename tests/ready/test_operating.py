@@ -343,3 +343,31 @@ def test_a_waiting_member_gives_advice_for_ready_members(site: Site) -> None:
     site.wait_for_report("the keys `join` and `peer_url` in its file")
     shown = site.diagnosis() + Path("a.log").read_text() + msgspec.json.encode(site.status("a")).decode()
     assert "--join" not in shown
+
+
+def test_a_rotation_that_is_half_done_is_reported_and_not_spread(site: Site) -> None:
+    site.init("ab")
+    site.start("ab")
+    site.wait_for_voters("ab")
+    old, new = tomllib.loads(Path("k/client.toml").read_text())["token"], secrets.token_hex(32)
+
+    def rotate(name: str) -> None:
+        (draft := Path(f"{name}.new")).write_text(Path(f"{name}.toml").read_text().replace(old, new))
+        draft.replace(f"{name}.toml")
+
+    rotate("a")
+    assert re.search("accept different tokens: [ab] .* / [ab] ", site.diagnosis())
+    rotate("b")
+    assert "tokens" not in site.diagnosis()
+    assert "has the tokens that" in site.cli(f"replica add {site.place('c')} {ADMIN}", (2,))
+    rotate("k/a")
+    assert "k/a.toml lacks the token of k/client.toml" in site.cli("replica renew k")
+    site.cli(f"replica add {site.place('c')} {ADMIN}")
+    assert tomllib.loads(Path("k/c.toml").read_text())["client_tokens"] == [new]
+
+
+def test_a_removal_that_leaves_no_spare_voter_says_so(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    site.init("ab")
+    site.start("ab")
+    site.wait_for_voters("ab")
+    assert "tolerates no failure" in site.cli(f"replica remove b {ADMIN}") + caplog.text

@@ -31,22 +31,23 @@ _PREVIEW_MAX = 100
 @click.argument("name")
 @click.argument("keys", metavar="[KEY]...", nargs=-1)
 @click.option("--dead", is_flag=True, help="Delete all dead letters of a queue.")
+@click.option("--all", "whole", is_flag=True, help="Delete the whole structure.")
 @yes_option
 @client_options
 @json_option
-def _delete(name: str, keys: tuple[str, ...], dead: bool, **options: Any) -> None:
+def _delete(name: str, keys: tuple[str, ...], dead: bool, whole: bool, **options: Any) -> None:
     """Delete keys, jobs, or a whole structure. This says how much would be lost, and asks.
 
     \b
       oarlock replica delete texts banner   # one key
       oarlock replica delete mail 17 18     # two jobs
       oarlock replica delete mail --dead    # the dead letters
-      oarlock replica delete mail           # the queue with all its jobs
+      oarlock replica delete mail --all     # the queue with all its jobs
     """
     from oarlock.cli.inspector import inspecting
 
-    if keys and dead:
-        raise UsageError("give either the IDs of jobs, or --dead for all dead letters")
+    if bool(keys) + dead + whole != 1:  # In a script, the list of keys may be empty by accident.
+        raise UsageError("give either keys or IDs, --dead for all dead letters, or --all for the structure")
     with inspecting(options) as inspector:
         found = inspector.queue(name) if dead else inspector.existing(name)
         noun = "dead letter" if dead else {"queue": "job", "set": "item"}.get(found.kind, "key")

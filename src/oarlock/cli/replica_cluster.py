@@ -199,10 +199,16 @@ def _remove(name: str, config: Path | None) -> None:
 @_days
 def _renew(directory: Path, days: int) -> None:
     """Renew the certificates in the members' files in DIRECTORY."""
-    from oarlock.library.ready.files import renew
+    from oarlock.library.ready.files import renew, unaccepted_clients
 
     click.echo(f"Renewed for {days} days: {', '.join(map(str, renew(directory, days)))}.")
     click.echo("Copy each file to its host. Members need no restart, and clients keep their files.")
+    for client, member in unaccepted_clients(directory):
+        click.echo(
+            f"Warning: {member} lacks the token of {client}. If you have rotated the tokens on the hosts, "
+            "copy them into that file first, or it brings the old ones back.",
+            err=True,
+        )
 
 
 COMMANDS = (_init, _serve, _status, _add, _remove, _renew)

@@ -203,6 +203,16 @@ def _ready_members(view: _ClusterView) -> Iterator[Finding]:
     latest_first = sorted(view.participating, key=lambda status: -status.applied_index)
     if usages := [status.ready.usage for status in latest_first if status.ready and status.ready.usage]:
         yield from (finding for _, finding in usage_findings(usages[0]))
+    by_tokens: dict[str, list[str]] = {}
+    for status in view.by_id.values():
+        if status.ready and status.ready.tokens:
+            by_tokens.setdefault(status.ready.tokens, []).append(status.id)
+    if len(by_tokens) > 1:
+        yield warning(
+            f"the members accept different tokens: {' / '.join(map(view.names, by_tokens.values()))}",
+            "give all their files the same client_tokens and admin_tokens. Until then, a token that was "
+            "deleted from some still works",
+        )
     for status in view.by_id.values():
         name = view.name(status.id) if status.id in view.members else status.name
         yield from (finding for _, finding in member_findings(status, name))

@@ -345,6 +345,8 @@ class ReadyStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Why the member cannot update its file, if that names no other current member; otherwise ""."""
     needs_restart: tuple[str, ...] = ()
     """The keys in the file whose new values take effect at the next start."""
+    tokens: str = ""
+    """A short checksum of all tokens that the member accepts; "" without a file."""
     usage: UsageStatus | None = None
     """None while the state cannot be read, and for a class of your own."""
 

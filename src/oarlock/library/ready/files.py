@@ -20,6 +20,7 @@ from oarlock.host.addresses import Address, advertised_urls, format_host, is_loo
 from oarlock.host.durability import sync, sync_name
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.identity import BootstrapArguments, initial_members
+from oarlock.library.ready.tokens import Tokens
 from oarlock.library.ready.toml_text import format_key, with_keys
 from oarlock.tls.authority import issue_bundle, new_authority
 
@@ -100,12 +101,15 @@ def create(directory: Path, hosts: Mapping[str, Address], days: float) -> None:
     for name, who in ((CLIENT, "applications"), (ADMIN, "operators")):
         file = ClientFile(list(map(str, hosts.values())), secrets.token_hex(32), certificate)
         write_new(directory / name, _as_toml(file, who))
+    tokens = clients_tokens(directory)
     for name, address in hosts.items():
-        text = member_text(directory, name, address, days, cluster_token=token, initial_cluster=peers)
+        text = member_text(directory, name, address, days, tokens, cluster_token=token, initial_cluster=peers)
         write_new(directory / f"{name}.toml", text)
 
 
-def member_text(directory: Path, name: str, address: Address, days: float, **origin: Any) -> str:
+def member_text(
+    directory: Path, name: str, address: Address, days: float, tokens: Tokens, **origin: Any
+) -> str:
     """Return the content of a new member's file. `origin` has the keys that bootstrap or join a cluster."""
     # A host often resolves its own name to a loopback address. With a name, 0.0.0.0 includes IPv6.
     local = address if is_ip(address.host) or is_loopback(address.host) else address._replace(host="0.0.0.0")
@@ -116,12 +120,28 @@ def member_text(directory: Path, name: str, address: Address, days: float, **ori
         listen=peer_url_of(local),
         serve=str(local),
         monitor=str(monitor),
-        client_tokens=[read_file(directory / CLIENT, ClientFile).token],
-        admin_tokens=[read_file(directory / ADMIN, ClientFile).token],
+        client_tokens=tokens.client,
+        admin_tokens=tokens.admin,
         tls=_issue(directory, name, [address.host], days, read_file(directory / ADMIN, ClientFile).tls),
         **origin,
     )
     return _as_toml(file, f"the member {name}")
+
+
+def clients_tokens(directory: Path) -> Tokens:
+    """Return the tokens in the two clients' files of a directory."""
+    return Tokens(*([read_file(directory / name, ClientFile).token] for name in (CLIENT, ADMIN)))
+
+
+def unaccepted_clients(directory: Path) -> list[tuple[Path, Path]]:
+    """Return each client's file with each member's file that lacks its token, as after half a rotation."""
+    clients = [path for path in (directory / CLIENT, directory / ADMIN) if path.exists()]
+    return [
+        (client, path)
+        for client in clients
+        for path, file in member_files(directory).items()
+        if read_file(client, ClientFile).token not in (*file.client_tokens, *file.admin_tokens)
+    ]
 
 
 def member_files(directory: Path) -> dict[Path, MemberFile]:

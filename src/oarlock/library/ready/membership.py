@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from oarlock.decoders import json_decoder
 from oarlock.errors import OutcomeUnknown, UsageError
 from oarlock.library.access import Access
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.members import id_of, new_member
 from oarlock.library.ready import files
 from oarlock.library.ready.peers import update_peers
+from oarlock.library.ready.tokens import Tokens
+from oarlock.library.remote.client import RemoteAccess
+from oarlock.library.remote.messages import GetStatus
 from oarlock.raft import Configuration, Member
 from oarlock.raft.types import Change
+from oarlock.runtime.status import Status
 
 _log = logging.getLogger("oarlock.library")
 
@@ -29,7 +35,9 @@ _SHARED_KEYS = (
 """The settings that a new member takes from an existing member's file."""
 
 
-async def add_host(access: Access, config: Path, word: str, days: float) -> tuple[Path, str, list[Path]]:
+async def add_host(
+    access: RemoteAccess, config: Path, word: str, days: float
+) -> tuple[Path, str, list[Path]]:
     """Add the member ``NAME=HOST[:PORT]``. Return its file, its host, and the other files that changed."""
     directory, name = config.parent, word.partition("=")[0]
     before = await _current(access)
@@ -42,7 +50,8 @@ async def add_host(access: Access, config: Path, word: str, days: float) -> tupl
     existing = files.member_files(directory)
     if path not in existing:
         shared = {key: getattr(each, key) for each in existing.values() for key in _SHARED_KEYS}
-        text = files.member_text(directory, name, address, days, join=others, peer_url=url, **shared)
+        tokens = await _tokens_in_use(access, directory, existing.values())
+        text = files.member_text(directory, name, address, days, tokens, join=others, peer_url=url, **shared)
         files.write_new(path, text)
     elif existing[path].peer_url != url and name not in members:
         raise UsageError(f"{path} is the file of an earlier member: delete it, or choose another name")
@@ -50,6 +59,24 @@ async def add_host(access: Access, config: Path, word: str, days: float) -> tupl
         await access.change_membership(Change(add=(new_member(name, url),)), _SECONDS)
     files.change_endpoints(directory, read_file(config, ClientFile).tls, add=str(address))
     return path, address.host, _update_members(config, [*before.members, new_member(name, url)])
+
+
+async def _tokens_in_use(access: RemoteAccess, directory: Path, members: Iterable[MemberFile]) -> Tokens:
+    """Return the tokens that the running members accept. Others could let a revoked token in again."""
+    status = json_decoder(Status).decode(await access.ask(GetStatus, _SECONDS, repeat=True))
+    if status.ready is None or not status.ready.tokens:  # compat: 0.3
+        return files.clients_tokens(directory)
+    known = (
+        files.clients_tokens(directory),
+        *(Tokens(each.client_tokens, each.admin_tokens) for each in members),
+    )
+    for each in known:
+        if each.checksum() == status.ready.tokens:
+            return each
+    raise UsageError(
+        f"no file in {directory} has the tokens that {status.name} accepts: copy client_tokens and "
+        "admin_tokens from its file into the members' files there"
+    )
 
 
 async def remove_host(access: Access, config: Path | None, name: str) -> list[Path]:
@@ -61,6 +88,9 @@ async def remove_host(access: Access, config: Path | None, name: str) -> list[Pa
     except OutcomeUnknown:  # the client may have been connected to that member
         if member.id in (await _current(access)).ids:
             raise
+    if member.id in before.voters and 1 < len(before.voters) <= 3:
+        left = len(before.voters) - 1
+        _log.warning("voters that are left: %d, so the cluster tolerates no failure until you add one", left)
     if config is None:
         return []
     with suppress(OSError):  # the files may be read-only, and clients skip an endpoint that is down

@@ -16,6 +16,7 @@ from oarlock.library.member.frontend import Frontend
 from oarlock.library.ready.files import origin_of
 from oarlock.library.ready.own_file import OwnFile
 from oarlock.library.ready.peers import is_stranded, peer_changes, update_peers
+from oarlock.library.ready.tokens import Tokens
 from oarlock.library.ready.usage import UsageMeter
 from oarlock.monitoring.findings import Severity
 from oarlock.monitoring.health import catch_up
@@ -62,9 +63,10 @@ class Upkeep:
     def describe(self, status: Status) -> Status:
         ready = ReadyStatus(usage=None if self._meter is None else self._meter.latest)
         if (own := self._own) is not None:
-            own.current()
+            file = own.current()
             ready = replace(
                 ready,
+                tokens=Tokens(file.client_tokens, file.admin_tokens).checksum(),
                 rejected_file=for_ready_member(own.rejected),
                 certificate_problem=own.certificate_problem(),
                 outdated_file=self._outdated,
