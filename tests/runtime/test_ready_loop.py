@@ -341,6 +341,29 @@ async def test_a_leader_replicates_while_its_own_disk_writes() -> None:
     assert len(bench.storing) == 1
 
 
+@pytest.mark.parametrize(
+    ("callers", "is_committed", "batches"),
+    [(3, False, [1, 1, 1]), (6, True, [1, 1, 1, 3]), (6, False, [1, 1, 1, 3])],
+)
+async def test_the_commands_of_many_callers_wait_briefly_for_the_previous_commit(
+    callers: int, is_committed: bool, batches: list[int]
+) -> None:
+    bench, clock = Bench(), asyncio.get_running_loop().time
+    await lead(bench)
+    began = clock()
+    for _ in range(callers):
+        bench.proposals.add(b"x", lambda result, error: None, None, 5, clock())
+        bench.ready_loop.schedule()
+        await bench.run()
+    assert len(bench.storing) == 3
+    if is_committed:
+        await bench.receive(*(AppendEntriesReply(2, peer, US, True, 5, 1) for peer in (LEADER, OTHER)))
+        assert clock() == began
+    else:
+        await asyncio.sleep(0.006)
+    assert [len(entries) for _, entries, _ in bench.storing] == batches
+
+
 async def lead(bench: Bench) -> None:
     """Let the member win an election and commit its no-op."""
     await bench.run()

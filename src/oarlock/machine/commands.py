@@ -149,7 +149,9 @@ class CommandTable:
         if self.declared.retired:
             self.check_retired(call.name, version)
         name, _, spec = self.find(call.name)
-        if any(map(is_too_deep, call.arguments)) or (call.details and are_too_deep(call.details)):
+        # Each level of nesting takes a byte, so a short command needs no closer look.
+        is_deep = len(data) > DEPTH_MAX and any(map(is_too_deep, call.arguments))
+        if is_deep or (call.details and are_too_deep(call.details)):
             raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
         arguments = spec.arguments_of(call)
         if spec.has_tags(call):

@@ -10,7 +10,8 @@ Raft's safety depends on the order of the steps in this module. The steps follow
 - After a failure of the disk or of the state machine, nothing more is sent, stored or answered.
 
 An incoming message or command only schedules the ready loop. All input from one event loop iteration is
-therefore batched, with one write and one message per follower.
+therefore batched, with one write and one message per follower. While several callers keep a leader busy, their
+commands also wait for the commit of the previous batch.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from oarlock.errors import LogForked, OarlockError, WireError, invariant
 from oarlock.raft import Message, Raft, Ready
 from oarlock.raft.messages import PreVoteReply, RequestVoteReply
 from oarlock.raft.reasons import Reason
+from oarlock.raft.send_policy import SMALL_BATCH
 from oarlock.raft.types import NOBODY, CompactedPrefix
 from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
@@ -43,6 +45,12 @@ _log = logging.getLogger("oarlock.runtime")
 _VOTES = (PreVoteReply, RequestVoteReply)
 _TIMER_LOST_SECONDS = 0.1
 """A timer is re-armed if it is overdue by this many seconds, as happens when a test changes the clock."""
+_GATHER_SECONDS = 0.005
+"""How long after one batch a leader proposes the next at the latest, however slow the commit is."""
+_GATHER_CALLERS = 4
+"""With fewer pending commands, a batch cannot grow enough to make up for the wait."""
+_GATHER_BYTES = 64 << 10
+"""From this size on, the pending commands cost more than their batch."""
 _TIMER_SECONDS_MIN = 0.001
 """The minimum timer delay.
 
@@ -98,6 +106,7 @@ class ReadyLoop:
         """Number of event loop iterations for which an expired timeout was postponed to read the sockets."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
+        self._gather_until = -math.inf
 
     def schedule(self) -> None:
         """Handle new input soon, together with everything else that arrives in this iteration."""
@@ -157,8 +166,10 @@ class ReadyLoop:
                     return
                 self.raft.timeout(now)
             self._iterations_read = 0
-            if self.proposals.queued:
+            is_gathering = False
+            if self.proposals.queued and not (is_gathering := self._gathers(now)):
                 self.proposals.send(self.raft, now)
+                self._gather_until = now + _GATHER_SECONDS
             if self.reads.queued:
                 self.reads.ask(self.raft, now)
             self.raft.apply_policy.unwatched = not (self.proposals or self.reads or self.is_watched())
@@ -173,9 +184,24 @@ class ReadyLoop:
             if self.conditions:
                 self.conditions.check()
             if not self._scheduled:
-                self._set_timer()
+                self._set_timer(self._gather_until if is_gathering else math.inf)
         except Exception as error:
             self.fail(error)
+
+    def _gathers(self, now: float) -> bool:
+        """Return whether the queued commands should wait for the commit of the previous batch.
+
+        Each member pays for a batch with a message, a write and a reply, which cost far more than a small
+        command. Callers that wait for their results would otherwise trickle in, each with its own batch.
+        """
+        log, proposals = self.raft.log, self.proposals
+        return (
+            now < self._gather_until
+            and log.commit_index < log.last_index
+            and self.raft.leader_id == self.raft.id
+            and _GATHER_CALLERS <= len(proposals) < SMALL_BATCH
+            and proposals.size < _GATHER_BYTES
+        )
 
     def _must_read_first(self, now: float) -> bool:
         """Return whether to postpone an expired timeout, because a peer's message may still be unread.
@@ -239,9 +265,9 @@ class ReadyLoop:
             self.fail(failure)
         self.schedule()
 
-    def _set_timer(self) -> None:
-        """Arm the timer unless it already fires by the core's deadline. Firing early is harmless."""
-        due = self.raft.deadline
+    def _set_timer(self, latest: float) -> None:
+        """Arm the timer unless it fires by `latest` and the core's deadline. Firing early is harmless."""
+        due = min(self.raft.deadline, latest)
         if due < self._timer_due or self._now > self._timer_due + _TIMER_LOST_SECONDS:
             if self._timer is not None:
                 self._timer.cancel()
