@@ -137,7 +137,7 @@ def test_a_rate_never_compares_the_counts_of_two_processes():
     assert len(history.samples) == 2
 
 
-def test_the_page_names_a_locks_next_waiter_and_a_worker_on_the_wrong_queue(oarlock_member):
+def test_the_page_names_a_locks_next_waiter_and_a_worker_on_the_wrong_queue(oarlock_member, capsys):
     client = oarlock_member.client
     with (
         ThreadPoolExecutor() as pool,
@@ -154,3 +154,5 @@ def test_the_page_names_a_locks_next_waiter_and_a_worker_on_the_wrong_queue(oarl
             assert f"/{os.getpid()}/" in found["locks"]["rows"][0]["next_waiter"]
 
         insist(is_shown)
+        assert run(["replica", "locks", "--endpoints", oarlock_member.url]) == 0
+        assert capsys.readouterr().out.count(f"/{os.getpid()}/") == 2

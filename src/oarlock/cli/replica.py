@@ -125,7 +125,7 @@ def _list(**options: Any) -> None:
 @json_option
 def _locks(**options: Any) -> None:
     """List who holds which lock, as HOST/PID/ID: up to 10,000 holders."""
-    _show("oarlock/locks.held", "name owner token waiters", options)
+    _show("oarlock/locks.held", "name owner token waiters next_waiter", options)
 
 
 def _show(query: str, columns: str, options: dict[str, Any]) -> None:
