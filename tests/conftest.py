@@ -191,7 +191,8 @@ _LONGEST = (
     *("integration/test_leases.py", "integration/test_tls.py", "integration/test_upgrade.py"),
     *("integration/test_older_release.py", "integration/test_slow_watchers.py", "cli/test_demo.py"),
     *("compat/test_node_client.py", "integration/test_storm.py", "integration/test_growth.py"),
-    "integration/test_bad_network.py",
+    *("integration/test_bad_network.py", "celery/test_faults.py", "django/test_faults.py"),
+    "lab/browser/test_dashboard.py",
 )
 """The modules with the longest tests, which would leave a core idle if they started last."""
 

@@ -10,8 +10,8 @@ Raft's safety depends on the order of the steps in this module. The steps follow
 - After a failure of the disk or of the state machine, nothing more is sent, stored or answered.
 
 An incoming message or command only schedules the ready loop. All input from one event loop iteration is
-therefore batched, with one write and one message per follower. While several callers keep a leader busy, their
-commands also wait for the commit of the previous batch.
+therefore batched, with one write and one message per follower. While several callers keep a leader busy,
+their commands also wait for the commit of the previous batch.
 """
 
 from __future__ import annotations

@@ -51,9 +51,8 @@ def _rehearse_size(draft: Draft, name: str) -> int:
 def _time_of_listing() -> float:
     if (clock := query_clock.get()) is None:
         return 0.0
-    clock.valid_until = min(
-        clock.valid_until, clock.now + _TIME_SECONDS
-    )  # makes an idle cluster log the time
+    # A result that expires makes an idle cluster log the time.
+    clock.valid_until = min(clock.valid_until, clock.now + _TIME_SECONDS)
     return clock.now
 
 
