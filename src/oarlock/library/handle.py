@@ -144,8 +144,11 @@ class ClusterHandle(Requests[M]):
     async def upgrade(self) -> int:
         """Upgrade the cluster to the `version` of this member's state machine; return the active version.
 
-        Calling this method is only necessary with ``auto_upgrade=False``. After the upgrade, members with an
-        older version of the state machine refuse to start.
+        With ``auto_upgrade=True``, the cluster does that by itself. After the upgrade, members with an older
+        version of the state machine refuse to start.
+
+        The call also enables the features of this release of Oarlock. That cannot be undone: members of an
+        earlier release can then no longer run in the cluster.
 
         Raises:
             WrongVersion: A member does not have that version, or is down. The message names it.
