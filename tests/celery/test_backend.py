@@ -17,6 +17,7 @@ from oarlock import UsageError
 from oarlock.celery import backend as backend_module
 from oarlock.celery import waiting
 from oarlock.library.member import waits
+from oarlock.library.named.structures import Structures
 from tests.celery.conftest import Shop
 from tests.polling import PATIENCE
 
@@ -168,6 +169,31 @@ def test_a_chord_without_room_fails_once_and_frees_its_room(shop: Shop, oarlock_
         chord.finish(position)
     oarlock_member.advance(1)
     assert (chord.result.state, len(chord.sent()), parts.size()) == ("FAILURE", 1, 0)
+
+
+def test_a_chord_fails_although_the_cluster_has_no_room_to_note_that(
+    shop: Shop, oarlock_member: Any, caplog: Any
+) -> None:
+    chord = Chord(shop, oarlock_member, 2)
+    oarlock_member.client.submit(Structures.limit, 0)
+    chord.finish(0)
+    assert "a chord has failed" in caplog.text
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+def test_a_nested_chord_does_not_wait_for_a_result_that_had_no_room(
+    shop: Shop, oarlock_member: Any, caplog: Any, has_room: bool
+) -> None:
+    shop.app.conf.result_chord_join_timeout = PATIENCE if has_room else 0.1
+    chord = Chord(shop, oarlock_member, 2)
+    inner = shop.app.GroupResult("inner", [shop.app.AsyncResult(f"part{each}") for each in range(2)])
+    shop.app.backend.apply_chord(("g", [inner]), None)
+    if not has_room:
+        oarlock_member.client.dict(f"{shop.prefix}-results").budget(1)
+    chord.finish(0)
+    chord.finish(1)
+    assert chord.sent() == (["[[[[0, 10"] if has_room else [])
+    assert ("a result of its header is not stored" in caplog.text) != has_room
 
 
 def test_the_rpc_backend_is_refused(tmp_path: Any, oarlock_member: Any) -> None:

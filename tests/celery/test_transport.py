@@ -14,7 +14,7 @@ from oarlock.celery import Transport
 from oarlock.library.named.queue_handles import QueueCalls
 from oarlock.library.named.structures import Structures
 from oarlock.sync import Consumer
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, insist
 
 pytestmark = pytest.mark.slow
 
@@ -125,6 +125,12 @@ def test_a_new_binding_does_not_keep_a_consumer_from_draining_a_full_cluster(
     oarlock_member.client.submit(Structures.limit, 0)
     with closing(connection.SimpleQueue("mail")) as mail:
         assert mail.get(timeout=PATIENCE).payload == "hello"
+        oarlock_member.client.submit(Structures.limit, 1 << 20)
+
+        def is_bound() -> None:
+            assert oarlock_member.client.dict("celery-bindings").get("mail")
+
+        insist(is_bound)
 
 
 def test_a_job_that_returns_with_a_new_lease_is_not_delivered_twice(

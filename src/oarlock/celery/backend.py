@@ -276,8 +276,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     def _join(self, group_id: str, parts: list[Part]) -> Any:
         """Return the results of a chord's header. Raises the error of the first part that has failed."""
         if (header := self.restore_group(group_id, cache=False)) is not None:
-            with allow_join_result():
-                return header.join_native(timeout=self.app.conf.result_chord_join_timeout, propagate=True)
+            return self._join_nested(header)
         results = []
         for each in parts:
             task_id, state, result = self.decode(each.outcome)
@@ -289,12 +288,29 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
             results.append(result)
         return results
 
+    def _join_nested(self, header: Any) -> Any:
+        timeout = self.app.conf.result_chord_join_timeout
+        with allow_join_result():
+            try:
+                # Celery waits for an inner group without a timeout, so its results must be cached first.
+                ResultSet(list(_tasks_in(header)), app=self.app).join_native(timeout=timeout, propagate=True)
+            except ResultTimeout as error:
+                raise ChordError(
+                    "a result of its header is not stored: is there room for results?"
+                ) from error
+            return header.join_native(timeout=timeout, propagate=True)
+
     def _fail(self, body: Any, error: Exception) -> None:
         _log.error("a chord has failed: %r", error)
         try:
             raise error
         except ChordError:  # Celery takes the traceback from the exception that is being handled.
             self.chord_error_from_stack(body, error)
+
+
+def _tasks_in(results: Any) -> Iterator[Any]:
+    for each in results.results:
+        yield from _tasks_in(each) if isinstance(each, ResultSet) else [each]
 
 
 def _size_of(value: str | bytes) -> int:

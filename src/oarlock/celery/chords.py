@@ -13,8 +13,9 @@ from typing import NamedTuple
 from zlib import crc32
 
 from oarlock.celery.budgets import ensure_budget
+from oarlock.celery.clusters import is_full
 from oarlock.celery.publishing import publishing_with
-from oarlock.errors import ConditionFailed, LockLost
+from oarlock.errors import ConditionFailed, LockLost, RequestError
 from oarlock.sync import Cluster, Transaction
 
 BUDGET_BYTES = 64 << 20
@@ -101,9 +102,17 @@ class Chords:
             self._forget(group)
 
     def abandon(self, group: str) -> bool:
-        """Free the room of a chord that cannot finish, and ignore its later parts. Return True only once."""
+        """Free the room of a chord that cannot finish, and ignore its later parts.
+
+        Returns False if it is known to have been abandoned before.
+        """
         self._forget(group)
-        return self._counts.add(f"{group}/abandoned", 1, self._ttl) == 1
+        try:
+            return self._counts.add(f"{group}/abandoned", 1, self._ttl) == 1
+        except RequestError as error:
+            if not is_full(error):
+                raise
+            return True  # An errback that runs twice is better than none.
 
     def _forget(self, group: str) -> None:
         self._stored.pop(f"{group}/size")  # From here on, the chord is no longer complete.

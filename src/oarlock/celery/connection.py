@@ -101,6 +101,7 @@ class Connection:
     def close(self) -> None:
         for channel in list(self.channels):
             channel.close()
+        self.publisher.close()
         if self._inbox is not None:
             if self.hub is not None:
                 self.hub.remove(self._inbox.bell)

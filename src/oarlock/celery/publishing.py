@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import logging
 import re
+import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -19,12 +21,14 @@ from kombu.transport.virtual.exchange import TopicExchange
 
 from oarlock.celery.clusters import is_full, prefix_in
 from oarlock.celery.envelopes import Envelope, Outgoing
-from oarlock.errors import ConditionFailed, RequestError
+from oarlock.errors import ConditionFailed, OarlockError, RequestError
 from oarlock.sync import Cluster, NamedChannel, NamedDict, NamedQueue, Transaction
 
 _log = logging.getLogger("oarlock.celery")
 _STALE_SECONDS = 1.0
 """How old the bindings may be with which an event or a control command is routed."""
+_RETRY_SECONDS = 1.0
+"""How often a binding is sent again while the cluster has no room for it."""
 _Bindings = NamedDict[list[tuple[str, str, str]]]
 
 
@@ -83,6 +87,13 @@ class Publisher:
         self._declared: dict[str, dict[Binding, None]] = {}
         """The connection's own bindings by exchange, which apply even if a restore has lost them."""
         self._queues: dict[str, NamedQueue[Envelope]] = {}
+        self._refused: dict[tuple[str, Binding], None] = {}
+        """The bindings for which the cluster had no room. A thread keeps trying to store them."""
+        self._retrying = threading.Lock()
+        """Guards `_refused`, so that a retry cannot bring back a binding that has been removed."""
+
+    def close(self) -> None:
+        self._refused.clear()  # In a forked child, the lock may be held for ever.
 
     def queue(self, name: str) -> NamedQueue[Envelope]:
         if name not in self._queues:
@@ -98,22 +109,40 @@ class Publisher:
 
     def bind(self, exchange: str, binding: Binding, timeout: float) -> None:
         self._declared.setdefault(exchange, {})[binding] = None
-        stored = self._stored.within(timeout)
         try:
-            _change(stored, exchange, lambda bindings: list(dict.fromkeys([*bindings, binding])))
+            _add(self._stored.within(timeout), exchange, binding)
         except RequestError as error:
             if not is_full(error):
                 raise
             # A worker has to start all the same, or nobody would drain the backlog.
-            _log.warning("only processes that declare the queue %r can route to it: %s", binding.queue, error)
+            _log.warning("until there is room, the queue %r misses others' tasks: %s", binding.queue, error)
+            with self._retrying:
+                if not self._refused:
+                    threading.Thread(target=self._retry, name="oarlock-celery-bindings", daemon=True).start()
+                self._refused[exchange, binding] = None
+
+    def _retry(self) -> None:
+        while True:
+            time.sleep(_RETRY_SECONDS)
+            with self._retrying:
+                with suppress(OarlockError):
+                    for exchange, binding in list(self._refused):
+                        _add(self._stored.within(_RETRY_SECONDS), exchange, binding)
+                        self._refused.pop((exchange, binding), None)
+                if not self._refused:
+                    return
 
     def unbind(self, exchange: str, is_meant: Callable[[Binding], bool]) -> None:
+        with self._retrying:
+            self._refused = {
+                each: None for each in self._refused if each[0] != exchange or not is_meant(each[1])
+            }
         declared = self._declared.get(exchange, ())
         self._declared[exchange] = {each: None for each in declared if not is_meant(each)}
         _change(self._stored, exchange, lambda bindings: [each for each in bindings if not is_meant(each)])
 
     def unbind_queue(self, queue: str) -> None:
-        for exchange in self._stored.copy():
+        for exchange in dict.fromkeys([*self._stored.copy(), *self._declared]):
             self.unbind(exchange, lambda each: each.queue == queue)
 
     # ---- Publishing
@@ -168,6 +197,10 @@ class Publisher:
         else:
             kinds = [kind]
         return list(map(self.queue, queues)), [self.channel(exchange, each, key) for each in kinds]
+
+
+def _add(stored: _Bindings, exchange: str, binding: Binding) -> None:
+    _change(stored, exchange, lambda bindings: list(dict.fromkeys([*bindings, binding])))
 
 
 def _change(stored: _Bindings, exchange: str, change: Callable[[list[Binding]], list[Binding]]) -> None:
