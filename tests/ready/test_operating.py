@@ -364,6 +364,9 @@ def test_a_rotation_that_is_half_done_is_reported_and_not_spread(site: Site) -> 
     assert "k/a.toml lacks the token of k/client.toml" in site.cli("replica renew k")
     site.cli(f"replica add {site.place('c')} {ADMIN}")
     assert tomllib.loads(Path("k/c.toml").read_text())["client_tokens"] == [new]
+    site.cli(f"replica remove c {ADMIN}")
+    Path("k/c.toml").write_text(Path("k/c.toml").read_text().replace(new, old))
+    assert "k/c.toml has other tokens" in site.cli(f"replica add {site.place('c')} {ADMIN}", (2,))
 
 
 def test_a_removal_that_leaves_no_spare_voter_says_so(site: Site, caplog: pytest.LogCaptureFixture) -> None:

@@ -53,17 +53,32 @@ async def add_host(
         tokens = await _tokens_in_use(access, directory, existing.values())
         text = files.member_text(directory, name, address, days, tokens, join=others, peer_url=url, **shared)
         files.write_new(path, text)
-    elif existing[path].peer_url != url and name not in members:
-        raise UsageError(f"{path} is the file of an earlier member: delete it, or choose another name")
+    elif name not in members:
+        await _check_earlier_file(access, path, existing[path], url)
     if name not in members:
         await access.change_membership(Change(add=(new_member(name, url),)), _SECONDS)
     files.change_endpoints(directory, read_file(config, ClientFile).tls, add=str(address))
     return path, address.host, _update_members(config, [*before.members, new_member(name, url)])
 
 
+async def _check_earlier_file(access: RemoteAccess, path: Path, file: MemberFile, url: str) -> None:
+    if file.peer_url != url:
+        raise UsageError(f"{path} is the file of an earlier member: delete it, or choose another name")
+    ready = (await _status(access)).ready
+    if ready and ready.tokens and ready.tokens != Tokens(file.client_tokens, file.admin_tokens).checksum():
+        raise UsageError(
+            f"{path} has other tokens than the running members, so it could let a revoked one in again: "
+            "delete it to get a new file"
+        )
+
+
+async def _status(access: RemoteAccess) -> Status:
+    return json_decoder(Status).decode(await access.ask(GetStatus, _SECONDS, repeat=True))
+
+
 async def _tokens_in_use(access: RemoteAccess, directory: Path, members: Iterable[MemberFile]) -> Tokens:
     """Return the tokens that the running members accept. Others could let a revoked token in again."""
-    status = json_decoder(Status).decode(await access.ask(GetStatus, _SECONDS, repeat=True))
+    status = await _status(access)
     if status.ready is None or not status.ready.tokens:  # compat: 0.3
         return files.clients_tokens(directory)
     known = (
