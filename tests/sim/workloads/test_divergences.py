@@ -140,5 +140,7 @@ def test_the_clients_notice_if_a_diverged_member_answers_them(
     ],
 )
 def test_a_member_that_exposes_its_suspect_state_is_caught(function: Any, guard: str, symptom: str) -> None:
+    # The simulator probes the member after each message of a peer. In a few runs, it halts between two.
+    plans = (replace(plan_with("extra_lock"), seed=seed) for seed in range(5))
     with broken(Mutation("suspect_state_exposed", "", function, guard, "False")):
-        assert symptom in failure_of(plan_with("extra_lock"))
+        assert any(symptom in failure_of(plan) for plan in plans)
