@@ -56,7 +56,10 @@ class Link(Caller[Channel, Session[Any]]):
         self.unanswered: object = None
         self.callers = 0
         self.was_connected = False
-        self._opening_session = asyncio.Lock()
+        self._in_line = 0
+        """How many calls are in `open_session`. Later ones line up behind them, to keep their order."""
+        self._not_opening = asyncio.Event()
+        self._not_opening.set()
         self.changes: dict[int, asyncio.Task[StateChange]] = {}
         self._closing: asyncio.Task[None] | None = None
         self._ready: asyncio.Future[Channel] = loop.create_future()
@@ -150,21 +153,36 @@ class Link(Caller[Channel, Session[Any]]):
         return result
 
     def trusted_session(self) -> Session[Any] | None:
+        return None if self._in_line else self._usable_session()
+
+    def _usable_session(self) -> Session[Any] | None:
         # A command in another session could overtake the unanswered one.
         return super().trusted_session() if self.unanswered is None else self.session
 
     async def open_session(self, timeout: float, deadline: float) -> Session[Any]:
         """Return the session, and open it if necessary. Raises `RequestTimeout` at the deadline."""
+        self._in_line += 1
         try:
-            async with asyncio.timeout_at(deadline), self._opening_session:
-                if (session := self.trusted_session()) is not None:
-                    return session
-                if (doubtful := self.session) is not None:
-                    self.session = None
-                    await doubtful.leave()
-                return await super().open_session(timeout, deadline)
+            async with asyncio.timeout_at(deadline):
+                if self._in_line > 1 and self._not_opening.is_set():
+                    await asyncio.sleep(0)  # The calls ahead have been woken, but have not run yet.
+                while not self._not_opening.is_set():
+                    await self._not_opening.wait()
+                return self._usable_session() or await self._replace_session(timeout, deadline)
         except TimeoutError:
             raise self._no_session(timeout) from None
+        finally:
+            self._in_line -= 1
+
+    async def _replace_session(self, timeout: float, deadline: float) -> Session[Any]:
+        self._not_opening.clear()
+        try:
+            if (doubtful := self.session) is not None:
+                self.session = None
+                await doubtful.leave()
+            return await super().open_session(timeout, deadline)
+        finally:
+            self._not_opening.set()
 
     async def close_session(self, id_: int) -> None:
         """Try to close a session, which otherwise expires."""
