@@ -22,6 +22,7 @@ from oarlock.library.named import registry, steps
 from oarlock.library.named.steps import LoggedStep
 from oarlock.library.named.structures import Structures
 from oarlock.machine import encode_call
+from oarlock.raft.types import EntryKind
 from tests.polling import PATIENCE
 
 cluster = sync.connect(request_timeout=PATIENCE)
@@ -50,7 +51,9 @@ def machine_of(member):
 
 
 def entries(member):
-    return member._replica.status().applied_index
+    """Count the commands in the log. The member changes its configuration at a time of its own."""
+    log = member._replica._access.frontend.runtime.raft.log
+    return sum(log.entry(index).kind is EntryKind.COMMAND for index in range(1, log.last_index + 1))
 
 
 def test_the_steps_run_in_order_and_each_has_a_result(oarlock_member):
