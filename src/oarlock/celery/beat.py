@@ -143,8 +143,9 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         (self._lock or self._take_over()).check()
         self._report(logging.INFO, "is active")
         seconds = float(super().tick(*args, **kwargs) or 0)
-        for name in [each for each in self._failed if each in self._postponed] if seconds > 0 else ():
-            self._apply(self._postponed[name])
+        if seconds > 0:  # No other task is due, so those that have failed get their turn.
+            for name in [each for each in self._failed if each in self._postponed]:
+                self._apply(self._postponed[name])
         return min(seconds, _RETRY_SECONDS) if self._postponed else seconds
 
     def _ensure_connected(self) -> Any:

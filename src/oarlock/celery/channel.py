@@ -231,10 +231,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         if multiple:
-            for tag in [
-                each for each in (*self.unacknowledged, *self._gotten) if int(each) < int(delivery_tag)
-            ]:
-                self.basic_ack(tag)
+            for tag in (*self.unacknowledged, *self._gotten):
+                if int(tag) < int(delivery_tag):
+                    self.basic_ack(tag)
         if (job := self.unacknowledged.pop(delivery_tag, None)) is not None:
             inbox = self._shared.inbox
             # A worker's loop must not wait, but another program may exit as soon as this call returns.

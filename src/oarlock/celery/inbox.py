@@ -113,8 +113,10 @@ class Inbox:
 
     def requeue_all(self, deliveries: list[Delivery], why: str | None = None) -> None:
         """Like `requeue`. In an outage, give up the lease rather than wait for each job."""
+        if not self.is_ours:
+            return
         try:
-            for each in deliveries if self.is_ours else ():
+            for each in deliveries:
                 self._consumer.requeue(each, error=why)
         except RequestError as error:
             self._fail(error)

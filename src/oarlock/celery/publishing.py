@@ -93,7 +93,8 @@ class Publisher:
         """Guards `_refused`, so that a retry cannot bring back a binding that has been removed."""
 
     def close(self) -> None:
-        self._refused.clear()  # In a forked child, the lock may be held for ever.
+        """Stop retrying. This takes no lock, because a forked child may have inherited a held one."""
+        self._refused.clear()
 
     def queue(self, name: str) -> NamedQueue[Envelope]:
         if name not in self._queues:
@@ -134,9 +135,9 @@ class Publisher:
 
     def unbind(self, exchange: str, is_meant: Callable[[Binding], bool]) -> None:
         with self._retrying:
-            self._refused = {
-                each: None for each in self._refused if each[0] != exchange or not is_meant(each[1])
-            }
+            for bound_to, binding in list(self._refused):
+                if bound_to == exchange and is_meant(binding):
+                    self._refused.pop((bound_to, binding), None)
         declared = self._declared.get(exchange, ())
         self._declared[exchange] = {each: None for each in declared if not is_meant(each)}
         _change(self._stored, exchange, lambda bindings: [each for each in bindings if not is_meant(each)])

@@ -12,6 +12,8 @@ from oarlock.monitoring.ready_findings import NEARLY_FULL
 if TYPE_CHECKING:
     from oarlock.library.named.summaries import Summary
 
+RANKS = {"critical": 0, "warning": 1, "info": 2}
+"""The order of the severities, the most urgent first."""
 _UNTAKEN_SECONDS = 5.0
 """An idle worker takes a job within milliseconds, so a job that is this old has none."""
 _BEHIND_SECONDS = 60.0
@@ -35,7 +37,7 @@ class Reason(NamedTuple):
 def explain(found: Summary) -> list[Reason]:
     """Return what is wrong with a structure, or unusual about it. The most urgent reason is first."""
     reasons = [*_backlog(found), *_limits(found), *_failures(found)]
-    return sorted(reasons, key=lambda each: ("critical", "warning", "info").index(each.severity))
+    return sorted(reasons, key=lambda each: RANKS[each.severity])
 
 
 def explain_total(used: int, limit: int | None) -> list[Reason]:

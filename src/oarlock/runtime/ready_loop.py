@@ -166,8 +166,8 @@ class ReadyLoop:
                     return
                 self.raft.timeout(now)
             self._iterations_read = 0
-            is_gathering = False
-            if self.proposals.queued and not (is_gathering := self._gathers(now)):
+            is_gathering = bool(self.proposals.queued) and self._gathers(now)
+            if self.proposals.queued and not is_gathering:
                 self.proposals.send(self.raft, now)
                 self._gather_until = now + _GATHER_SECONDS
             if self.reads.queued:

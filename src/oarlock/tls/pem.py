@@ -58,9 +58,8 @@ def clean(file: str, content: PemType) -> Iterator[str]:
     Raises like `read`.
     """
     text = read(file, content)
-    if not isinstance(file, Source) and _BLOCK.findall(text) == _BLOCK.findall(
-        _bytes(file).replace(b"\r\n", b"\n")
-    ):
+    is_on_disk = not isinstance(file, Source)
+    if is_on_disk and _BLOCK.findall(text) == _BLOCK.findall(_bytes(file).replace(b"\r\n", b"\n")):
         yield file
     elif hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
         with open(os.memfd_create("pem"), "wb", buffering=0) as copy:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 from oarlock.cli.dashboard.history import History
 from oarlock.cli.dashboard.links import Link, Links, Unreachable
 from oarlock.cli.inspector import lacks_query, overview_of
-from oarlock.cli.stuck_queues import Reason, explain
+from oarlock.cli.stuck_queues import RANKS, Reason, explain
 from oarlock.errors import OarlockError, UsageError
 from oarlock.library.methods import Methods
 from oarlock.library.named.structures import Structures
@@ -37,7 +37,6 @@ _REST_FACTOR = 3
 _RETRY_SECONDS = 0.2
 _STALENESS = 1.0
 """With a quorum, a result may be this old. The pages of one reading then share one read index."""
-_RANKS = {"critical": 0, "warning": 1, "info": 2}
 
 
 class Explained(NamedTuple):
@@ -170,6 +169,6 @@ class Reader:
 
 def _urgency(found: Explained) -> tuple[int, bool, str]:
     """Order structures by what changes rarely, so that the page's rows keep their places."""
-    rank = _RANKS[found.reasons[0].severity] if found.reasons else len(_RANKS) - 1
+    rank = RANKS[found.reasons[0].severity if found.reasons else "info"]
     traffic = found.summary.traffic
     return rank, not (found.summary.size or (traffic and traffic.added)), found.summary.name

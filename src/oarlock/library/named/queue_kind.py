@@ -175,7 +175,7 @@ class QueueKind(Structure):
             "untouched_for": None if self._worked_at is None else round(time - self._worked_at, 3),
             "traffic": msgspec.structs.replace(self._traffic),
         }
-        if clock is not None and info.size:  # makes an idle cluster log the time
+        if clock is not None and info.size:  # A result that expires makes an idle cluster log the time.
             clock.valid_until = min(clock.valid_until, time + 1)
         if fields["delayed"] and (entry := self._first("delayed", time)):
             fields.update(due_in=round(entry.until - time, 3), delayed_error=_error_line(entry, time))

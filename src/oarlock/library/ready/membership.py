@@ -65,7 +65,9 @@ async def _check_earlier_file(access: RemoteAccess, path: Path, file: MemberFile
     if file.peer_url != url:
         raise UsageError(f"{path} is the file of an earlier member: delete it, or choose another name")
     ready = (await _status(access)).ready
-    if ready and ready.tokens and ready.tokens != Tokens(file.client_tokens, file.admin_tokens).checksum():
+    if ready is None or not ready.tokens:  # compat: 0.3, which does not report its tokens
+        return
+    if ready.tokens != Tokens(file.client_tokens, file.admin_tokens).checksum():
         raise UsageError(
             f"{path} has other tokens than the running members, so it could let a revoked one in again: "
             "delete it to get a new file"
