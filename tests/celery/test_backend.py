@@ -85,6 +85,24 @@ def test_a_success_is_final_and_expires(shop: Shop, oarlock_member: Any) -> None
     assert shop.app.AsyncResult("id").state == "PENDING"
 
 
+@pytest.mark.parametrize("is_overtaken", [True, False])
+def test_a_large_failure_replaces_a_large_state_but_not_a_success(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch, is_overtaken: bool
+) -> None:
+    backend, large = shop.app.backend, "x" * 1_100_000
+    backend.store_result("id", large, "PROGRESS")
+
+    def succeed_after_the_read(value: str) -> Any:
+        monkeypatch.delitem(vars(backend), "decode")
+        backend.mark_as_done("id", 1)
+        return backend.decode(value)
+
+    if is_overtaken:
+        monkeypatch.setitem(vars(backend), "decode", succeed_after_the_read)
+    backend.mark_as_failure("id", LookupError(large))
+    assert shop.app.AsyncResult("id").state == ("SUCCESS" if is_overtaken else "FAILURE")
+
+
 def test_results_at_their_budget_do_not_stop_tasks(shop: Shop, oarlock_member: Any, caplog: Any) -> None:
     backend, cluster = shop.app.backend, oarlock_member.client
     backend.mark_as_done("first", 1)

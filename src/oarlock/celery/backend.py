@@ -124,11 +124,13 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     def _overwrite(self, key: str, value: str | bytes, ttl: float | None) -> None:
         stored = self._stored
         while (before := stored.get(key)) is None or self.decode(before)["status"] != states.SUCCESS:
+            if _size_of(before or "") + _size_of(value) > _RESULT_BYTES_MAX:
+                # One command cannot hold both values, so the old one is deleted first, if it is still there.
+                stored.replace(key, before, None)
+                continue
             with suppress(ConditionFailed):
                 with self._cluster.transaction(timeout=timeout_in(self._options)) as tx:
-                    # Two large values would exceed the size of a command, so the later write wins.
-                    if _size_of(before or "") + _size_of(value) <= _RESULT_BYTES_MAX:
-                        tx.on(stored).require(key, before)
+                    tx.on(stored).require(key, before)
                     tx.on(stored).set(key, value, ttl)
                 return
 
