@@ -214,6 +214,18 @@ def test_a_nested_chord_does_not_wait_for_a_result_that_had_no_room(
     assert ("a result of its header is not stored" in caplog.text) != has_room
 
 
+def test_a_nested_chord_survives_an_outage_that_outlasts_its_join_timeout(
+    shop: Shop, oarlock_member: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    chord = Chord(shop, oarlock_member, 1)
+    shop.app.backend.apply_chord(
+        ("g", [shop.app.GroupResult("inner", [shop.app.AsyncResult("part0")])]), None
+    )
+    monkeypatch.setattr(backend_module, "changes", lambda *_: [])  # In an outage, a wait sees nothing.
+    chord.finish(0)
+    assert chord.sent() == ["[[[[0"]
+
+
 def test_the_rpc_backend_is_refused(tmp_path: Any, oarlock_member: Any) -> None:
     with closing(Shop(tmp_path, result_backend="rpc://")) as shop, pytest.raises(UsageError, match="rpc://"):
         shop.note.delay(1)

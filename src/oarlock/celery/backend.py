@@ -291,11 +291,17 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         return results
 
     def _join_nested(self, header: Any) -> Any:
-        timeout = self.app.conf.result_chord_join_timeout
+        timeout, tasks = self.app.conf.result_chord_join_timeout, list(_tasks_in(header))
+        # Unlike a join, this read waits for the end of an outage, which must not fail the chord.
+        keys = [self.get_key_for_task(each.id) for each in tasks]
+        found = self.mget(keys)
+        for key, each in zip(keys, tasks, strict=True):
+            if key in found:
+                each._maybe_set_cache(self.decode_result(found[key]))
         with allow_join_result():
             try:
                 # Celery waits for an inner group without a timeout, so its results must be cached first.
-                ResultSet(list(_tasks_in(header)), app=self.app).join_native(timeout=timeout, propagate=True)
+                ResultSet(tasks, app=self.app).join_native(timeout=timeout, propagate=True)
             except ResultTimeout as error:
                 raise ChordError(
                     "a result of its header is not stored: is there room for results?"
