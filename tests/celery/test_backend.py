@@ -226,6 +226,12 @@ def test_a_nested_chord_survives_an_outage_that_outlasts_its_join_timeout(
     assert chord.sent() == ["[[[[0"]
 
 
+def test_a_chord_fails_if_no_queue_gets_its_body(shop: Shop, oarlock_member: Any) -> None:
+    chord = Chord(shop, oarlock_member, 1, shop.total.s().set(queue="mail", routing_key="post"))
+    chord.finish(0)
+    assert "no queue is bound" in str(chord.result.result)
+
+
 def test_the_rpc_backend_is_refused(tmp_path: Any, oarlock_member: Any) -> None:
     with closing(Shop(tmp_path, result_backend="rpc://")) as shop, pytest.raises(UsageError, match="rpc://"):
         shop.note.delay(1)

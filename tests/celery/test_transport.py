@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 from kombu import Connection, Exchange, Queue, exceptions
 
-from oarlock import OutcomeUnknown, RequestTimeout, Stopped
+from oarlock import OutcomeUnknown, RequestTimeout, Stopped, UsageError
 from oarlock.celery import Transport
 from oarlock.library.named.queue_handles import QueueCalls
 from oarlock.library.named.structures import Structures
 from oarlock.sync import Consumer
+from tests.celery.conftest import Shop
 from tests.polling import PATIENCE, insist
 
 pytestmark = pytest.mark.slow
@@ -84,6 +85,20 @@ def test_other_processes_route_by_the_stored_bindings(connection: Any, oarlock_m
         "celery-bindings": 1,
         "celery/all": 1,
     }
+
+
+def test_a_task_that_no_queue_gets_is_refused_unless_it_is_a_broadcast(shop: Shop) -> None:
+    for route in (
+        {"exchange": "unknown", "routing_key": "mail.eu"},
+        {"queue": "mail", "routing_key": "post"},
+        {"exchange": "celery", "routing_key": "post"},
+    ):
+        shop.note.apply_async([1], queue="everybody")
+        with pytest.raises(UsageError, match="no queue is bound to the exchange"):
+            shop.note.apply_async([1], **route)
+    shop.app.control.revoke("id")
+    with shop.app.events.default_dispatcher() as events:
+        events.send("task-sent")
 
 
 def test_a_message_overtakes_the_jobs_that_were_prefetched(connection: Any, oarlock_member: Any) -> None:

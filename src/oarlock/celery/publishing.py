@@ -17,11 +17,12 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple
 from zlib import crc32
 
+from celery import signals
 from kombu.transport.virtual.exchange import TopicExchange
 
 from oarlock.celery.clusters import is_full, prefix_in
 from oarlock.celery.envelopes import Envelope, Outgoing
-from oarlock.errors import ConditionFailed, OarlockError, RequestError
+from oarlock.errors import ConditionFailed, OarlockError, RequestError, UsageError
 from oarlock.sync import Cluster, NamedChannel, NamedDict, NamedQueue, Transaction
 
 _log = logging.getLogger("oarlock.celery")
@@ -70,6 +71,15 @@ def publishing_with(
         yield
     finally:
         _condition.reset(token)
+
+
+_is_broadcast: ContextVar[bool] = ContextVar("oarlock.celery.is_broadcast", default=False)
+"""Whether the task that Celery is publishing is for a `Broadcast` queue, which its message does not tell."""
+
+
+@signals.before_task_publish.connect  # type: ignore[untyped-decorator]
+def _note_broadcast(declare: object = None, **_: Any) -> None:
+    _is_broadcast.set(declare is None)  # Celery declares every other queue.
 
 
 class Publisher:
@@ -173,11 +183,17 @@ class Publisher:
                 raise
             return
         if message.is_task and not queues and not any(each.result for each in audiences):
-            _log.warning(
-                "a task was dropped, because no queue is bound to the exchange %r with the key %r",
-                message.exchange,
-                message.routing_key,
+            self._report_unrouted(message.exchange, message.routing_key)
+
+    def _report_unrouted(self, exchange: str, key: str) -> None:
+        """Refuse a task that nobody has got, unless it was only meant for those who are listening."""
+        if not (_is_broadcast.get() or self.kinds.get(exchange) == "fanout"):
+            # After one of kombu's errors, a scheduler would take the broker for unreachable, and step down.
+            raise UsageError(
+                f"the task was not sent, because no queue is bound to the exchange {exchange!r} with the key "
+                f"{key!r}: correct its route, or first start a worker that declares its queue"
             )
+        _log.warning("no worker has got a task that was broadcast to the exchange %r", exchange)
 
     def _route(
         self, message: Outgoing, timeout: float, fail_fast: bool
