@@ -213,8 +213,10 @@ def test_a_job_runs_nothing_but_a_declared_task(site: Site, oarlock_member: Any)
 def test_results_at_their_budget_stop_neither_enqueueing_nor_workers(site: Site, oarlock_member: Any) -> None:
     site.environment["OPTIONS"] = json.dumps({"RESULT_BUDGET": 5000, "RESULT_TTL": 600})
     worker = site.worker()
-    site("[note.enqueue(each) for each in range(20)]")
+    last = site("[note.enqueue(each) for each in range(20)][-1]")
     site.until(lambda: len(site.events("task_finished")) == 20)
+    with pytest.raises(Raised, match="TaskResultDoesNotExist"):  # It must not seem to wait or to run.
+        site.result(last)
     assert stop(worker) == 0
     client = oarlock_member.client
     assert (site.notes(), client.queue(QUEUE).size()) == (list(range(20)), 0)
