@@ -118,6 +118,15 @@ def test_an_empty_function_is_not_judged(body):
     assert check(file_with(majority=body), "majority").status == "empty"
 
 
+def test_an_empty_function_is_ours_while_the_file_loads():
+    assert check(file_with() + "assert majority(4) == 3", FILE).status == "passed"
+
+
+def test_an_empty_function_may_have_a_decorator():
+    source = "def traced(function): return lambda size: function(size)\n@traced\ndef majority(size): pass"
+    assert check(source, "majority").status == "empty"
+
+
 def test_a_function_may_be_deleted_or_assigned():
     assert check("def majority(size): return 1", "grant_vote").status == "missing"
     assert check(file_with() + "majority = lambda size: size // 2 + 1", "majority").status == "passed"
@@ -130,10 +139,15 @@ def test_a_function_may_be_deleted_or_assigned():
         ("while True: pass", "while True", "endless loop"),
         ("while True:\n    try: size += 1\n    except BaseException: pass", "while True", "endless loop"),
         ("return next(n for n in iter(int, 1) if n)", "iter(int, 1)", "endless loop"),
+        ("while size:\n    count = sum(1 for _ in range(5))", "while size", "endless loop"),
+        ("for _ in range(2):\n    while size: pass", "while size", "endless loop"),
+        ("def four(): return [*(n for n in range(4))]\nwhile four(): pass", "while four", "endless loop"),
         ("return majority(size + 0)", "return majority(size + 0)", "^RecursionError"),
         ("raise SystemExit(0)", "raise SystemExit", "^SystemExit"),
         ("size // 2 + 1", "def majority", "has to be an int, not None. Does every path"),
         ("return size / 2 + 1", "def majority", "has to be an int, not 3.5"),
+        ("return (n for n in [size])", "def majority", r"has to be an int, not <generator object>\.$"),
+        ("return [map(int, [size]), None]", "def majority", r"not \[<map object>, None\]\.$"),
         ("return size + 1", "def majority", "has to be from 1 to 5"),
     ],
 )
@@ -154,6 +168,7 @@ def test_a_mistake_in_the_code_is_reported_with_its_line_and_call(body, blamed, 
         ("\ndef majority(size)\n", 2, "^SyntaxError"),
         ("\n\nimport no_such_module", 3, "^ModuleNotFoundError"),
         ("while True: pass", 1, "endless loop"),
+        ("def majority(size): return 1\ndef majority(size): pass", 2, "^`majority` is defined twice"),
         ("print('hello')", None, "has none of the functions"),
     ],
 )

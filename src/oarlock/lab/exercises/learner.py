@@ -26,6 +26,7 @@ ITERATIONS_MAX = 100_000
 OUTPUT_MAX = 2000
 """The characters that are kept of what one call prints."""
 _COUNTER = "__count_iteration__"
+_OURS = "__our_function__"
 
 
 class Mistake(Exception):
@@ -64,15 +65,17 @@ class Learner:
         try:
             with warnings.catch_warnings(action="ignore"):
                 tree = ast.parse(source, FILE_NAME)
+                self._lines = {n.name: n.lineno for n in tree.body if isinstance(n, ast.FunctionDef)}
+                _replace_empty_functions(tree)
                 _count_iterations(tree)
                 self._code = compile(tree, FILE_NAME, "exec", dont_inherit=True)
         except SyntaxError as error:
             raise Mistake(f"{type(error).__name__}: {error.msg}.", error.lineno) from None
         except (ValueError, RecursionError, MemoryError) as error:
             raise Mistake(f"This is not Python source code: {error}.", None) from None
-        self._definitions = {node.name: node for node in tree.body if isinstance(node, ast.FunctionDef)}
-        self._empty = {name for name, node in self._definitions.items() if _is_empty(node)}
         self._iterations = 0
+        self._depths: dict[int, int] = {}
+        """The depth of the stack at each loop, by line, that ran in the second half of `ITERATIONS_MAX`."""
         self._namespace: dict[str, Any] = {}
         self.output = ""
         self.reload()
@@ -87,19 +90,15 @@ class Learner:
         random.seed(0)
         module = sys.modules["my_raft"] = ModuleType("my_raft")  # dataclasses look their module up
         self._namespace = vars(module)
-        self._namespace[_COUNTER] = self._count
+        self._namespace |= {_COUNTER: self._count, _OURS: self._ours}
         self._guarded(lambda: exec(self._code, self._namespace), None)
-        for name in self._empty & EXERCISES.keys():
-            # The learner's other functions may call this one, unless the name has been assigned again.
-            if self.line_of(name) == self._definitions[name].lineno:
-                self._namespace[name] = getattr(answers, name)
 
     def line_of(self, name: str) -> int | None:
         """Return the line on which a function is defined."""
         function = self._namespace.get(name)
         if inspect.isfunction(function) and function.__code__.co_filename == FILE_NAME:
             return function.__code__.co_firstlineno
-        return self._definitions[name].lineno if name in self._definitions else None
+        return self._lines.get(name)
 
     def call(self, name: str, arguments: tuple[Any, ...]) -> Any:
         """Call a function, and return its result.
@@ -117,12 +116,17 @@ class Learner:
 
     def _guarded(self, action: Callable[[], Any], name: str | None) -> Any:
         output = _Output()
-        self._iterations = 0
+        self._iterations, self._depths = 0, {}
         try:
             with redirect_stdout(output), redirect_stderr(output):
                 return action()
         except KeyboardInterrupt:
             raise
+        except _Endless:
+            # The limit is often reached in a harmless inner loop, so blame the outermost that still runs.
+            _, endless = min((depth, line) for line, depth in self._depths.items())
+            text = f"it was still running after {ITERATIONS_MAX:,} iterations."
+            raise Mistake(f"This looks like an endless loop: {text}", endless) from None
         except BaseException as error:
             frames = traceback.walk_tb(error.__traceback__)
             lines = [line for frame, line in frames if frame.f_code.co_filename == FILE_NAME]
@@ -131,18 +135,36 @@ class Learner:
         finally:
             self.output = output.text
 
-    def _count(self) -> bool:
+    def _ours(self, name: str) -> object:
+        """Return what takes the place of an empty function."""
+        ours = getattr(answers, name)
+        if self._namespace.get(name, ours) is not ours:
+            raise Mistake(f"`{name}` is defined twice, and this empty function hides yours. Delete it.", None)
+        return ours
+
+    def _count(self, line: int) -> bool:
         self._iterations += 1
+        if self._iterations > ITERATIONS_MAX // 2 and line not in self._depths:
+            self._depths[line] = len(list(traceback.walk_stack(None)))
         if self._iterations > ITERATIONS_MAX:
             raise _Endless
         return True
 
 
+def _replace_empty_functions(tree: ast.Module) -> None:
+    """Assign our function instead of each empty one, so that the rest of the file can call it."""
+    for position, node in enumerate(tree.body):
+        if isinstance(node, ast.FunctionDef) and node.name in EXERCISES and _is_empty(node):
+            (assignment,) = ast.parse(f"{node.name} = {_OURS}({node.name!r})").body
+            tree.body[position] = ast.increment_lineno(assignment, node.lineno - 1)
+
+
 def _count_iterations(tree: ast.Module) -> None:
     """Make every loop call the counter. `sys.settrace` would miss `while True: pass` in Python 3.11."""
 
-    def counter(place: ast.AST) -> ast.Call:
-        return ast.copy_location(ast.Call(ast.Name(_COUNTER, ast.Load()), [], []), place)
+    def counter(place: ast.expr) -> ast.Call:
+        call = ast.Call(ast.Name(_COUNTER, ast.Load()), [ast.Constant(place.lineno)], [])
+        return ast.copy_location(call, place)
 
     for node in ast.walk(tree):
         if isinstance(node, ast.While):
@@ -155,8 +177,8 @@ def _count_iterations(tree: ast.Module) -> None:
 
 
 def _described(error: BaseException) -> str:
-    if isinstance(error, _Endless):
-        return f"This looks like an endless loop: it was still running after {ITERATIONS_MAX:,} iterations."
+    if isinstance(error, Mistake):
+        return str(error)
     if isinstance(error, RecursionError):  # its own message depends on where the limit was reached
         return "RecursionError: the calls never end."
     return "".join(traceback.format_exception_only(error)).strip()[:OUTPUT_MAX]

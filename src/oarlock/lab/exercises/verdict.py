@@ -16,7 +16,16 @@ FILE = "file"
 TOGETHER = "together"
 """The name of the verdict on all functions that have passed, in the same cluster."""
 
-_repr = reprlib.Repr()
+
+class _Repr(reprlib.Repr):
+    def repr_instance(self, x: object, level: int) -> str:
+        if x is None or type(x) in (bool, float):
+            return repr(x)
+        # The `repr` of other objects often contains an address, which differs from one check to the next.
+        return f"<{type(x).__name__} object>"
+
+
+_repr = _Repr()
 _repr.maxlist = _repr.maxset = 60
 
 
@@ -59,5 +68,5 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def shown(value: object) -> str:
-    """Return a value as Python source of bounded length, with the elements of a set in order."""
+    """Return a plain value as Python source of bounded length, with the elements of a set in order."""
     return _repr.repr(value)
