@@ -11,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASE = "550fb64b"
-"""The previous release, 0.2, whose members work with today's."""
+RELEASE = "10075acc"
+"""The previous release, 0.3, whose members work with today's."""
+RELEASE_0_2 = "550fb64b"
+"""The oldest release whose members can share a cluster with today's."""
 BUILDS_OF_0_1 = ("bd32c9a", "b0107f85")
 """Their data still opens."""
 _ROOT = Path(__file__).parents[1]

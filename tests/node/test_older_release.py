@@ -20,7 +20,7 @@ from oarlock.node.suspect_data import (
 )
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import PeersFileContent, write_file
-from tests.older_release import BUILDS_OF_0_1, RELEASE, environment_of, extract
+from tests.older_release import BUILDS_OF_0_1, RELEASE_0_2, environment_of, extract
 
 IDENTIFY = """
 import sys
@@ -38,12 +38,12 @@ write_file(files, directory, "PEERS", read_file(files, directory / "PEERS", Peer
 """
 
 
-def test_the_previous_release_ignores_settled_addresses_and_its_own_file_has_none(
+def test_release_0_2_ignores_settled_addresses_and_its_own_file_has_none(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     files, urls = RealFiles(), ("http://b:2380",)
     write_file(files, tmp_path, PEERS, PeersFileContent(urls, "a", ("b=http://b:2380",)))
-    environment = {**os.environ, **environment_of(RELEASE, tmp_path_factory)}
+    environment = {**os.environ, **environment_of(RELEASE_0_2, tmp_path_factory)}
     subprocess.run((sys.executable, "-c", REWRITE_PEERS, tmp_path), env=environment, check=True, timeout=60)
     assert stored_peers(tmp_path, files) == PeersFileContent(urls, "a", settled=None)
 

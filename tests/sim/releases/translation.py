@@ -20,10 +20,6 @@ from oarlock.machine import TakesLong
 from oarlock.sim.checks.machines import _equal
 from tests.sim.releases.package import NAME
 
-_RENAMED = {
-    "oarlock.machine.adapter": "oarlock.machine.dispatcher",
-    f"{NAME}.machine.snapshot_format": f"{NAME}.machine.snapshot",
-}
 _STRUCTS_MAX = 10_000
 _structs: dict[int, tuple[msgspec.Struct, Any]] = {}
 """Translated structs by the identity of the original, which is kept, so that no other object gets it."""
@@ -141,7 +137,7 @@ def _is_earlier(kind: type) -> bool:
 def _equivalent(kind: type, package: str) -> type | None:
     """Return the class with the same module and name in this release's package, or in the previous one's."""
     name = f"{package}.{kind.__module__.partition('.')[2]}"
-    return getattr(sys.modules.get(_RENAMED.get(name, name)), kind.__name__, None)
+    return getattr(sys.modules.get(name), kind.__name__, None)
 
 
 def equal(one: Any, other: Any) -> bool:

@@ -65,7 +65,7 @@ class ClockChecker:
             # Use the new leader's local clock, so that drift and late messages cause no false positives.
             counted = entry.time - known.stamp
             led = max(known.led - known.at, 0.0)
-            reported, at = getattr(raft.clock, "report", (known.stamp, known.at))  # compat: 0.2
+            reported, at = raft.clock.report
             if at >= known.at:  # a peer knew of a leader for longer
                 led = max(led, (reported - known.stamp) / 1000 + max(known.led - at, 0.0))
             if counted > 1000 * led + ROUNDING:
