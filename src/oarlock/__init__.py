@@ -71,7 +71,7 @@ if TYPE_CHECKING:
     from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
     from oarlock.tls import Certificates
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "Busy",
