@@ -144,6 +144,7 @@ def test_a_function_may_be_deleted_or_assigned():
         ("def four(): return [*(n for n in range(4))]\nwhile four(): pass", "while four", "endless loop"),
         ("return majority(size + 0)", "return majority(size + 0)", "^RecursionError"),
         ("raise SystemExit(0)", "raise SystemExit", "^SystemExit"),
+        ("return int(input('size? '))", "input(", r"^Nobody can answer `input\(\)`"),
         ("size // 2 + 1", "def majority", "has to be an int, not None. Does every path"),
         ("return size / 2 + 1", "def majority", "has to be an int, not 3.5"),
         ("return (n for n in [size])", "def majority", r"has to be an int, not <generator object>\.$"),

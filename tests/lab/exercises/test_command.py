@@ -58,14 +58,14 @@ def test_a_function_that_hangs_or_exits_does_not_keep_the_others_from_their_verd
     source = file_with(
         handle_term="import time\ntime.sleep(60)",
         election_timeout="import os\nos._exit(7)",
-        grant_vote="return input()",
+        grant_vote="import sys\nreturn next(sys.stdin)",
         majority="import os\nos.write(1, b'noise')\nreturn size // 2 + 1",
     )
     verdicts = {verdict.name: verdict for verdict in verdicts_on(source)}
     assert verdicts["handle_term"].text == "The code was still running after 3 seconds."
     assert source.splitlines()[verdicts["handle_term"].line - 1] == "    time.sleep(60)"
     assert verdicts["election_timeout"].text == "Python exited with code 7."
-    assert verdicts["grant_vote"].text.startswith("EOFError")
+    assert verdicts["grant_vote"].text.startswith("StopIteration")
     assert verdicts["majority"].status == "passed"
 
 

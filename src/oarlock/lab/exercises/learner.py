@@ -15,7 +15,7 @@ import warnings
 from collections.abc import Callable
 from contextlib import redirect_stderr, redirect_stdout
 from types import ModuleType
-from typing import Any
+from typing import Any, NoReturn
 
 from oarlock.lab.exercises import answers
 from oarlock.lab.exercises.catalogue import EXERCISES
@@ -90,7 +90,7 @@ class Learner:
         random.seed(0)
         module = sys.modules["my_raft"] = ModuleType("my_raft")  # dataclasses look their module up
         self._namespace = vars(module)
-        self._namespace |= {_COUNTER: self._count, _OURS: self._ours}
+        self._namespace |= {_COUNTER: self._count, _OURS: self._ours, "input": _no_input}
         self._guarded(lambda: exec(self._code, self._namespace), None)
 
     def line_of(self, name: str) -> int | None:
@@ -149,6 +149,11 @@ class Learner:
         if self._iterations > ITERATIONS_MAX:
             raise _Endless
         return True
+
+
+def _no_input(prompt: object = "") -> NoReturn:
+    """Take the place of `input`, which in a browser only fails with "I/O error"."""
+    raise Mistake("Nobody can answer `input()` during a check. Use the function's arguments.", None)
 
 
 def _replace_empty_functions(tree: ast.Module) -> None:
