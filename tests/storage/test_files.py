@@ -9,6 +9,7 @@ import os
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -20,6 +21,18 @@ from oarlock.storage.files import write_zeros
 def files(request: pytest.FixtureRequest) -> Files:
     made: Files = request.param()
     return made
+
+
+@pytest.mark.parametrize(
+    ("write_bytes", "piece_bytes"), [(0, 64 << 10), (4096, 256 << 10), (1 << 20, 1 << 20)]
+)
+def test_zeros_are_written_in_pieces_that_grow_with_the_later_writes(tmp_path, write_bytes, piece_bytes):
+    with contextlib.closing(RealFiles().create(tmp_path / "file")) as real:
+        real.pwrite(b"x" * (3 << 20), 0)
+        file = Mock(wraps=real)
+        write_zeros(file, 1, (2 << 20) + 5, write_bytes)
+    assert (tmp_path / "file").read_bytes() == b"x" + bytes((2 << 20) + 5) + b"x" * ((1 << 20) - 6)
+    assert {len(call.args[0]) for call in file.pwrite.call_args_list} == {piece_bytes, 5}
 
 
 def test_every_created_directory_has_a_durable_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

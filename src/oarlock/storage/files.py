@@ -21,6 +21,7 @@ from oarlock.host.durability import FULL_SYNC, NOT_SUPPORTED, sync, sync_directo
 from oarlock.host.unix import fcntl, require_unix
 
 _ZEROS = bytes(1 << 20)
+_ZEROS_PIECE_BYTES_MIN = 64 << 10
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 """Errno values for a full disk."""
 
@@ -107,11 +108,16 @@ class Files(Protocol):
         """
 
 
-def write_zeros(file: File, offset: int, size: int) -> None:
-    """Fill a range with zeros."""
+def write_zeros(file: File, offset: int, size: int, write_bytes: int = 0) -> None:
+    """Fill a range with zeros, which writes of about `write_bytes` each will replace.
+
+    Linux caches a large write in large folios, and a later sync walks all blocks of a dirty folio. So small
+    writes are cheaper after small pieces. But each piece has to reacquire the GIL, so it spans many writes.
+    """
     end = offset + size
+    piece_max = min(max(64 * write_bytes, _ZEROS_PIECE_BYTES_MIN), len(_ZEROS))
     while offset < end:
-        piece = min(len(_ZEROS), end - offset)
+        piece = min(piece_max, end - offset)
         file.pwrite(_ZEROS if piece == len(_ZEROS) else _ZEROS[:piece], offset)
         offset += piece
 

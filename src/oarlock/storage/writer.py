@@ -68,6 +68,8 @@ class LogWriter:
         self._torn = 0
         """End of the region that may hold fragments of a record that hit ENOSPC; 0 if there is none."""
         self._file: File | None = None
+        self._record_bytes = 0
+        """The size of the latest record."""
         self._offset: int
         """Where the next record goes."""
         self._zeroed: int
@@ -208,6 +210,7 @@ class LogWriter:
             self._torn = self._offset + len(record)
             raise
         self._torn = 0
+        self._record_bytes = size
         self._offset += size
         self._state.next_sequence += 1
         self._closed_cleanly = kind == RecordKind.CLOSED
@@ -277,6 +280,6 @@ class LogWriter:
         begin = max(self._zeroed, self._offset)
         end = min(self._offset + ZEROS_AHEAD, self._capacity)
         if begin < end:
-            write_zeros(file, begin, end - begin)
+            write_zeros(file, begin, end - begin, self._record_bytes)
             file.fdatasync()
             self._zeroed = end
