@@ -400,16 +400,22 @@ class Connection(asyncio.Protocol):
         result = outcome if isinstance(outcome, Result) else Result(outcome, self._machine.applied_index)
         response = _frame_of(pending, result)
         if self._service.should_respond(None):
-            self._send(response)
+            self._send(pending, response)
 
     async def _send_failure(self, pending: _Pending, failure: Failure, error: BaseException) -> None:
         await self._drain()
         if self._service.should_respond(error):
-            self._send(frame(pending.number, replace(failure, index=self._machine.applied_index)))
+            self._send(pending, frame(pending.number, replace(failure, index=self._machine.applied_index)))
 
-    def _send(self, response: bytes) -> None:
+    def _send(self, pending: _Pending, response: bytes) -> None:
+        """Write a response, after the others of this iteration if there may be some.
+
+        The runtime answers a whole batch from one callback. A write in between would wake a client, which on
+        the same host may take the CPU, and evict the member's code from its caches.
+        """
         self._output += response
-        if (self._counts[False] <= 1 and not self._backlog) or len(self._output) >= _OUTPUT_BYTES:
+        is_alone = pending.task is not None and self._counts[False] <= 1 and not self._backlog
+        if is_alone or len(self._output) >= _OUTPUT_BYTES:
             self._flush()
         elif len(self._output) == len(response):
             self._loop.call_soon(self._flush)
