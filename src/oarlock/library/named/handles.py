@@ -12,7 +12,7 @@ from collections.abc import (
     Iterator,
     Mapping,
 )
-from functools import partial, update_wrapper
+from functools import cache, partial, update_wrapper
 from types import MethodType
 from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
@@ -32,6 +32,12 @@ from oarlock.machine.values.results import UnreadableResult
 P = ParamSpec("P")
 R = TypeVar("R")
 V = TypeVar("V")
+
+
+@cache
+def method_of(kind: str, name: str) -> Any:
+    """Return the command or query of `Structures` for a call on one kind of structure."""
+    return getattr(Structures, f"{kind}_{name}")
 
 
 class Blocking:
@@ -161,7 +167,7 @@ class Named(Handle):
         return self._with(self._requests._with(self._requests.machine, ""))
 
     def _submit(self, method: str, *args: Any) -> Awaitable[Any]:
-        return self._requests.submit(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
+        return self._requests.submit(method_of(self._kind, method), self.name, *args)
 
     def _store(self, values: Iterable[bytes], method: str, *args: Any) -> Awaitable[Any]:
         """Submit a command that stores values. Members cannot see the tags in them, so the call says so."""
@@ -170,13 +176,13 @@ class Named(Handle):
         requests = self._requests
         if requests._fail_fast:
             requests._check_outage()
-        spec = spec_of_command(getattr(Structures, f"{self._kind}_{method}"), requests.machine)
+        spec = spec_of_command(method_of(self._kind, method), requests.machine)
         call = decode_call(spec.encode(requests._prefix, (self.name, *args), {}))
         data = encode_decoded(msgspec.structs.replace(call, tagged=True))
         return requests._access.submit(data, spec.results.decode, requests.timeout)
 
     def _query(self, method: str, *args: Any) -> Awaitable[Any]:
-        return self._requests.query(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
+        return self._requests.query(method_of(self._kind, method), self.name, *args)
 
     async def _pages(self, prefix: str) -> AsyncIterator[Any]:
         first: str | None = ""
@@ -185,7 +191,7 @@ class Named(Handle):
             yield page
 
     def _watch(self, method: str, *args: Any, convert: Callable[[Any], Any] | None = None) -> Watch[Any]:
-        watch = self._requests.watch(getattr(Structures, f"{self._kind}_{method}"), self.name, *args)
+        watch = self._requests.watch(method_of(self._kind, method), self.name, *args)
         if convert is not None:
             decode = watch._decode
             watch._decode = lambda encoded: convert(decode(encoded))

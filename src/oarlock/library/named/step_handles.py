@@ -10,7 +10,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
-from oarlock.library.named.handles import CounterCalls, DictCalls, Named, SetCalls
+from oarlock.library.named.handles import CounterCalls, DictCalls, Named, SetCalls, method_of
 from oarlock.library.named.steps import LoggedStep, check_count
 from oarlock.library.named.structures import Structures
 from oarlock.library.requests import Requests
@@ -135,7 +135,7 @@ class Steps(Generic[H]):
         self._plan, self._handle = plan, handle
 
     def _method(self, name: str) -> Any:
-        return getattr(Structures, f"{self._handle._kind}_{name}")
+        return method_of(self._handle._kind, name)
 
     def _add(self, method: str, *args: Any, convert: Callable[[Any], Any] | None = None) -> Step[Any]:
         name = self._handle.name

@@ -17,6 +17,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from typing import NoReturn
 
 from oarlock.errors import Busy, CommandFailed, RequestTimeout, Stopped, UsageError, WireError
 from oarlock.host.blocking_streams import Broken, Stream
@@ -37,6 +38,7 @@ from oarlock.library.remote.messages import (
 from oarlock.library.remote.protocol.caller import GRACE_SECONDS, TRUSTED_SECONDS, Caller
 from oarlock.library.remote.protocol.conversation import SILENCE_SECONDS, Conversation, Deadlines
 from oarlock.library.remote.protocol.failover import Superseded, as_heartbeat, objection
+from oarlock.library.remote.protocol.seen import View
 from oarlock.machine import encode_in_session, encode_keep_alive
 
 _CHECK_SECONDS = 0.1
@@ -321,16 +323,19 @@ class Lane(Caller[BlockingChannel, Serials]):
             view.note(response.index)
             self._after_call(channel)
             return response.value
+        first = partial(self._raise_mishap, channel, request, response, view, sent_at)
+        return self.submit(command, timeout, deadline, self._retry(numbered, timeout, deadline, first))
 
-        def outcome() -> bytes:
-            try:
-                self._on_mishap(channel, request, response, view, seconds, repeat=False)
-            except CommandFailed:
-                self.confirmed_at = sent_at
-                raise
-            raise RequestTimeout(seconds, outcome_unknown=False)  # The next attempt reports the rollback.
-
-        return self.submit(command, timeout, deadline, self._retry(numbered, timeout, deadline, outcome))
+    def _raise_mishap(
+        self, channel: BlockingChannel, request: Submit, response: object, view: View, sent_at: float
+    ) -> NoReturn:
+        """Raise what a first attempt would have raised on the general path, for a response without result."""
+        try:
+            self._on_mishap(channel, request, response, view, request.timeout, repeat=False)
+        except CommandFailed:
+            self.confirmed_at = sent_at
+            raise
+        raise RequestTimeout(request.timeout, outcome_unknown=False)  # The next attempt reports the rollback.
 
     def _run(self, session: Serials, command: bytes, timeout: float, deadline: float) -> Awaitable[bytes]:
         return self._retry(session.number(command), timeout, deadline)
