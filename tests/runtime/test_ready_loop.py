@@ -47,7 +47,7 @@ from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.metrics import RuntimeMetrics
-from oarlock.runtime.proposals import Proposals
+from oarlock.runtime.proposals import ANY, Proposals
 from oarlock.runtime.reads import Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.settings import Host, SnapshotPolicy
@@ -362,6 +362,56 @@ async def test_the_commands_of_many_callers_wait_briefly_for_the_previous_commit
     else:
         await asyncio.sleep(0.006)
     assert [len(entries) for _, entries, _ in bench.storing] == batches
+
+
+async def propose(bench: Bench, count: int) -> None:
+    """Propose commands as `Runtime.propose` does, which leaves the ready loop alone after a `join`."""
+    for _ in range(count):
+        if not bench.proposals.join(b"x", lambda result, error: None, None, 5, ANY):
+            bench.proposals.add(b"x", lambda result, error: None, None, 5, asyncio.get_running_loop().time())
+            bench.ready_loop.schedule()
+    await bench.run()
+
+
+async def commit_batches(bench: Bench, sizes: Sequence[int], seconds: float) -> None:
+    """Lead, and commit one batch after the other, each of which takes some seconds."""
+    await lead(bench)
+    for size in sizes:
+        await propose(bench, size)
+        await asyncio.sleep(seconds)
+        await bench.durable()
+        await bench.receive(AppendEntriesReply(2, LEADER, US, True, bench.raft.log.last_index, 1))
+    assert len(bench.applied) == sum(sizes)
+
+
+async def test_under_a_steady_load_a_batch_waits_for_all_callers_of_the_previous_one() -> None:
+    bench, clock = Bench(), asyncio.get_running_loop().time
+    await commit_batches(bench, [6, 6], 0.001)
+    began = clock()
+    for _ in range(6):
+        assert not bench.storing
+        await propose(bench, 1)
+    assert [len(entries) for _, entries, _ in bench.storing] == [6]
+    assert clock() == began
+
+
+@pytest.mark.parametrize(("commit_seconds", "wait_seconds"), [(0.001, 0.002), (0.05, 0.005)])
+async def test_the_wait_for_callers_that_stay_away_is_short(commit_seconds, wait_seconds) -> None:
+    bench = Bench()
+    await commit_batches(bench, [6, 6], commit_seconds)
+    await propose(bench, 1)
+    await asyncio.sleep(0.9 * wait_seconds)
+    assert not bench.storing
+    await asyncio.sleep(0.2 * wait_seconds)
+    assert len(bench.storing) == 1
+
+
+@pytest.mark.parametrize("sizes", [[6], [5, 6], [6, 6, 7], [3, 3]])
+async def test_a_command_does_not_wait_for_others_after_varying_or_tiny_batches(sizes) -> None:
+    bench = Bench()
+    await commit_batches(bench, sizes, 0.001)
+    await propose(bench, 1)
+    assert len(bench.storing) == 1
 
 
 async def lead(bench: Bench) -> None:

@@ -141,6 +141,8 @@ class Proposals:
         self._number = 0
         self._count = 0
         self._bytes = 0
+        self.awaited = 0
+        """Number of pending proposals for which the next batch waits, or 0: see `Gathering`."""
         self.failed = 0
         """Number of proposals that failed or whose outcome is unknown."""
         self._waiting: dict[bytes, _ProposalBundle] = {}
@@ -217,6 +219,8 @@ class Proposals:
         """
         bundle = self._open
         if bundle is None or timeout != bundle.timeout or only_in != bundle.only_in:
+            return False
+        if self._count + 1 == self.awaited:  # The ready loop only runs after an `add`.
             return False
         command = _TAG.pack(self._origin, self._number + 1) + data
         size = len(command)

@@ -11,7 +11,7 @@ Raft's safety depends on the order of the steps in this module. The steps follow
 
 An incoming message or command only schedules the ready loop. All input from one event loop iteration is
 therefore batched, with one write and one message per follower. While several callers keep a leader busy,
-their commands also wait for the commit of the previous batch.
+their commands wait longer: see `oarlock.runtime.gathering`.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from oarlock.errors import LogForked, OarlockError, WireError, invariant
 from oarlock.raft import Message, Raft, Ready
 from oarlock.raft.messages import PreVoteReply, RequestVoteReply
 from oarlock.raft.reasons import Reason
-from oarlock.raft.send_policy import SMALL_BATCH
 from oarlock.raft.types import NOBODY, CompactedPrefix
 from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.conditions import ConditionWaiters
+from oarlock.runtime.gathering import Gathering
 from oarlock.runtime.leader_changes import LeaderChangeLogger
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.ports import LogStorage
@@ -45,12 +45,6 @@ _log = logging.getLogger("oarlock.runtime")
 _VOTES = (PreVoteReply, RequestVoteReply)
 _TIMER_LOST_SECONDS = 0.1
 """A timer is re-armed if it is overdue by this many seconds, as happens when a test changes the clock."""
-_GATHER_SECONDS = 0.005
-"""How long after one batch a leader proposes the next at the latest, however slow the commit is."""
-_GATHER_CALLERS = 4
-"""With fewer pending commands, a batch cannot grow enough to make up for the wait."""
-_GATHER_BYTES = 64 << 10
-"""From this size on, the pending commands cost more than their batch."""
 _TIMER_SECONDS_MIN = 0.001
 """The minimum timer delay.
 
@@ -106,7 +100,7 @@ class ReadyLoop:
         """Number of event loop iterations for which an expired timeout was postponed to read the sockets."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
-        self._gather_until = -math.inf
+        self._gathering = Gathering(self.raft, self.proposals)
 
     def schedule(self) -> None:
         """Handle new input soon, together with everything else that arrives in this iteration."""
@@ -166,10 +160,10 @@ class ReadyLoop:
                     return
                 self.raft.timeout(now)
             self._iterations_read = 0
-            is_gathering = bool(self.proposals.queued) and self._gathers(now)
+            is_gathering = self._gathering.holds(now)
             if self.proposals.queued and not is_gathering:
                 self.proposals.send(self.raft, now)
-                self._gather_until = now + _GATHER_SECONDS
+                self._gathering.sent(now)
             if self.reads.queued:
                 self.reads.ask(self.raft, now)
             self.raft.apply_policy.unwatched = not (self.proposals or self.reads or self.is_watched())
@@ -184,24 +178,9 @@ class ReadyLoop:
             if self.conditions:
                 self.conditions.check()
             if not self._scheduled:
-                self._set_timer(self._gather_until if is_gathering else math.inf)
+                self._set_timer(self._gathering.deadline if is_gathering else math.inf)
         except Exception as error:
             self.fail(error)
-
-    def _gathers(self, now: float) -> bool:
-        """Return whether the queued commands should wait for the commit of the previous batch.
-
-        Each member pays for a batch with a message, a write and a reply, which cost far more than a small
-        command. Callers that wait for their results would otherwise trickle in, each with its own batch.
-        """
-        log, proposals = self.raft.log, self.proposals
-        return (
-            now < self._gather_until
-            and log.commit_index < log.last_index
-            and self.raft.leader_id == self.raft.id
-            and _GATHER_CALLERS <= len(proposals) < SMALL_BATCH
-            and proposals.size < _GATHER_BYTES
-        )
 
     def _must_read_first(self, now: float) -> bool:
         """Return whether to postpone an expired timeout, because a peer's message may still be unread.

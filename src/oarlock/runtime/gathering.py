@@ -1,0 +1,77 @@
+"""Decides how long a leader holds back its callers' commands, to propose them in fewer batches.
+
+Each member pays for a batch with a message, a write and a reply, which cost far more than a small command.
+Callers that wait for their results would otherwise trickle in, each with its own batch. So while several
+callers keep a leader busy, their commands wait for two things:
+
+- The commit of the previous batch.
+- The next commands of that batch's callers, if the load is *steady*: as many commands are pending at this
+  commit as at the one before. Each caller then seems to send a command as soon as it has a result. Commands
+  that arrive at random rarely look like that, and gain nothing from the wait.
+
+Safety does not depend on this module.
+"""
+
+from __future__ import annotations
+
+import math
+
+from oarlock.raft import Raft
+from oarlock.raft.send_policy import SMALL_BATCH
+from oarlock.runtime.proposals import Proposals
+
+_SECONDS_MAX = 0.005
+"""Limit on each of the two waits, however slow the commit is."""
+_COMMITS_MAX = 2
+"""The wait for the callers takes at most as long as this many commits."""
+_CALLERS_MIN = 4
+"""With fewer pending commands, a batch cannot grow enough to make up for the wait."""
+_BYTES_MAX = 64 << 10
+"""From this size on, the pending commands cost more than their batch."""
+
+
+class Gathering:
+    """One member's next batch of commands.
+
+    Attributes:
+        deadline: When the batch is proposed at the latest.
+    """
+
+    def __init__(self, raft: Raft, proposals: Proposals) -> None:
+        self.deadline = -math.inf
+        self._raft = raft
+        self._proposals = proposals
+        self._sent_at = 0.0
+        self._last_index = 0
+        """The end of the previous batch."""
+        self._is_committed = True
+        self._pending_at_commit = 0
+
+    def sent(self, now: float) -> None:
+        """Note that the queued commands were proposed."""
+        self.deadline = now + _SECONDS_MAX
+        self._sent_at, self._last_index, self._is_committed = now, self._raft.log.last_index, False
+        self._proposals.awaited = 0
+
+    def holds(self, now: float) -> bool:
+        """Return whether there are queued commands that should wait. Call this before applying entries."""
+        raft, proposals = self._raft, self._proposals
+        if raft.leader_id != raft.id:
+            return False
+        if not self._is_committed and raft.log.commit_index >= self._last_index:
+            self._committed(now)
+        if not proposals.queued or now >= self.deadline:
+            return False
+        if len(proposals) >= SMALL_BATCH or proposals.size >= _BYTES_MAX:
+            return False
+        if proposals.awaited:
+            # Until the previous batch is applied, its commands still count as pending.
+            return raft.applied_index < self._last_index or len(proposals) < proposals.awaited
+        return raft.log.commit_index < raft.log.last_index and len(proposals) >= _CALLERS_MIN
+
+    def _committed(self, now: float) -> None:
+        pending = len(self._proposals)
+        if pending == self._pending_at_commit and _CALLERS_MIN <= pending < SMALL_BATCH:
+            self._proposals.awaited = pending
+            self.deadline = now + min(_COMMITS_MAX * (now - self._sent_at), _SECONDS_MAX)
+        self._pending_at_commit, self._is_committed = pending, True
