@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import msgspec
 import pytest
@@ -35,6 +36,20 @@ async def test_a_busy_client_moves_to_the_leader_and_keeps_its_order_and_its_wat
     await eventually(moved)
     assert await hits.submit(Counter.add, "end") == await waiting
     assert results == list(range(1, len(results) + 1))
+
+
+async def test_later_commands_do_not_overtake_those_that_wait_for_the_session(members):
+    await members.start()
+    client = await members.connect()
+    add = partial(client.part(client.machine.hits).submit, Counter.add, "a")
+    calls = [asyncio.create_task(add()) for _ in range(100)]
+
+    async def add_once_the_session_is_open():
+        while client._access.link.session is None:  # noqa: ASYNC110  # The very next iteration matters.
+            await asyncio.sleep(0)
+        return await add()
+
+    assert await asyncio.gather(*calls, add_once_the_session_is_open()) == list(range(1, 102))
 
 
 async def test_the_connection_to_the_leader_outlasts_heartbeats_until_no_call_is_pending(
