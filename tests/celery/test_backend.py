@@ -103,6 +103,14 @@ def test_a_large_failure_replaces_a_large_state_but_not_a_success(
     assert shop.app.AsyncResult("id").state == ("SUCCESS" if is_overtaken else "FAILURE")
 
 
+def test_a_success_replaces_a_larger_state_when_the_results_are_over_budget(shop, oarlock_member):
+    backend = shop.app.backend
+    backend.store_result("id", "x" * 1_200_000, "PROGRESS")
+    oarlock_member.client.dict(f"{shop.prefix}-results").budget(500_000)
+    backend.mark_as_done("id", "y" * 1_000_000)
+    assert shop.app.AsyncResult("id").state == "SUCCESS"
+
+
 def test_results_at_their_budget_do_not_stop_tasks(shop: Shop, oarlock_member: Any, caplog: Any) -> None:
     backend, cluster = shop.app.backend, oarlock_member.client
     backend.mark_as_done("first", 1)

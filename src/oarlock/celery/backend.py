@@ -115,17 +115,21 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         try:
             with self._storing(value):
                 if not self._stored.add(key, value, ttl):
-                    self._overwrite(key, value, ttl)
+                    self._overwrite(key, value, ttl, state)
         except BackendStoreError as error:
             # Raising would keep Celery from running or retrying the task, or from continuing its chord.
             _log.error("the state %s of the task %s is not stored: %s", state, task_id, error)
         return result
 
-    def _overwrite(self, key: str, value: str | bytes, ttl: float | None) -> None:
+    def _overwrite(self, key: str, value: str | bytes, ttl: float | None, state: str) -> None:
         stored = self._stored
         while (before := stored.get(key)) is None or self.decode(before)["status"] != states.SUCCESS:
             if _size_of(before or "") + _size_of(value) > _RESULT_BYTES_MAX:
-                # One command cannot hold both values, so the old one is deleted first, if it is still there.
+                # One command cannot hold both values. A success may replace anything that has arrived since
+                # the read. Another state must not, so the old one is deleted first, if it is still there.
+                if state == states.SUCCESS:
+                    stored.set(key, value, ttl)
+                    return
                 stored.replace(key, before, None)
                 continue
             with suppress(ConditionFailed):
