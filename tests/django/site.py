@@ -47,9 +47,17 @@ def django_6() -> Framework:
                 if not shutil.which("micromamba"):
                     pytest.skip("Django 6 needs Python 3.12, or micromamba to install it")
                 _install(
-                    "micromamba", "create", "-yq", "-p", home / "python", "-c", "conda-forge", "python=3.12"
+                    "micromamba",
+                    "create",
+                    "-yq",
+                    "-p",
+                    home / "python",
+                    "-c",
+                    "conda-forge",
+                    "python=3.12",
+                    "pip",
                 )
-            pip = (sys.executable, "-m", "pip", "--python", python)
+            pip = (python, "-m", "pip")  # An older pip, such as Debian's, does not run on that Python.
             _install(*pip, "install", "-q", "--no-deps", "--no-compile", "--target", packages, "-r", pins)
             stamp.write_text(pins.read_text())
     return Framework("django.tasks", python, f"{packages}{os.pathsep}{ROOT / 'src'}")
