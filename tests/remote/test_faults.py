@@ -88,6 +88,13 @@ def test_a_wrong_history_is_rejected(history: list[Operation], symptom: str) -> 
     assert any(symptom in each for each in problems(history))
 
 
+@pytest.mark.parametrize(("token", "found"), [(1, []), (4, ["queue: y has overtaken x"])])
+def test_a_refunded_grant_counts_for_the_order_of_a_queue(token: int, found: list[str]) -> None:
+    refunding = Operation("t", "take", 2.5, grants=(("x", token),))
+    history = [done("x", "put", 1), done("y", "put", 2), refunding, take(3, "y"), take(5, "x")]
+    assert [each for each in problems(history) if each.startswith("queue")] == found
+
+
 @pytest.mark.processes
 @pytest.mark.usefixtures("fork_programs")
 async def test_real_processes_survive_the_loss_of_the_leader(tmp_path: Path) -> None:

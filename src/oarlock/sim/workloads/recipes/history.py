@@ -34,6 +34,8 @@ class Operation(msgspec.Struct, omit_defaults=True):
     """The latest time at which the lease was certainly held, as confirmed by `check`."""
     item: str = ""
     attempt: int = 0
+    grants: tuple[tuple[str, int], ...] = ()
+    """Each item and token that a `take` was granted. It returns a grant that arrives too late, unseen."""
     finishing: bool = False
     """Whether the worker has started to acknowledge its job."""
     finished: bool = False
@@ -53,7 +55,8 @@ def problems(history: Sequence[Operation]) -> Iterator[str]:
     yield from _counter(completed["add"], completed["read"], [each for each in history if each.kind == "add"])
     yield from _stale(completed["add"], completed["stale"])
     yield from fencing_problems(history)
-    yield from _queue([each for each in history if each.kind.startswith("put")], completed["take"])
+    puts = [each for each in history if each.kind.startswith("put")]
+    yield from _queue(puts, completed["take"], [grant for each in history for grant in each.grants])
 
 
 def fencing_problems(history: Sequence[Operation]) -> Iterator[str]:
@@ -122,7 +125,8 @@ def _is_delivered_after_its_end(jobs: list[Operation]) -> bool:
     )
 
 
-def _queue(puts: list[Operation], takes: list[Operation]) -> Iterator[str]:
+def _queue(puts: list[Operation], takes: list[Operation], grants: list[tuple[str, int]]) -> Iterator[str]:
+    first_tokens = dict(sorted(grants, reverse=True))
     by_item = defaultdict(list)
     for each in sorted(takes, key=lambda each: each.result):
         by_item[each.item].append(each)
@@ -138,7 +142,8 @@ def _queue(puts: list[Operation], takes: list[Operation]) -> Iterator[str]:
             yield f"queue: {put.id} was doubled, with the attempts {attempts}"
         yield from _exclusion(f"queue: {put.id}", jobs, 1)
         if put.kind == "put" and attempts[:1] == [1]:
-            first.append(LoggedOperation(put.called, put.returned, jobs[0].result, True, put.id))
+            token = first_tokens.get(put.id, jobs[0].result)
+            first.append(LoggedOperation(put.called, put.returned, token, True, put.id))
     if by_item:
         yield f"queue: nobody has put {min(by_item)}"
     if found := find_reversed(first):

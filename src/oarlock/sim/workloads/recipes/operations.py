@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from random import Random
 from typing import Any
 
+from oarlock.batteries.queue import Task
 from oarlock.errors import CommandFailed, LockLost, RequestError
 from oarlock.library.handle import ClusterHandle
 from oarlock.library.recipes.lease import Lease
@@ -24,6 +25,22 @@ _FAILURES = 0.15
 
 class _HandlerFailed(Exception):
     """The deliberate failure of a job."""
+
+
+@contextmanager
+def _recording_grants(job: Any, operation: Operation) -> Iterator[None]:
+    """Note all grants of a job, because the order of a queue also shows in those that it refunds."""
+    note_taken = job._note_taken
+
+    def record(task: Task[str]) -> None:
+        operation.grants += ((task.item, task.token),)
+        note_taken(task)
+
+    job._note_taken = record
+    try:
+        yield
+    finally:
+        del job._note_taken  # A reference cycle would make the run depend on the garbage collector.
 
 
 class Operations:
@@ -113,19 +130,22 @@ class Operations:
             await target.put(operation.id, self._hold * (operation.kind == "put_later"))
             self._returned(operation, 0)
         elif operation.kind == "take":
-            async with target.jobs.take(
-                ttl=ttl, timeout=self._hold * 5, attempts=None, retry_delay=0.01
-            ) as job:
-                operation.item, operation.attempt = job.item, job.attempt
-                await self._use(operation, job)
-                if random.random() < _FAILURES:
-                    raise _HandlerFailed
-                operation.finishing = True
-                self._record(operation)
-            operation.finished, operation.ended_by = True, self._clock() if job.id else 0.0
+            await self._take(operation)
         else:
             async with self.lock(operation.kind, operation.kind, ttl, 2 * ttl) as lock:
                 await self._use(operation, lock)
+
+    async def _take(self, operation: Operation) -> None:
+        job = self._target.jobs.take(ttl=self._ttl, timeout=self._hold * 5, attempts=None, retry_delay=0.01)
+        with _recording_grants(job, operation):
+            async with job:
+                operation.item, operation.attempt = job.item, job.attempt
+                await self._use(operation, job)
+                if self._random.random() < _FAILURES:
+                    raise _HandlerFailed
+                operation.finishing = True
+                self._record(operation)
+        operation.finished, operation.ended_by = True, self._clock() if job.id else 0.0
 
     async def _check_expiry(self, key: str, ttl: float) -> None:
         """Set a key with a TTL, and check that it does not expire early."""
