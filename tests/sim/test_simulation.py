@@ -43,6 +43,16 @@ class SilentAtTheEnd(KvWorkload):
             super().serve(member, runtime, request, answer)
 
 
+class SlowDrain(KvWorkload):
+    """Before its last reads, a client finishes a job every 15 seconds."""
+
+    async def final(self, client: Client) -> None:
+        began = client.now
+        client.drained = lambda: int((client.now - began) / 15)
+        await asyncio.sleep(31)
+        await super().final(client)
+
+
 class Failing(KvWorkload):
     """A client with a bug."""
 
@@ -75,6 +85,10 @@ def test_a_run_fails_if_the_last_reads_are_not_answered() -> None:
     report = Simulation(PLAN, workload=SilentAtTheEnd()).run()
     assert report.failure is not None
     assert report.failure.startswith("the last reads were not answered")
+
+
+def test_a_drain_that_makes_progress_may_take_longer() -> None:
+    assert Simulation(PLAN, workload=SlowDrain()).run().failure is None
 
 
 def test_a_bug_in_a_client_ends_the_run() -> None:

@@ -241,8 +241,11 @@ class Simulation:
         if parameters.large_command_timeouts and self._large_command is not None:
             check = LargeCommandCheck(cluster, self._end_with, self._run_until, self._demand)
             check.run(self._large_command, self._has_recovered)
-        self._task(self._workload.final(Client(cluster, self.recorder, parameters.clients, "final")))
-        self._demand(lambda: self._working == 0, lambda: "the last reads were not answered")
+        final = Client(cluster, self.recorder, parameters.clients, "final")
+        self._task(self._workload.final(final))
+        self._demand(
+            lambda: self._working == 0, lambda: "the last reads were not answered", lambda: final.drained()
+        )
 
     def _has_recovered(self) -> bool:
         """Whether the cluster has recovered.
@@ -355,10 +358,18 @@ class Simulation:
         self._fail(what)
         raise _CheckFailed
 
-    def _demand(self, until: Callable[[], bool], problem: Callable[[], str]) -> None:
+    def _demand(
+        self, until: Callable[[], bool], problem: Callable[[], str], drained: Callable[[], int] = lambda: 0
+    ) -> None:
         seconds = max(LIVENESS_SECONDS, LIVENESS_TIMEOUTS * self.plan.parameters.election_timeout)
-        if self._run_until(until, seconds):
-            return
+        # One client drains the queues, job by job, and a backlog has no fixed size. So it gets more time for
+        # as long as it finishes jobs, of which there are finitely many.
+        while True:
+            before = drained()
+            if self._run_until(until, seconds):
+                return
+            if drained() == before:
+                break
         # A simulated transfer takes many seconds, because its chunks are tiny. Let one in progress finish.
         statuses = [member.status() for member in self.cluster.members.values()]
         if any(each and each.snapshot.received for each in statuses):

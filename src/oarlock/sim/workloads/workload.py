@@ -93,6 +93,7 @@ class Client:
         number: the client's number, starting at 0.
         stopping: whether the client must finish the current request and send no more.
         seen: what the client last saw of each key: its value or its revision, depending on the workload.
+        drained: returns how many distinct jobs have been finished, if this client drains the queues.
     """
 
     def __init__(self, cluster: Cluster, recorder: Recorder, number: int, name: str = "") -> None:
@@ -103,6 +104,7 @@ class Client:
         self.random = cluster.world.stream(f"client/{name or number}")
         self.stopping = False
         self.seen: dict[str, Any] = {}
+        self.drained: Callable[[], int] = lambda: 0
         self._target = ""
 
     @property

@@ -187,7 +187,12 @@ class RecipesWorkload:
             if await operations.perform():
                 client.recorder.returned(call, None, client.now)
 
+    def _finished_jobs(self) -> int:
+        items = {each.item for each in self.history.values() if each.finished}
+        return len(items) + len(self._ledger.ended)
+
     async def final(self, client: Client) -> None:
+        client.drained = self._finished_jobs
         handle, operations = self.connect(client)
         if (consumers := self.consumers(client, handle, 0.8)) is not None:
             await consumers.finish()
