@@ -20,7 +20,7 @@ from oarlock.raft.progress import ProgressState
 from oarlock.raft.raft import Raft
 from oarlock.raft.types import StoredSnapshot
 from tests.raft.alone import acknowledge, core, sent
-from tests.raft.test_snapshots import behind, offer, stored, take
+from tests.raft.test_snapshots import behind, grow, offer, stored, take
 
 
 def waiting() -> Raft:
@@ -179,6 +179,42 @@ def test_a_follower_that_cannot_fetch_from_another_one_gets_the_leaders_snapshot
     own = take(raft)
     (offered,) = offers(heartbeat(raft)[0])
     assert (offered.snapshot, offered.source) == (own.snapshot, 0)
+
+
+def refuse_the_offer(raft: Raft) -> None:
+    """Let follower 3 answer that it cannot fetch the snapshot of follower 2."""
+    (offered,) = offers(heartbeat(raft)[0])
+    raft.step(InstallSnapshotReply(2, 3, 1, 0, offered.round, 0), raft.now)
+
+
+def test_a_leader_that_cannot_write_asks_for_a_newer_snapshot_than_the_refused_one() -> None:
+    """Seed 7700446: the follower's disk was full for a moment, and it then waited for the leader for ever."""
+    raft = waiting()
+    refused = report(raft)
+    refuse_the_offer(raft)
+    assert heartbeat(raft)[1]
+    raft.snapshots.backing_off = True
+    messages, _ = heartbeat(raft)
+    assert not offers(messages), "the follower would refuse it again"
+    assert questions(messages) == [SnapshotPermitReply(2, 1, 2, False, refused.snapshot.index + 1)]
+    grow(raft, 1, 2)
+    newer = report(raft)
+    (offered,) = offers(heartbeat(raft)[0])
+    assert (offered.snapshot, offered.source) == (newer.snapshot, 2)
+
+
+def test_a_leader_that_cannot_write_asks_the_followers_again_but_not_all_the_time() -> None:
+    raft = waiting()
+    while not heartbeat(raft)[1]:
+        pass
+    raft.snapshots.backing_off = True
+    assert questions(heartbeat(raft)[0])
+    report(raft)
+    refuse_the_offer(raft)
+    began = raft.now
+    while not questions(heartbeat(raft)[0]):
+        assert raft.now - began < 11
+    assert raft.now - began > 9, "an older release refuses every snapshot that a follower writes for it"
 
 
 def test_a_snapshot_that_does_not_fit_the_leaders_log_is_never_offered() -> None:

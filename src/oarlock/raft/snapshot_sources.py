@@ -9,7 +9,8 @@ first if necessary::
       InstallSnapshot(source=2) ────────────────────────────────▶ fetches it from follower 2
 
 The leader falls back to its own snapshot if no follower provides one in time, or if the lagging follower
-cannot download the other follower's snapshot.
+cannot download the other follower's snapshot. If the leader's state machine then fails to write one, the
+leader asks the followers again.
 
 A snapshot covers only committed entries, and the leader only offers a snapshot whose last entry matches the
 leader's own log, including the compacted part. The follower's log then matches the leader's up to the
@@ -35,6 +36,10 @@ from oarlock.raft.types import NOBODY, Index, NodeId, StoredSnapshot
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
+
+_START_OVER_TIMEOUTS = 10
+"""Election timeouts before a leader that cannot write a snapshot turns to its followers once more. Each time,
+one of them may write a snapshot in vain."""
 
 
 def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
@@ -92,10 +97,16 @@ def _seek_for(raft: Raft, peer: NodeId, transfer: SnapshotTransfer) -> None:
         for other, progress in leading.progress.items()
         if other != peer and progress.state is ProgressState.REPLICATE and responsive(raft, progress)
     }
+    if raft.snapshots.backing_off and not is_usable(raft, transfer, raft.snapshots.intact):
+        # The leader may never succeed, while the reason not to use another follower may have passed.
+        pause = _START_OVER_TIMEOUTS * raft.config.election_timeout
+        if raft.now - transfer.started_over_at >= pause:
+            transfer.start_over(raft.now)
     if others and not transfer.needs_leader:
         for source, progress in others.items():
-            if is_usable(raft, transfer, progress.snapshot_transfer.newest):
-                _offer(raft, peer, progress.snapshot_transfer.newest, source)
+            newest = progress.snapshot_transfer.newest
+            if newest and newest.snapshot.index >= transfer.index_min and is_usable(raft, transfer, newest):
+                _offer(raft, peer, newest, source)
                 return
         writing = [holder for holder in (*others, raft.id) if leading.permits.get(holder, 0) > raft.now]
         if writing:
@@ -109,7 +120,7 @@ def _seek_for(raft: Raft, peer: NodeId, transfer: SnapshotTransfer) -> None:
             # Prefer a follower that holds a permit: after a restart, it does not know that it has one.
             verified = [other for other in others if not others[other].snapshot_transfer.unverified]
             writer = max(others, key=lambda id_: (id_ in writing, id_ in verified, others[id_].match_index))
-            needed = transfer.continues_after(raft.log.base_index)
+            needed = max(transfer.continues_after(raft.log.base_index), transfer.index_min)
             raft.send(
                 SnapshotPermitReply(term=raft.term, sender=raft.id, to=writer, granted=False, needed=needed)
             )

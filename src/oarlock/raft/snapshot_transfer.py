@@ -31,6 +31,11 @@ class SnapshotTransfer:
         self.offer(None)
         self.needs_leader = False
         """Whether the follower cannot fetch a snapshot from another follower."""
+        self.refused_index: Index = 0
+        """The index of the last snapshot that the follower could not fetch from another follower."""
+        self.index_min: Index = 0
+        """The lowest index that another follower's snapshot must have: see `start_over`."""
+        self.started_over_at = -math.inf
         self.waiting_since = math.inf
         """When the follower started waiting for a snapshot; infinity if it is unresponsive or not waiting."""
         self.writer_seen_at = -math.inf
@@ -59,8 +64,16 @@ class SnapshotTransfer:
         """Record how much the follower has fetched, or that it cannot fetch from the source."""
         self.received = message.received
         if self.source != NOBODY and message.source == NOBODY:
+            if self.offered is not None:
+                self.refused_index = self.offered.snapshot.index
             self.offer(None)
             self.needs_leader = True
+
+    def start_over(self, now: float) -> None:
+        """Turn to the other followers again, because the leader cannot write a snapshot."""
+        self.needs_leader = False
+        self.index_min = self.refused_index + 1  # A follower does not try a refused snapshot again.
+        self.waiting_since = self.started_over_at = now
 
     def continues_after(self, base_index: Index) -> Index:
         """Return the index after which each entry is in either the follower's buffer or the leader's log."""
