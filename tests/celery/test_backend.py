@@ -16,8 +16,11 @@ from celery.canvas import group
 from oarlock import UsageError
 from oarlock.celery import backend as backend_module
 from oarlock.celery import waiting
+from oarlock.celery.clusters import is_full
+from oarlock.errors import CommandFailed
 from oarlock.library.member import waits
 from oarlock.library.named.structures import Structures
+from oarlock.machine.built_in.sessions import FAILED, Outcome
 from tests.celery.conftest import Shop
 from tests.polling import PATIENCE
 
@@ -109,6 +112,16 @@ def test_a_success_replaces_a_larger_state_when_the_results_are_over_budget(shop
     oarlock_member.client.dict(f"{shop.prefix}-results").budget(500_000)
     backend.mark_as_done("id", "y" * 1_000_000)
     assert shop.app.AsyncResult("id").state == "SUCCESS"
+
+
+def test_a_full_structure_is_recognized_in_the_cached_outcome_of_a_retry(oarlock_member):
+    notes = oarlock_member.client.dict("notes", str)
+    notes.budget(0)
+    with pytest.raises(CommandFailed) as refused:
+        notes.set("key", "value")
+    assert is_full(refused.value)
+    assert is_full(Outcome.of_error(FAILED, refused.value).error())
+    assert not is_full(CommandFailed("KeyError: 'Full: '"))
 
 
 def test_results_at_their_budget_do_not_stop_tasks(shop: Shop, oarlock_member: Any, caplog: Any) -> None:

@@ -77,6 +77,7 @@ def timeout_in(options: Mapping[str, Any]) -> float:
 
 def is_full(error: BaseException | None) -> bool:
     """Whether a write was refused at a limit, a budget or a full disk."""
+    # The response to a retried command has the message of its exception, but no `__cause__`.
     return isinstance(error, OutOfSpace) or (
-        isinstance(error, CommandFailed) and isinstance(error.__cause__, Full)
+        isinstance(error, CommandFailed) and str(error).startswith(f"{Full.__name__}: ")
     )

@@ -56,7 +56,7 @@ class Transfers:
         try:
             await getattr(self, f"_{kind or self._random.choice((*_KINDS, 'order'))}")()
         except CommandFailed as error:
-            if not isinstance(error.__cause__, Full):
+            if not str(error).startswith(f"{Full.__name__}: "):  # After a retry, it has no `__cause__`.
                 raise
         except (RequestError, LockLost, ConditionFailed):
             return False
