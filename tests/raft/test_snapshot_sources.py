@@ -188,7 +188,7 @@ def refuse_the_offer(raft: Raft) -> None:
 
 
 def test_a_leader_that_cannot_write_asks_for_a_newer_snapshot_than_the_refused_one() -> None:
-    """Seed 7700446: the follower's disk was full for a moment, and it then waited for the leader for ever."""
+    """A follower whose disk was full for a moment must not wait for such a leader for ever."""
     raft = waiting()
     refused = report(raft)
     refuse_the_offer(raft)

@@ -220,7 +220,8 @@ class Proposals:
         bundle = self._open
         if bundle is None or timeout != bundle.timeout or only_in != bundle.only_in:
             return False
-        if self._count + 1 == self.awaited:  # The ready loop only runs after an `add`.
+        # The last awaited proposal has to wake the ready loop, which the caller only does after an `add`.
+        if self._count + 1 == self.awaited:
             return False
         command = _TAG.pack(self._origin, self._number + 1) + data
         size = len(command)

@@ -243,6 +243,7 @@ class Simulation:
             check.run(self._large_command, self._has_recovered)
         final = Client(cluster, self.recorder, parameters.clients, "final")
         self._task(self._workload.final(final))
+        # The workload only sets `drained` once its task runs, so the attribute is looked up at each call.
         self._demand(
             lambda: self._working == 0, lambda: "the last reads were not answered", lambda: final.drained()
         )

@@ -22,6 +22,8 @@ from oarlock.host.unix import fcntl, require_unix
 
 _ZEROS = bytes(1 << 20)
 _ZEROS_PIECE_BYTES_MIN = 64 << 10
+_WRITES_PER_PIECE = 64
+"""How many later writes one piece of zeros spans: see `write_zeros`."""
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 """Errno values for a full disk."""
 
@@ -115,7 +117,7 @@ def write_zeros(file: File, offset: int, size: int, write_bytes: int = 0) -> Non
     writes are cheaper after small pieces. But each piece has to reacquire the GIL, so it spans many writes.
     """
     end = offset + size
-    piece_max = min(max(64 * write_bytes, _ZEROS_PIECE_BYTES_MIN), len(_ZEROS))
+    piece_max = min(max(_WRITES_PER_PIECE * write_bytes, _ZEROS_PIECE_BYTES_MIN), len(_ZEROS))
     while offset < end:
         piece = min(piece_max, end - offset)
         file.pwrite(_ZEROS if piece == len(_ZEROS) else _ZEROS[:piece], offset)

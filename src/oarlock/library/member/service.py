@@ -414,8 +414,10 @@ class Connection(asyncio.Protocol):
         the same host may take the CPU, and evict the member's code from its caches.
         """
         self._output += response
-        is_alone = pending.task is not None and self._counts[False] <= 1 and not self._backlog
-        if is_alone or len(self._output) >= _OUTPUT_BYTES:
+        from_callback = pending.task is None
+        has_other_requests = self._counts[False] > 1 or bool(self._backlog)
+        more_may_follow = from_callback or has_other_requests
+        if not more_may_follow or len(self._output) >= _OUTPUT_BYTES:
             self._flush()
         elif len(self._output) == len(response):
             self._loop.call_soon(self._flush)

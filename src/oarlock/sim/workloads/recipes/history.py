@@ -35,7 +35,7 @@ class Operation(msgspec.Struct, omit_defaults=True):
     item: str = ""
     attempt: int = 0
     grants: tuple[tuple[str, int], ...] = ()
-    """Each item and token that a `take` was granted. It returns a grant that arrives too late, unseen."""
+    """The item and token of each grant to a `take`, including those that came too late and were refunded."""
     finishing: bool = False
     """Whether the worker has started to acknowledge its job."""
     finished: bool = False
@@ -126,7 +126,9 @@ def _is_delivered_after_its_end(jobs: list[Operation]) -> bool:
 
 
 def _queue(puts: list[Operation], takes: list[Operation], grants: list[tuple[str, int]]) -> Iterator[str]:
-    first_tokens = dict(sorted(grants, reverse=True))
+    first_tokens: dict[str, int] = {}
+    for item, token in sorted(grants):
+        first_tokens.setdefault(item, token)
     by_item = defaultdict(list)
     for each in sorted(takes, key=lambda each: each.result):
         by_item[each.item].append(each)
