@@ -44,7 +44,7 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
         """
         key, amount = self._exact(Counter.add, key, amount)
         expire = None if ttl is None else prepare_expiry(self, ttl)
-        number = self._numbers.get(key, 0) + amount
+        number: int = self._numbers.get(key, 0) + amount
         if abs(number) > _NUMBER_MAX:
             raise OverflowError(f"the number would be {number}, but it can have at most 64 bits")
         if not number:

@@ -18,7 +18,7 @@ timeout.
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -134,7 +134,7 @@ def validate(operations: Sequence[Operation], lines: Sequence[int] | None = None
             return HistoryError(message, index + 1, what="operation")
         return HistoryError(message, lines[index])
 
-    by_client: dict[Hashable, list[int]] = {}
+    by_client: dict[tuple[type, int | str], list[int]] = {}
     for index, operation in enumerate(operations):
         end = operation.called if operation.returned is None else operation.returned
         if not (math.isfinite(operation.called) and math.isfinite(end)):
