@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     )
     from oarlock.library.changes import StateChange
     from oarlock.library.consistency.replay import replay
+    from oarlock.library.events import ClusterChange
     from oarlock.library.members import MemberInfo
     from oarlock.library.named.channel_handles import NamedChannel
     from oarlock.library.named.consumer import Consumer, Delivery
@@ -79,6 +80,7 @@ __all__ = [
     "ChangeReason",
     "ChangeRefused",
     "Cluster",
+    "ClusterChange",
     "CommandFailed",
     "ConditionFailed",
     "Consumer",
@@ -153,6 +155,7 @@ __all__ = [
 _HOMES = {
     "Certificates": "oarlock.tls",
     "Cluster": "oarlock.library.remote.client",
+    "ClusterChange": "oarlock.library.events",
     "Consumer": "oarlock.library.named.consumer",
     "Delivery": "oarlock.library.named.consumer",
     "Health": "oarlock.monitoring.health",

@@ -114,3 +114,21 @@ def test_an_elected_client_runs_a_function_again_if_it_has_lost_its_lease(member
             client.election("e").run(lambda leadership: 1 // 0)
         assert client.leases() == []
     assert tokens[0] < tokens[1]
+
+
+@pytest.mark.slow
+def test_a_thread_hears_of_a_new_leader_and_of_a_member_that_is_gone(
+    replicas: list[Replica[Counter]],
+) -> None:
+    leader = leader_of(replicas)
+    follower = next(member for member in replicas if member is not leader)
+    events = follower.events()
+    assert next(events).members == follower.members
+    leader.close()
+    event = next(event for event in events if event.unreachable and event.leader not in (None, leader.name))
+    assert event.unreachable == {leader.name}
+    follower.close()
+    last = events.poll(PATIENCE)
+    assert (last.leader, last.leader_changed) == (None, True)
+    with pytest.raises(oarlock.Stopped):
+        next(events)

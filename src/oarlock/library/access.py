@@ -45,6 +45,14 @@ class ClusterView(msgspec.Struct, frozen=True):
     leader: str | None
     configuration: Configuration
     """The committed configuration."""
+    leader_term: int = 0
+    """The term in which the leader was elected; 0 if there is none."""
+    unreachable: tuple[NodeId, ...] = ()
+    """The members that this member cannot reach."""
+
+    def without_leader(self) -> ClusterView:
+        """Return the view of a member that has stopped."""
+        return msgspec.structs.replace(self, leads=False, leader=None, leader_term=0)
 
 
 class QueryCall(msgspec.Struct, frozen=True):
@@ -220,6 +228,10 @@ class MemberAccess(Access):
     @abstractmethod
     def view(self) -> ClusterView | None:
         """Return the member's view of the cluster, or None before it has started. Thread-safe."""
+
+    @abstractmethod
+    async def present_view(self) -> ClusterView:
+        """Return the view of the running member. Raises `Stopped` once it has stopped for good."""
 
     @abstractmethod
     def status(self, timeout: float) -> Status:

@@ -14,6 +14,7 @@ from oarlock.errors import Stopped, UsageError
 from oarlock.host.addresses import advertised_urls
 from oarlock.host.unix import require_unix
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
+from oarlock.library.events import ClusterChanges
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.identity import BootstrapArguments, either_token
 from oarlock.library.member.assembly import Assembly
@@ -304,6 +305,23 @@ class Replica(ClusterHandle[M]):
         if view is None:
             raise Stopped(NOT_STARTED)
         return members_of(view.configuration)
+
+    def events(self) -> ClusterChanges:
+        """Iterate over the changes of the leader, of the membership, and of which members are reachable.
+
+        The first event tells the present state. A slow reader gets one event with the latest state, and never
+        delays the member. When this member stops, a last event says that there is no leader, and then the
+        iterator raises `Stopped`.
+
+        Events are hints: another member may have been elected since. Only a fencing token protects a write.
+
+        Example::
+
+            async for event in replica.events():
+                if event.leader_changed:
+                    print("the leader is", event.leader)
+        """
+        return ClusterChanges(self._access)
 
     def status(self) -> Status:
         """Report the state of this member and its connections. Raises `Stopped` before `start`."""

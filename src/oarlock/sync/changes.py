@@ -1,4 +1,4 @@
-"""`StateChanges`: notifies a program without an event loop of state changes.
+"""Notifies a program without an event loop of changes of the state, and of the cluster.
 
 ::
 
@@ -12,6 +12,8 @@ import asyncio
 
 from oarlock.library.changes import StateChange
 from oarlock.library.changes import StateChanges as AsyncStateChanges
+from oarlock.library.events import ClusterChange
+from oarlock.library.events import ClusterChanges as AsyncClusterChanges
 from oarlock.sync.items import Items
 
 
@@ -32,5 +34,26 @@ class StateChanges:
         return self._changes.next()
 
     def poll(self, timeout: float) -> StateChange | None:
+        """Wait up to `timeout` seconds for the next change. Return None if there is none."""
+        return self._changes.poll(timeout)
+
+
+class ClusterChanges:
+    """An endless iterator over the changes of the leader and of the members, returned by `Replica.events`.
+
+    Several threads can share one object: each event goes to one of them.
+    """
+
+    def __init__(self, changes: AsyncClusterChanges) -> None:
+        self._changes = Items(changes, asyncio.Lock(), "oarlock.Replica")
+
+    def __iter__(self) -> ClusterChanges:
+        return self
+
+    def __next__(self) -> ClusterChange:
+        """Wait for the next change. Raises `Stopped` when this member has stopped."""
+        return self._changes.next()
+
+    def poll(self, timeout: float) -> ClusterChange | None:
         """Wait up to `timeout` seconds for the next change. Return None if there is none."""
         return self._changes.poll(timeout)

@@ -26,6 +26,7 @@ from oarlock.machine import Machine, StateMachine
 from oarlock.monitoring.health import Health
 from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
 from oarlock.sync.background import wait, waits
+from oarlock.sync.changes import ClusterChanges
 from oarlock.sync.handle import ClusterHandle
 from oarlock.sync.held import OnLost
 from oarlock.sync.leadership import ReplicaLeadership
@@ -218,6 +219,10 @@ class Replica(ClusterHandle[M]):
         return make_collector(self.status)
 
     # ---- Events
+
+    def events(self) -> ClusterChanges:
+        """Iterate over the changes of the leader and of the members: see `oarlock.Replica.events`."""
+        return ClusterChanges(self._replica.events())
 
     def leadership(self, *, timeout: float | None = None, on_lost: OnLost | None = None) -> ReplicaLeadership:
         """Return a context manager that waits until this member leads. Call `check` before each step.

@@ -4,5 +4,6 @@
 `safeguards` runs its checks.
 `frontend` validates commands, `retries` holds back repeated ones, `proposer` batches the others, and
 `features` logs what has to precede them. `reads` runs queries, and `waits` parks callers until a result
-changes. `service` is the member's end of the client protocol, and `listener` offers it over TCP.
+changes. `reachability` notices silent peers. `service` is the member's end of the client protocol, and
+`listener` offers it over TCP.
 """

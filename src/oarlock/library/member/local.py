@@ -31,6 +31,7 @@ from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.components import Components
 from oarlock.library.member.features import Restored
 from oarlock.library.member.frontend import Frontend
+from oarlock.library.member.reachability import Reachability
 from oarlock.library.methods import Methods
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
@@ -84,6 +85,7 @@ class LocalAccess(MemberAccess):
         self._more_metrics = more_metrics
         self._describe = describe
         self._components: Components
+        self._reachability: Reachability
         self.sources = source_files(machine)
         self.code = code_of(self.sources)
         self._assembly = assembly
@@ -133,6 +135,8 @@ class LocalAccess(MemberAccess):
                 admin_handlers=self._admin_handlers(),
             )
             self.frontend = components.frontend
+            self._reachability = Reachability(runtime)
+            components.safeguards.spawn(parts, self._reachability.run)
             if components.service is not None:
                 await components.service.listen(parts)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
@@ -308,13 +312,19 @@ class LocalAccess(MemberAccess):
         if self._runtime is None:
             return None
         runtime = self.started()
-        configuration = runtime.committed_configuration
-        if self._closed or runtime.failed.done():
-            return ClusterView(False, None, configuration)
         leader = runtime.configuration.member(runtime.leader_id)
-        return ClusterView(
-            runtime.role is Role.LEADER, None if leader is None else leader.name, configuration
+        view = ClusterView(
+            leads=runtime.role is Role.LEADER,
+            leader=None if leader is None else leader.name,
+            configuration=runtime.committed_configuration,
+            leader_term=0 if leader is None else runtime.term,
+            unreachable=self._reachability.unreachable,
         )
+        return view.without_leader() if self._closed or runtime.failed.done() else view
+
+    async def present_view(self) -> ClusterView:
+        self.running()
+        return cast(ClusterView, self.view())
 
     def status(self, timeout: float) -> Status:
         status = self.started().status

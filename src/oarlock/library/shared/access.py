@@ -7,9 +7,7 @@ import logging
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
-
-import msgspec
+from typing import NoReturn, cast
 
 from oarlock.errors import OarlockError, Stopped, UsageError
 from oarlock.library import type_reference
@@ -65,6 +63,11 @@ class SharedLink(Link):
         self._start = encode(start)
         self._greeting = frame(0, start.greeting)
         self._accepted: Channel | None = None
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether the member's latest report is too old to be trusted."""
+        return self.loop.time() - self.updated_at > _SILENCE_SECONDS
 
     def obstacle(self) -> str:
         return "the member's process has not started yet"
@@ -194,7 +197,18 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         if link is None or link.update is None:
             return None
         view = link.update.view
-        return msgspec.structs.replace(view, leads=False, leader=None) if self._closed else view
+        return view.without_leader() if self._closed else view
+
+    async def present_view(self) -> ClusterView:
+        self.check()
+        link = self.link
+        if link is None or link.update is None:  # A forked worker connects on first use.
+            await self._connect(None)
+        link = cast(SharedLink, self.link)
+        update = _latest(link)
+        if update.removed:
+            raise Stopped("this member was removed from the cluster")
+        return update.view if link.is_connected and not link.is_silent else update.view.without_leader()
 
     def status(self, timeout: float) -> Status:
         """Return the status that the member last reported, usually at most a second ago."""
@@ -202,7 +216,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         status = _latest(link).status
         if self._closed:
             return ended(status, "it was closed")
-        if link is not None and link.loop.time() - link.updated_at > _SILENCE_SECONDS:
+        if link is not None and link.is_silent:
             return ended(status, "its process does not answer")
         return status
 
