@@ -10,6 +10,10 @@ from urllib.parse import urlsplit
 from oarlock.errors import UsageError
 
 
+class MandatoryTls(ssl.SSLContext):
+    """A TLS context that applies to every address, even if its URL begins with http://."""
+
+
 class Address(NamedTuple):
     """The host and port of a peer URL."""
 
@@ -20,7 +24,8 @@ class Address(NamedTuple):
 
     def tls_options(self, context: ssl.SSLContext | None) -> dict[str, Any]:
         """Return asyncio's TLS arguments for connecting to this address; empty for plain TCP."""
-        return {"ssl": context, "server_hostname": self.host} if self.tls else {}
+        uses_tls = self.tls or isinstance(context, MandatoryTls)
+        return {"ssl": context, "server_hostname": self.host} if uses_tls else {}
 
     def __str__(self) -> str:
         return f"{'https' if self.tls else 'http'}://{format_host(self.host) or '*'}:{self.port}"
