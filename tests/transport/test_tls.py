@@ -115,7 +115,7 @@ async def test_tls_on_a_plain_port_is_refused_and_logged(
     dialer = await started(1, 2, ssl_client=client_context(authority.issue("member")))
     async with closing(listener, dialer):
         dialer.set_members(GROUP, [member_of(listener, "https")])
-        await until(lambda: "it may not speak TLS" in dialer.peer_status()[1].last_error)
+        await until(lambda: "it does not speak TLS" in dialer.peer_status()[1].last_error)
         assert "it speaks TLS, but this port does not" in caplog.text
 
 

@@ -50,6 +50,10 @@ PEERS_MAX = 256
 _ECHO_RESERVE_BYTES = 1024
 PROGRESS_SHARE = 0.1
 """A frame that is still arriving is reported at intervals of this share of the election timeout."""
+_NO_TLS = HelloRejected(
+    "it speaks TLS, but this port does not: its URL begins with http://. If the caller is a Replica with a "
+    "secret, this member needs the same secret"
+)
 
 
 class InboundHandler:
@@ -249,11 +253,12 @@ class InboundConnection(asyncio.Protocol):
                 elif not self._handle_first_frame(frame):
                     return
         except WireError as error:
-            tls = not self.sender and data.startswith(FIRST_BYTES)
-            why = "it speaks TLS, but this port does not: its URL begins with http://" if tls else str(error)
-            self._inbound.warn_once(self._address, why)
             self._inbound.failures[self.sender] += 1
-            self.abort()
+            if not self.sender and data.startswith(FIRST_BYTES):
+                self._answer(_NO_TLS)  # from any reply in the clear, the caller learns what is wrong
+            else:
+                self._inbound.warn_once(self._address, str(error))
+                self.abort()
         if self.sender:
             self._inbound.received[self.sender] += len(data)
         # Messages that arrived intact before an invalid frame are valid.
