@@ -25,7 +25,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar, cast
+from typing import Any, Generic, NamedTuple, NoReturn, Protocol, Self, TypeVar, cast
 
 from oarlock.errors import Busy, LockLost, MessagesMissed, OarlockError, RequestError, Stopped, UsageError
 from oarlock.host.concurrency.background import hold
@@ -167,6 +167,12 @@ class _Arrival(NamedTuple):
     cursors: dict[str, int]
 
 
+class _Gap(NamedTuple):
+    """The place of messages that were dropped or are unreadable, among the deliveries of a batch."""
+
+    channel: str
+
+
 class ConsumerCalls(Generic[V]):
     """The calls of a consumer. Only one `take` can run at a time; any thread may make the other calls."""
 
@@ -190,8 +196,10 @@ class ConsumerCalls(Generic[V]):
         """The reports that the cluster has yet to confirm, by token."""
         self._taker: dict[None, object] = {}
         self._arrival: _Arrival | None = None
-        self._ready: list[Delivery[V]] = []
+        self._ready: list[Delivery[V] | _Gap] = []
+        """What is left of the latest batch, in order. Its jobs come last."""
         self._missed: dict[str, None] = {}
+        """The channels whose subscriptions were interrupted. These gaps follow all messages in `_ready`."""
         self._is_drained = self._is_woken = self._is_closed = self._is_full = False
         self._turn = 0
         self._changed = asyncio.Event()
@@ -325,6 +333,8 @@ class ConsumerCalls(Generic[V]):
         """Send the reports and take a batch. If the response does not reach `_arrival`, it will be undone."""
         await self._send_failures(requests)
         lease, queues, cursors = self._lease, self._queues.copy(), self._lease.cursors.copy()
+        if self._missed:  # Another thread has subscribed again, and the notice precedes the new messages.
+            return
         done = self._unsent_done()
         names, count = list(queues), min(max(self._room, 0), BATCH_MAX)
         self._turn = turn = (self._turn + 1) % (len(names) or 1)  # Each queue is first in turn.
@@ -349,7 +359,6 @@ class ConsumerCalls(Generic[V]):
         """Decode the latest batch. If this is interrupted, it can run again."""
         if (arrival := self._arrival) is None:
             return
-        ready: list[Delivery[V]] = []
         cursors = arrival.lease.cursors
         # A channel with another cursor has been removed, and perhaps added again, since the request.
         current = {
@@ -357,8 +366,13 @@ class ConsumerCalls(Generic[V]):
             for name, each in arrival.batch.messages.items()
             if cursors.get(name) in (arrival.cursors[name], each.first + len(each.items))
         }
+        ready: list[Delivery[V] | _Gap] = [
+            _Gap(name)
+            for name, each in current.items()
+            if each.first != arrival.cursors[name] and name in self._channels
+        ]
         for name, messages in current.items():
-            ready += self._unpack_messages(name, messages, arrival.cursors[name])
+            ready += self._unpack_messages(name, messages)
         ready += filter(None, (self._unpack_job(each, arrival) for each in arrival.batch.jobs))
         self._ready = ready
         for name, messages in current.items():
@@ -368,18 +382,16 @@ class ConsumerCalls(Generic[V]):
                 cursors[name] = messages.first + len(messages.items)
         self._arrival = None
 
-    def _unpack_messages(self, name: str, messages: Messages, expected: int) -> list[Delivery[V]]:
+    def _unpack_messages(self, name: str, messages: Messages) -> list[Delivery[V] | _Gap]:
         if (channel := self._channels.get(name)) is None:
             return []
-        if messages.first != expected:
-            self._missed[name] = None
-        ready = []
+        ready: list[Delivery[V] | _Gap] = []
         for message in messages.items:
             try:
                 ready.append(Delivery(channel, channel._item(message)))
             except UsageError as error:
                 _log.error("this consumer cannot read a message: %s", error)
-                self._missed[name] = None
+                ready.append(_Gap(name))
         return ready
 
     def _unpack_job(self, taken: Taken, arrival: _Arrival) -> Delivery[V] | None:
@@ -398,17 +410,43 @@ class ConsumerCalls(Generic[V]):
     def _drop_lost(self) -> None:
         """Forget the jobs that were lost before the caller has seen them."""
         for each in self._ready:
-            if each._holder is not None and each._holder.lease.is_lost:
+            if isinstance(each, Delivery) and each._holder is not None and each._holder.lease.is_lost:
                 self._held.pop(each.token, None)
-        self._ready = [each for each in self._ready if not each.token or each.token in self._held]
+        self._ready = [
+            each
+            for each in self._ready
+            if isinstance(each, _Gap) or not each.token or each.token in self._held
+        ]
 
     def _hand_over(self) -> list[Delivery[V]]:
-        """Return the deliveries. This is the last step of `take`, so that an interruption loses none."""
-        if self._missed:
-            error, self._missed = MessagesMissed(list(self._missed)), {}
-            raise error
-        ready, self._ready = self._ready, []
-        return ready
+        """Return the deliveries up to the next gap, or raise the notice of that gap.
+
+        A subscriber reloads its data at a notice, so a message from before the gap must not follow it. This
+        is the last step of `take`, so that an interruption loses nothing.
+        """
+        deliveries: list[Delivery[V]] = []
+        for each in self._ready:
+            # A job waits for every notice, because one of the missed messages may have revoked it.
+            if isinstance(each, _Gap) or (each.token and self._missed):
+                break
+            deliveries.append(each)
+        if not deliveries:
+            self._raise_notice()
+        self._ready = self._ready[len(deliveries) :]
+        return deliveries
+
+    def _raise_notice(self) -> NoReturn:
+        """Raise `MessagesMissed` for all gaps that no message precedes."""
+        channels: list[str] = []
+        for each in self._ready:
+            if not isinstance(each, _Gap):
+                break
+            channels.append(each.channel)
+        rest, missed = self._ready[len(channels) :], self._missed
+        if not any(isinstance(each, Delivery) and not each.token for each in rest):
+            channels, missed = [*channels, *missed], {}
+        error, self._ready, self._missed = MessagesMissed(list(dict.fromkeys(channels))), rest, missed
+        raise error
 
     async def _wait(self, seconds: float) -> bool:
         """Return whether there may be something to take, after at most `seconds`, or after a change."""
