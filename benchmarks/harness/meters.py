@@ -23,3 +23,13 @@ def cpu_seconds(pid: int) -> float:
 def resident_megabytes(pid: int) -> float:
     status = Path(f"/proc/{pid}/status").read_text()
     return int(status.partition("VmRSS:")[2].split()[0]) / 1024
+
+
+def peak_megabytes(pid: int) -> float:
+    """Return the largest resident size of a process since its start, or since `reset_peak`."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    return int(status.partition("VmHWM:")[2].split()[0]) / 1024
+
+
+def reset_peak(pid: int) -> None:
+    Path(f"/proc/{pid}/clear_refs").write_text("5")  # See proc_pid_clear_refs(5).
