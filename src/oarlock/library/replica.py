@@ -43,6 +43,7 @@ from oarlock.runtime import (
 )
 from oarlock.runtime.settings import CLOCK_INTERVAL
 from oarlock.tls import Certificates
+from oarlock.tls.secret import SecretArgument, Secrets
 from oarlock.transport import parse_peer_url
 
 if TYPE_CHECKING:
@@ -81,8 +82,11 @@ class Replica(ClusterHandle[M]):
             or `initial_cluster`.
         peer_url: Only with `join`: the URL with which this member was added.
         listen: The URL to listen on for peer traffic. The default is this member's peer URL.
-        tls: The certificates for https URLs. With a `trusted_ca_file`, the members verify each other. Without
-            TLS, anyone who can connect to the port can pose as a member.
+        secret: A string that all members share, from ``openssl rand -hex 32``. It authenticates and encrypts
+            all traffic between them, also at http URLs, but does not protect `serve` or `monitor`. To rotate
+            it, pass a list: this member proves that it has the first secret, and accepts any of them.
+        tls: The certificates for https URLs, instead of a `secret`. With a `trusted_ca_file`, the members
+            verify each other. With neither, anyone who can connect to the port can pose as a member.
         cluster_token: A name that distinguishes clusters whose members have the same names. It is no secret.
         election_timeout: Seconds without a leader before a member starts an election. The election timeout
             should be at least ten times the network round trip plus the fsync latency.
@@ -142,6 +146,7 @@ class Replica(ClusterHandle[M]):
         join: str | Sequence[str] | None = None,
         peer_url: str | None = None,
         listen: str | None = None,
+        secret: SecretArgument | None = None,
         tls: Certificates | None = None,
         token: str = "oarlock",
         election_timeout: float = 0.5,
@@ -172,12 +177,14 @@ class Replica(ClusterHandle[M]):
             name, either_token(token, cluster_token), initial_cluster, join, peer_url
         )
         pages = page_address(monitor)
+        address = parse_peer_url(origin.peer_url if listen is None else listen)
         assembly = Assembly(
             origin=origin,
             data_dir=None
             if data_dir is None
             else Path(data_dir).absolute(),  # so that `os.chdir` has no effect
-            address=parse_peer_url(origin.peer_url if listen is None else listen),
+            address=address if secret is None else address._replace(tls=True),
+            secrets=None if secret is None else Secrets.of(secret),
             certificates=(tls or Certificates()).absolute(),
             config=Config(
                 id=1,

@@ -32,6 +32,7 @@ from oarlock.sync.held import OnLost
 from oarlock.sync.leadership import ReplicaLeadership
 from oarlock.sync.recipes import INSTEAD
 from oarlock.tls import Certificates
+from oarlock.tls.secret import SecretArgument
 
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
@@ -63,6 +64,7 @@ class Replica(ClusterHandle[M]):
         join: str | Sequence[str] | None = None,
         peer_url: str | None = None,
         listen: str | None = None,
+        secret: SecretArgument | None = None,
         tls: Certificates | None = None,
         token: str = "oarlock",
         election_timeout: float = 0.5,
@@ -92,6 +94,7 @@ class Replica(ClusterHandle[M]):
             join=join,
             peer_url=peer_url,
             listen=listen,
+            secret=secret,
             tls=tls,
             token=token,
             election_timeout=election_timeout,

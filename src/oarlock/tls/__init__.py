@@ -1,7 +1,8 @@
 """Creates TLS contexts and certificates, and accepts TLS connections.
 
 `contexts` creates contexts that reload renewed certificate files without a restart. `acceptor` performs the
-handshake for accepted connections, and `authority` creates certificates.
+handshake for accepted connections, and `authority` creates certificates. `secret` creates contexts from a
+shared secret instead of files.
 """
 
 from __future__ import annotations

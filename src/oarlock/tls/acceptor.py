@@ -25,6 +25,7 @@ from oarlock.host import keep_connection_from_children
 from oarlock.host.descriptors import is_in_reserve
 from oarlock.tls.contexts import RenewedContext
 from oarlock.tls.error_messages import reason
+from oarlock.tls.secret import DISTRUSTS_US, NO_SECRET, SecretContext
 
 _log = logging.getLogger(__name__)
 
@@ -44,6 +45,7 @@ _RECORD_BYTES = 1 << 14
 """Size of the largest TLS record."""
 FIRST_BYTES = b"\x16\x03"
 """The first bytes of a TLS connection: a handshake record (RFC 8446, 5.1)."""
+_NO_TLS = "it does not speak TLS, which is required: use an https URL"
 
 
 class Acceptor:
@@ -69,6 +71,7 @@ class Acceptor:
         self.factory = factory
         self.seconds = seconds
         self.refusal = refusal
+        self.has_secret = isinstance(context, SecretContext)
         self._handshakes: dict[TlsTransport, None] = {}
         """Connections with a handshake in progress, oldest first."""
         self._closed = False
@@ -163,7 +166,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         if not self._received_data:
             self._received_data = True
             if not FIRST_BYTES.startswith(data[:2]):
-                why = "it does not speak TLS, which is required: use an https URL"
+                why = NO_SECRET if self._acceptor.has_secret else _NO_TLS
                 self._socket.write(self._acceptor.refusal(why))
                 self._reject(why)
                 return
@@ -190,7 +193,8 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         if protocol is not None:
             protocol.connection_lost(self._error or exc)
         elif self._received_data and not self._closing:
-            self._log_failure("it left during the handshake, maybe because it does not trust our certificate")
+            guess = DISTRUSTS_US if self._acceptor.has_secret else "it does not trust our certificate"
+            self._log_failure(f"it left during the handshake, maybe because {guess}")
         self._closing = True
 
     def _continue_handshake(self) -> None:

@@ -61,7 +61,15 @@ def clean(file: str, content: PemType) -> Iterator[str]:
     is_on_disk = not isinstance(file, Source)
     if is_on_disk and _BLOCK.findall(text) == _BLOCK.findall(_bytes(file).replace(b"\r\n", b"\n")):
         yield file
-    elif hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
+    else:
+        with as_file(text) as path:
+            yield path
+
+
+@contextmanager
+def as_file(text: bytes) -> Iterator[str]:
+    """Yield a path at which OpenSSL can read this content: in memory where the system allows it."""
+    if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
         with open(os.memfd_create("pem"), "wb", buffering=0) as copy:
             copy.write(text)
             yield f"/proc/self/fd/{copy.fileno()}"

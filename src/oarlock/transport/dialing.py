@@ -218,8 +218,10 @@ def explained(error: BaseException, address: Address) -> str:
     text = reason(error)
     if not text and isinstance(error, TimeoutError):
         return f"no answer within {HANDSHAKE_SECONDS_MAX:g} s"
-    if not text and address.tls and isinstance(error, ConnectionError):
-        return "it ended the TLS handshake without a reason: it may not speak TLS; see its log"
+    if not text and isinstance(error, ConnectionError):
+        # Only a member with a secret speaks TLS to an http URL.
+        guess = "not speak TLS" if address.tls else "have no secret"
+        return f"it ended the TLS handshake without a reason: it may {guess}; see its log"
     return text
 
 

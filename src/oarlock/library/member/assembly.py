@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
+import ssl
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -12,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import DataDirError, UsageError
+from oarlock.host.addresses import is_loopback, parse_peer_url
 from oarlock.host.clock import monotonic
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
@@ -27,7 +30,12 @@ from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, Snap
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.storage import DataDir
 from oarlock.tls import Certificates, client_context, server_context
+from oarlock.tls.secret import SecretMismatch, Secrets
 from oarlock.transport import Address, TcpTransport
+from oarlock.transport.joining import ask_member
+from oarlock.wire.handshake import HelloRejected, Join, JoinResponse
+
+_log = logging.getLogger("oarlock.library")
 
 _RETRY_SECONDS = 0.1
 
@@ -36,7 +44,8 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     """Creates and starts the components of one `Replica` from its settings.
 
     Raises:
-        UsageError: An address is an https URL, but there is no certificate.
+        UsageError: An address is an https URL, but there is no certificate; or certificates are given that
+            the secret would leave unused.
     """
 
     origin: BootstrapArguments
@@ -56,13 +65,26 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     auto_replace: bool = True
     auto_upgrade: bool = True
     serving: ServeSettings | None = None
+    secrets: Secrets | None = None
+    """If set, they protect all peer traffic, and `certificates` protect none of it."""
 
     def __post_init__(self) -> None:
-        for address in (self.address, self.monitor):
-            if address is not None and address.tls and not self.certificates.cert_file:
-                raise UsageError(
-                    f"listening on {address} needs tls=oarlock.Certificates(cert_file=…, key_file=…)"
-                )
+        needs = "needs tls=oarlock.Certificates(cert_file=…, key_file=…)"
+        has_https_pages = self.monitor is not None and self.monitor.tls
+        if self.address.tls and not (self.certificates.cert_file or self.secrets):
+            raise UsageError(f"listening on {self.address} {needs}, or secret=…")
+        if has_https_pages and not self.certificates.cert_file:
+            raise UsageError(f"listening on {self.monitor} {needs}")
+        if self.secrets and self.certificates != Certificates() and not has_https_pages:
+            raise UsageError(
+                "give either secret or tls, because members with a secret use no other certificates among "
+                "themselves. The certificates for remote clients go into serve_tls"
+            )
+
+    @property
+    def authenticates_peers(self) -> bool:
+        """Whether only callers with the secret, or a certificate of a trusted CA, can use the peer port."""
+        return self.secrets is not None or (self.address.tls and bool(self.certificates.trusted_ca_file))
 
     async def start(
         self,
@@ -80,7 +102,30 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             UsageError, StorageError: See `Replica.start`.
         """
+        self._warn_if_in_the_clear()
         return await when_released(self.data_dir, lambda: self._start(machine, parts, metrics, describe))
+
+    def _warn_if_in_the_clear(self) -> None:
+        if self.secrets is not None:
+            return
+        origin = self.origin
+        urls = [origin.peer_url, *origin.join, *(url for each in origin.members for url in each.peer_urls)]
+        for address in (self.address, *map(parse_peer_url, urls)):
+            if not (address.tls or is_loopback(address.host)):
+                _log.warning(
+                    "the members talk in the clear at %s, so whoever can connect can read and change all "
+                    "data: give all members the same secret=…. token= and cluster_token= only name the "
+                    "cluster, and protect nothing",
+                    address,
+                )
+                return
+
+    async def _peer_contexts(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext]:
+        """Return the TLS contexts for inbound and for outbound peer connections."""
+        if self.secrets is not None:
+            return await asyncio.to_thread(self.secrets.contexts)
+        inbound = server_context(self.certificates) if self.address.tls else None
+        return inbound, client_context(self.certificates)
 
     async def _start(
         self,
@@ -104,9 +149,11 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             skip_bootstrap_check=self.skip_founding_check,
             auto_replace=self.auto_replace,
         )
+        ssl_server, ssl_client = await self._peer_contexts()
         environment = Environment(
-            make_transport=self._make_transport,
-            ssl_client=client_context(self.certificates),
+            make_transport=partial(self._make_transport, ssl_server, ssl_client),
+            ssl_client=ssl_client,
+            ask=partial(_ask_member, ssl_client),
             host=partial(Host, clock=monotonic),
             probes_disk=True,
             watches_former_peers=True,
@@ -127,7 +174,12 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         return runtime
 
     async def _make_transport(
-        self, cluster_id: int, member_id: int, on_round_trip: OnRoundTrip
+        self,
+        ssl_server: ssl.SSLContext | None,
+        ssl_client: ssl.SSLContext,
+        cluster_id: int,
+        member_id: int,
+        on_round_trip: OnRoundTrip,
     ) -> TcpTransport:
         return TcpTransport(
             cluster_id,
@@ -136,9 +188,17 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             random=random.Random(),
             silence_max=self.config.election_timeout,
             on_round_trip=on_round_trip,
-            ssl_server=server_context(self.certificates) if self.address.tls else None,
-            ssl_client=client_context(self.certificates),
+            ssl_server=ssl_server,
+            ssl_client=ssl_client,
         )
+
+
+async def _ask_member(context: ssl.SSLContext, address: Address, join: Join) -> JoinResponse | HelloRejected:
+    """Send a join request. A wrong secret counts as a rejection, so that it is not retried like an outage."""
+    try:
+        return await ask_member(address, join, context)
+    except SecretMismatch as mismatch:
+        return HelloRejected(str(mismatch))
 
 
 class _Embedded(Application):

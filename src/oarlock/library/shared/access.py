@@ -143,7 +143,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         greeting = Hello.of(
             TypeReference.of(machine.backend.machine), assembly, code_of(source_files(machine))
         )
-        self._start = Start(os.fsencode(self._directory), greeting, Program.current())
+        self._start = Start(os.fsencode(self._directory), greeting, Program.current(), assembly.secrets)
         self._removals: Removals = {}
         super().__init__(machine, assembly.limits.request_timeout)
 

@@ -14,6 +14,7 @@ from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import Result
 from oarlock.library.type_reference import Program, TypeReference
 from oarlock.runtime import RuntimeLimits, Status
+from oarlock.tls.secret import Secrets
 
 _ARGUMENTS = {
     "members": "initial_cluster",
@@ -21,6 +22,7 @@ _ARGUMENTS = {
     "client_urls": "monitor",
     "serving": "serve",
     "policy": "snapshots",
+    "values": "secret",
 }
 """Maps the names of settings to the corresponding arguments of `Replica`, where the names differ."""
 
@@ -30,7 +32,8 @@ class Hello(msgspec.Struct, frozen=True):
 
     machine: TypeReference
     settings: Assembly
-    """The member's settings. The data directory is omitted, because the worker connects through it."""
+    """The member's settings. The data directory is omitted, because the worker connects through it. The
+    secrets are replaced by their public keys, because the worker cannot tell who listens on the socket."""
     code: int = 0
     """See `oarlock.library.source_code`."""
 
@@ -39,13 +42,17 @@ class Hello(msgspec.Struct, frozen=True):
         """Build the handshake for a `Replica`, omitting the request timeout, which may vary by worker."""
         seconds = RuntimeLimits().request_timeout
         limits = msgspec.structs.replace(assembly.limits, request_timeout=seconds)
-        return cls(machine, msgspec.structs.replace(assembly, data_dir=None, limits=limits), code)
+        secrets = None if assembly.secrets is None else assembly.secrets.public()
+        settings = msgspec.structs.replace(assembly, data_dir=None, limits=limits, secrets=secrets)
+        return cls(machine, settings, code)
 
     def check(self, worker: Hello) -> None:
         """Raise `UsageError` if a worker's state machine or settings differ from the running member's."""
         what = ""
         if worker.machine != self.machine:
             what = f"with the state machine {self.machine}, not {worker.machine}"
+        elif (self.settings.secrets is None) != (worker.settings.secrets is None):
+            what = "without a secret" if self.settings.secrets is None else "with a secret"
         elif name := _different_field(self.settings, worker.settings):
             what = f"with another value of {_ARGUMENTS.get(name, name)}"
         if what:
@@ -56,11 +63,12 @@ class Hello(msgspec.Struct, frozen=True):
 
 
 class Start(msgspec.Struct, frozen=True):
-    """Everything that the member's process needs to start."""
+    """Everything that the member's process needs to start. It reads this from a pipe."""
 
     data_dir: bytes
     greeting: Hello
     program: Program
+    secrets: Secrets | None = None
 
 
 class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):

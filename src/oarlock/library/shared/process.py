@@ -98,7 +98,8 @@ async def _run(
     try:
         if isinstance(machine, UsageError):
             raise machine
-        access = LocalAccess(machine, msgspec.structs.replace(start.greeting.settings, data_dir=directory))
+        settings = msgspec.structs.replace(start.greeting.settings, data_dir=directory, secrets=start.secrets)
+        access = LocalAccess(machine, settings)
         await access.start()
     except OarlockError as error:
         await _refuse(error, listener)
