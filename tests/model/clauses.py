@@ -550,7 +550,7 @@ NEEDED = {
         "sole founder, whose flags name no peer",
         HEALS,
     ),
-    Clause("stored addresses are asked", Node._others, ", *remembered_peers(path, self._files)", ""): (
+    Clause("stored addresses are asked", Node._others, ", *remembered", ""): (
         "sole founder, whose flags name no peer",
         HEALS,
     ),
@@ -597,7 +597,7 @@ NEEDED = {
         "killed when it is found replaced",
         STAYS_OUT,
     ),
-    Clause("a suspicion is stored", Node._handle, "if rules.is_stored(", "if False and rules.is_stored("): (
+    Clause("a suspicion is stored", Node._handle, "and rules.is_stored(", "and False and rules.is_stored("): (
         "forgetful peers",
         SERVES,
     ),

@@ -14,6 +14,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.node.ports import Bootstrap
+from oarlock.node.self_adding import VOTERS_DEFAULT
 from oarlock.raft import Configuration, Member
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.transport import parse_peer_url
@@ -30,6 +31,8 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
     """The members of the initial cluster. Empty if this member joins a cluster."""
     join: tuple[str, ...] = ()
     """Peer URLs of members of the cluster to join."""
+    add_self: bool = False
+    max_voters: int = VOTERS_DEFAULT
 
     @classmethod
     def of(
@@ -50,7 +53,7 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
             if not urls:
                 raise UsageError("join must not be empty: give the peer URL of a member")
             if peer_url is None:
-                raise UsageError("join needs peer_url: the URL with which this member was added")
+                raise UsageError("join needs peer_url: the URL at which the others reach this member")
             for url in (peer_url, *urls):
                 parse_peer_url(url)
             return cls(name, token, peer_url, join=urls)
@@ -62,6 +65,16 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
             known = ", ".join(member.name for member in members)
             raise UsageError(f"name {name!r} is not in initial_cluster, which has {known}")
         return cls(name, token, own.peer_urls[0], members)
+
+    def adding_itself(self, add_self: bool, max_voters: int) -> BootstrapArguments:
+        """Check and include two further arguments of a `Replica`. Raises `UsageError`."""
+        if not isinstance(max_voters, int) or max_voters < 0:
+            raise UsageError(f"max_voters must be a whole number, 0 or more, not {max_voters!r}")
+        if max_voters != VOTERS_DEFAULT and not add_self:
+            raise UsageError(
+                "max_voters is only for add_self=True: otherwise, `add_member` decides who votes"
+            )
+        return msgspec.structs.replace(self, add_self=bool(add_self), max_voters=int(max_voters))
 
     @property
     def bootstrap(self) -> Bootstrap | None:

@@ -10,6 +10,7 @@ The server, the library and the simulator all start their members with `Node`. R
   apart.
 - `suspect_data` records why data must not be used, `replacement` obtains a new member ID, and `quarantine`
   preserves the old data.
+- `self_adding` admits the members that add themselves, and promotes them.
 - `force_new_cluster` and `force_flag` let one member continue after a majority was lost. `replace_request`
   lets an operator request a member's replacement.
 

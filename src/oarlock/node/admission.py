@@ -53,6 +53,10 @@ _GAP_SECONDS = 1.0
 and so had no chance to ask the others."""
 YOUNG_SECONDS = 5.0
 """Within this time after a bootstrap, each running member of an earlier cluster has dialed its address."""
+CLAIM_SECONDS = 2.0
+"""How long a sole initial member without a disk waits for a cluster to claim its address. Peers dial at least
+once a second."""
+_NUMBERS = ("no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 _REASONS = {
     LossCause.EMPTY: "this member has lost its data, including its votes, or is new to a running cluster",
     LossCause.REPLACED: "this member's data is stale: it has had another ID since",
@@ -62,6 +66,10 @@ _REASONS = {
     "and kept in quarantine. If it is meant to be a cluster of its own, stop it and run "
     "`oarlock member recover` on that data, which lacks the other cluster's writes",
 }
+_SPLIT_IN_MEMORY = (
+    "this member has no disk and is the only initial member, but a running cluster has a member at its "
+    "address. With `add_self=True` or `join=`, it rejoins that cluster before it serves"
+)
 _CLAIMED = (
     "an older cluster has a member at this member's address. If that cluster is a leftover, stop it. If this "
     "member belongs to it, stop this member, run `oarlock member replace`, and start it with `--join URL` "
@@ -86,6 +94,15 @@ def _is_peer_url(url: str) -> bool:
     return False
 
 
+def _needed(initial_members: int) -> str:
+    """Say how many of the initial members have to run for the first start."""
+    needed = 1 + next(count for count in range(initial_members) if is_confirmed(initial_members, count))
+    some, every = (_NUMBERS[n] if n < len(_NUMBERS) else str(n) for n in (needed, initial_members))
+    if needed < initial_members:
+        return f"{some} of the {every}"
+    return "both" if needed == 2 else f"all {every}"
+
+
 def _no_entries(index: int) -> None:
     return None
 
@@ -100,6 +117,8 @@ class Admission(HandshakePolicy):
         peer_urls: this member's own peer URLs.
         bootstraps: whether this start creates the member's log.
         hold: called with a reason to delay the start; returns whether to do so.
+        in_memory: whether this member has no disk.
+        claim_seconds: how long a member that bootstraps alone first waits for a cluster to claim its address.
 
     Attributes:
         on_admitted: called when this member starts to participate.
@@ -121,6 +140,8 @@ class Admission(HandshakePolicy):
         peer_urls: tuple[str, ...] = (),
         bootstraps: bool = False,
         hold: Callable[[str], bool] = lambda reason: False,
+        in_memory: bool = False,
+        claim_seconds: float = 0.0,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.has_writes: Callable[[], bool] = lambda: False
@@ -133,6 +154,8 @@ class Admission(HandshakePolicy):
         self._timeout = patience
         self._skip = skip
         self._hold = hold
+        self._in_memory = in_memory
+        self._claim_seconds = claim_seconds
         self._young_until = math.inf if bootstraps else -math.inf
         self._history = history
         self._peer_urls = peer_urls
@@ -198,9 +221,12 @@ class Admission(HandshakePolicy):
         own = self._standing()
         if not (own.has_data or self._skip) and self._record.unconfirmed:
             self._missing = set(own.configuration.voters) - {own.member}
-        is_new = bool(self._missing)
+        # Members without disks must not confirm each other before one that has kept running replies.
+        is_new = bool(self._missing) and not self._in_memory
         if own.alone:
             self._disconnect_all()  # callers that were accepted before the log was loaded have to ask again
+            if self._claim_seconds and not self._skip:
+                await self._wait_until(lambda: False, self._claim_seconds)
         self._review_again((*self._early.items(), *self._replies.items()))
         if not self._skip:
             await self._wait_until(lambda: self._has_replies(is_new), self._timeout)
@@ -444,6 +470,8 @@ class Admission(HandshakePolicy):
             return
         peers = [status.address for status in self._transport.peer_status().values()]
         known = tuple(filter(_is_peer_url, dict.fromkeys((*peers, *urls))))
+        if self._in_memory and cause is LossCause.SPLIT:
+            reason = _SPLIT_IN_MEMORY
         self._lost = SuspectDataError(
             SuspectData(reason or _REASONS[cause], known, cause, mark or HighWaterMark())
         )
@@ -501,10 +529,17 @@ class Admission(HandshakePolicy):
             missing.append(f"{name} at {status.address if status else '?'}" + (f" ({why})" if why else ""))
         if not missing:
             return ""
+        needed = _needed(len(self._configuration().voters))
+        elsewhere = "If its cluster runs elsewhere, stop it, run `oarlock member replace`, and start it with "
+        if self._in_memory:
+            elsewhere = (
+                "If one of them was restarted before the cluster had formed, stop all members, and then "
+                "start them. If its cluster runs elsewhere, start it with "
+            )
         return (
             "this member has no data yet, and participates once the other initial members confirm that it "
-            f"never had any. It waits for {', '.join(missing)}. If its cluster runs elsewhere, stop it, run "
-            "`oarlock member replace`, and start it with `--join URL` or `join=`. If those members cannot be "
+            f"never had any: the first start needs {needed} initial members. It waits for "
+            f"{', '.join(missing)}. {elsewhere}`--join URL` or `join=`. If those members cannot be "
             "started, use `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` (a "
             "Replica): if it ever had data, that can lose acknowledged writes"
         )

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from oarlock.errors import RequestError, StorageError
 from oarlock.machine import Machine
 from oarlock.node import quarantine, rules
-from oarlock.node.admission import Admission
+from oarlock.node.admission import CLAIM_SECONDS, Admission
 from oarlock.node.background_files import BackgroundFiles
 from oarlock.node.disk_probe import start_probing
 from oarlock.node.force_new_cluster import remember_flag
@@ -36,6 +36,7 @@ from oarlock.node.history import (
 )
 from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, NodeTransport
 from oarlock.node.replacement import JoinHandler
+from oarlock.node.self_adding import VOTER, Callers, SelfPromotion, VoterFile, has_added_itself, was_voter
 from oarlock.node.suspect_data import PEERS, stored_peers
 from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.types import Change
@@ -80,11 +81,12 @@ class MemberInstance:
     Args:
         quarantines: the directories of quarantined old data in the data directory. The instance keeps this
             dictionary up to date.
+        incarnations: those of an earlier instance that had no disk, if this one continues its bootstrap.
 
     Attributes:
         parts: an exit stack that closes all opened components, even if `open` has failed.
         machine: the state machine; None until it is open.
-        history, transport, admission, storage, runtime: set by `open`.
+        incarnations, history, transport, admission, storage, runtime, joins: set by `open`.
     """
 
     def __init__(
@@ -93,7 +95,9 @@ class MemberInstance:
         environment: Environment,
         identity: MemberIds,
         quarantines: dict[Path, quarantine.QuarantineRecord],
+        incarnations: Incarnations | None = None,
     ) -> None:
+        self.incarnations = incarnations
         self.parts = AsyncExitStack()
         self.machine: Machine | None = None
         self.history: HistoryTracker
@@ -101,6 +105,7 @@ class MemberInstance:
         self.admission: Admission
         self.storage: LogStorage
         self.runtime: Runtime
+        self.joins: JoinHandler
         self._settings = settings
         self._environment = environment
         self._files = environment.files
@@ -123,7 +128,8 @@ class MemberInstance:
         stored = self._stored_history(directory)
         initial = self._initial_configuration(stored)
         others = () if initial is None else [voter for voter in initial.voters if voter != member_id]
-        incarnations = Incarnations(directory, others, environment.random)
+        incarnations = self.incarnations or Incarnations(directory, others, environment.random)
+        self.incarnations = incarnations
         is_new = initial is not None and (directory is None or not directory.has_log())
         history = stored or self._new_history(join_response, incarnations, is_new)
         known = incarnations.known(member_id) | dict(history.incarnations)
@@ -144,6 +150,8 @@ class MemberInstance:
             peer_urls=settings.peer_urls,
             bootstraps=is_new,
             hold=hold,
+            in_memory=directory is None,
+            claim_seconds=CLAIM_SECONDS if directory is None and self._expects_peers() else 0.0,
         )
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)
@@ -180,11 +188,19 @@ class MemberInstance:
         await runtime.start()
 
         parts.callback(self.history.update)
-        joins = JoinHandler(runtime, application.has_started, self.history.current)
+        self.joins = joins = JoinHandler(
+            runtime,
+            application.has_started,
+            self.history.current,
+            settings.callers,
+            in_memory=directory is None,
+        )
         parts.push_async_callback(joins.close)
         transport.answer_joins(joins.answer)
         parts.callback(runtime.spawn(self._commit_history_id()).cancel)
         runtime.startup[Step.HISTORY_ID] = lambda: bool(logged_id(runtime.raft) and self.history.current().id)
+        if settings.add_self and has_added_itself(member_id):
+            self._promote_itself(directory)
         if directory is not None:
             runtime.startup[Step.PEERS_FILE] = lambda: not self._background.is_pending(PEERS)
             parts.callback(runtime.spawn(self._sweep(directory.path)).cancel)
@@ -195,6 +211,24 @@ class MemberInstance:
             if environment.watches_former_peers:
                 self._watch_former_peers(directory.path)
             self._store_peers(peers, settled)
+
+    def _expects_peers(self) -> bool:
+        """Return whether a cluster of one may have grown. A test's member on loopback starts at once."""
+        return self._settings.add_self or self._settings.callers is not Callers.LOCAL
+
+    def _promote_itself(self, directory: DataDir | None) -> None:
+        runtime, settings = self.runtime, self._settings
+        if directory is not None and was_voter(self._files, directory.path, runtime.node_id):
+            return
+
+        def remember() -> None:
+            if directory is not None:
+                self._background.write(VOTER, VoterFile(runtime.node_id))
+
+        promotion = SelfPromotion(runtime, settings.max_voters, remember)
+        self.parts.callback(runtime.spawn(promotion.run(settings.config.heartbeat_interval)).cancel)
+        has_role = runtime.startup[Step.PROMOTION]
+        runtime.startup[Step.PROMOTION] = lambda: has_role() and not promotion.is_due()
 
     def _open_directory(self) -> DataDir | None:
         settings = self._settings

@@ -3,7 +3,7 @@
 If a member's data is lost, stale or corrupt, the node closes the member and requests a new ID from the
 cluster. Between requests for a new ID, the member re-examines its data, because an operator may have mounted
 the correct volume in the meantime. The old data is moved into quarantine only after the cluster has accepted
-the member's new ID.
+the member's new ID. A member without a disk loses its data at every restart, and takes the same steps.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from oarlock.node.instance import MemberIds, MemberInstance
 from oarlock.node.ports import GROUP, Application, Environment, HaltRequired, NodeSettings, ReopenRequired
 from oarlock.node.replacement import retry_join
 from oarlock.node.rules import LossCause, State
+from oarlock.node.self_adding import newcomer_id
 from oarlock.node.suspect_data import (
     PEERS,
     SuspectData,
@@ -43,7 +44,7 @@ from oarlock.runtime import Runtime
 from oarlock.runtime.cluster_events import EventHistory
 from oarlock.runtime.startup import Step
 from oarlock.runtime.status import QuarantineStatus, Status, status_without_core
-from oarlock.storage import DataDir
+from oarlock.storage import DataDir, Incarnations
 from oarlock.transport.joining import ask_to_join
 from oarlock.wire.handshake import History, JoinResponse
 
@@ -186,6 +187,8 @@ class Node:
                     if join_response is None:
                         seconds = min(2 * seconds, ROUND_SECONDS_MAX)
                         continue
+            elif suspicion is not None:
+                join_response = await self._seek_replacement_in_memory(suspicion)
             try:
                 return await self._open(join_response)
             except (Exception, asyncio.CancelledError) as failure:
@@ -212,9 +215,9 @@ class Node:
                 async with self._waiting_for(None):
                     await asyncio.Event().wait()
         suspicion, path = self._suspicion_of(error), self._settings.data_dir
-        if path is None or not self._others(path, suspicion):
+        if not self._others(path, suspicion) or (path is None and not self._settings.auto_replace):
             raise error
-        if rules.is_stored(suspicion.cause, can_reopen=self._application.can_reopen):
+        if path is not None and rules.is_stored(suspicion.cause, can_reopen=self._application.can_reopen):
             store_suspicion(self._files, path, suspicion)
         if not self._application.can_reopen:
             raise DataLost(
@@ -287,12 +290,13 @@ class Node:
         clear_suspicion(files, path)
         return None
 
-    def _others(self, path: Path, suspicion: SuspectData) -> tuple[str, ...]:
+    def _others(self, path: Path | None, suspicion: SuspectData) -> tuple[str, ...]:
         """Return the peer URLs of all other known members."""
         settings = self._settings
         initial = () if settings.bootstrap is None else settings.bootstrap.configuration.members
         named = [url for member in initial for url in member.peer_urls]
-        known = (*named, *settings.join, *suspicion.peer_urls, *remembered_peers(path, self._files))
+        remembered = () if path is None else remembered_peers(path, self._files)
+        known = (*named, *settings.join, *suspicion.peer_urls, *remembered)
         return tuple(url for url in dict.fromkeys(known) if url not in settings.peer_urls)
 
     async def _seek_replacement(
@@ -329,6 +333,25 @@ class Node:
                 clear_suspicion(self._files, path)  # a process that had to exit has left it for one round
         self._enter(State.STARTING, "" if join_response else self._waiting)
         return join_response
+
+    async def _seek_replacement_in_memory(self, suspicion: SuspectData) -> JoinResponse | None:
+        """Request a new member ID for a member without a disk.
+
+        Return None if the member is to try its bootstrap again, because all others may have restarted since.
+        """
+        why = "this member has no disk, and has lost its data and its votes in a restart. "
+        self._log_once(logging.WARNING, f"{why}It needs a new ID from its cluster")
+        self._enter(State.SUSPECT, why)
+        join_response = None
+        async with self._waiting_for(None if self._settings.bootstrap is None else ROUND_SECONDS):
+            join_response = await self._request_join(self._others(None, suspicion), why, lost=True)
+        self._enter(State.STARTING, "" if join_response else self._waiting)
+        return join_response
+
+    def _unfinished_bootstrap(self) -> Incarnations | None:
+        """Return the incarnations that a member without a disk knows, if it still waits to be confirmed."""
+        record = None if self.instance is None else self.instance.incarnations
+        return record if self._settings.data_dir is None and record and record.unconfirmed else None
 
     def _stored_history(self, path: Path) -> History | None:
         with suppress(StorageError):
@@ -373,6 +396,7 @@ class Node:
             lost=lost,
             ask=environment.ask,
             history=history,
+            newcomer=newcomer_id(self._new_id) if settings.add_self and not own else 0,
         )
         clock = asyncio.get_running_loop().time
         warn_at = clock() + WARN_SECONDS
@@ -406,6 +430,8 @@ class Node:
             join_response: the response that contains the member's new ID, if the member was just replaced.
         """
         settings = self._settings
+        # The peers would take a new incarnation for another restart, and never confirm it.
+        incarnations = self._unfinished_bootstrap() if join_response is None else None
         self.instance = None
         stored = None if settings.data_dir is None else DataDir.identity(settings.data_dir, self._files)
         if join_response is None and stored is not None:
@@ -416,7 +442,7 @@ class Node:
             join_response = join_response or await self._join()
             self.identity = MemberIds(join_response.cluster_id, join_response.member_id)
         self.instance = instance = MemberInstance(
-            settings, self._environment, self.identity, self._quarantines
+            settings, self._environment, self.identity, self._quarantines, incarnations
         )
         await instance.open(self._application, join_response, self._hold)
         runtime = instance.runtime
@@ -509,7 +535,7 @@ class Node:
         admission, history = self.instance.admission, self.instance.history
         return replace(
             status,
-            waiting=admission.fork or admission.waiting_for(),
+            waiting=admission.fork or admission.waiting_for() or self.instance.joins.deadlock(),
             history=describe(history.current()),
             conflicts=history.conflicts(),
         )

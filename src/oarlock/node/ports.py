@@ -14,6 +14,7 @@ import msgspec
 
 from oarlock.errors import StorageError
 from oarlock.machine import Machine
+from oarlock.node.self_adding import VOTERS_DEFAULT, Callers
 from oarlock.raft import Config, Configuration, Member, NodeId
 from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy, Transport
 from oarlock.storage import DataDir, Files, RealFiles
@@ -64,6 +65,12 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     auto_replace: bool = True
     """Whether a member that cannot use its data requests a new ID without operator action."""
     force_new_cluster: bool = False
+    add_self: bool = False
+    """Whether a joining member asks to be added, if it is no member: see `oarlock.node.self_adding`."""
+    max_voters: int = VOTERS_DEFAULT
+    """The number of voters at which a member that has added itself stays a learner."""
+    callers: Callers = Callers.ANYONE
+    """Who can use the peer port. That decides whether others may add themselves through this member."""
 
 
 class NodeTransport(Transport, Protocol):

@@ -15,11 +15,12 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from oarlock.errors import ChangeRefused, RequestError, Stopped, UsageError
-from oarlock.node import rules
+from oarlock.node import rules, self_adding
+from oarlock.node.self_adding import Callers, has_added_itself
 from oarlock.raft.types import Change, Configuration, Member
 from oarlock.runtime import Runtime
 from oarlock.runtime.replacement import add_replacement
-from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, member_for
+from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, is_unknown, member_for
 from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
@@ -32,6 +33,10 @@ _PAUSE_SECONDS = 0.2
 
 _CHECKS_MAX = 64
 """Maximum number of concurrent first-time joins."""
+_NO_MAJORITY_IN_MEMORY = (
+    "there is no leader. If a majority of these members without disks has restarted, nobody knows what the "
+    "cluster has acknowledged: restart the remaining members too, and it begins again with an empty state"
+)
 
 
 async def retry_join(
@@ -77,18 +82,31 @@ class JoinHandler:
         member: the running member.
         has_started: returns whether this learner has run before, in which case it has lost its data.
         history: returns the member's history, which is included in each join response.
+        callers: who can send requests.
+        in_memory: whether the member has no disk.
     """
 
     def __init__(
-        self, member: Runtime, has_started: Callable[[Member], bool], history: Callable[[], History]
+        self,
+        member: Runtime,
+        has_started: Callable[[Member], bool],
+        history: Callable[[], History],
+        callers: Callers = Callers.ANYONE,
+        *,
+        in_memory: bool = False,
     ) -> None:
+        self._callers = callers
+        self._in_memory = in_memory
         self._history = history
         self._member = member
         self._has_started = has_started
         self._replacing: asyncio.Task[None] | None = None
+        self._adding: asyncio.Task[None] | None = None
         self._closed = False
         self._problem = ""
-        """Why the latest change failed."""
+        """Why the latest replacement failed."""
+        self._add_problem = ""
+        """Why the latest newcomer was not added."""
         self._checks: dict[Join, asyncio.Task[bool]] = {}
         """The pending read barrier for each server that joins for the first time: see
         `_is_up_to_date`."""
@@ -109,7 +127,19 @@ class JoinHandler:
             return JoinResponse(history.cluster_id, join.successor, configuration.members, history)
         found = member_for(configuration, join)
         if isinstance(found, HelloRejected):
-            return found
+            # A member that has had data may have been removed, and only an operator brings it back.
+            is_new = join.newcomer and not join.lost and is_unknown(found)
+            return self._answer_newcomer(configuration, join) if is_new else found
+        if join.newcomer and found.name not in ("", join.name):
+            return HelloRejected(
+                f"the peer URL is in use by member {found.label}: choose another URL, or `remove` that "
+                "member first"
+            )
+        if found.id == join.newcomer:
+            return JoinResponse(history.cluster_id, found.id, configuration.members, history)
+        if has_added_itself(found.id) and not configuration.is_voter(found.id):
+            # Only the process that chose this ID gets it. Its successor may become a voter, as it might have.
+            join = replace(join, lost=True, successor=join.newcomer or join.successor)
         if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):
             if not self._is_up_to_date(join):
                 return HelloRejected("this member is checking with the leader", RejectionCode.BUSY)
@@ -124,15 +154,43 @@ class JoinHandler:
             why = f"member {name} with this address is running: does another server have the same peer URL?"
             return HelloRejected(why, RejectionCode.RUNNING)
         self._begin(configuration, found, join)
-        why = f": {self._problem}" if self._problem else ""
+        why = f": {problem}" if (problem := self.deadlock() or self._problem) else ""
         return HelloRejected(f"{name} has lost its data and is being replaced{why}", RejectionCode.LATER)
+
+    def deadlock(self) -> str:
+        """Return the way out if this member has no disk, and has to replace a peer without a leader."""
+        is_replacing = self._replacing is not None and not self._replacing.done()
+        return (
+            _NO_MAJORITY_IN_MEMORY if self._in_memory and is_replacing and not self._member.leader_id else ""
+        )
 
     async def close(self) -> None:
         """Stop replacing members. Idempotent."""
         self._closed = True  # the transport is closed later, and may still deliver requests
-        for task in filter(None, (self._replacing, *self._checks.values())):
+        for task in filter(None, (self._replacing, self._adding, *self._checks.values())):
             task.cancel()
             await asyncio.wait([task])
+
+    def _answer_newcomer(self, configuration: Configuration, join: Join) -> HelloRejected:
+        """Start to add a server, if it may add itself. It gets its IDs when it asks again."""
+        if reason := self_adding.refusal(configuration, join, self._callers):
+            return HelloRejected(reason)
+        if self._adding is None or self._adding.done():  # one at a time
+            newcomer = Member(join.newcomer, join.name, join.peer_urls)
+            self._adding = asyncio.get_running_loop().create_task(self._add(newcomer))
+        why = f": {self._add_problem}" if self._add_problem else ""
+        return HelloRejected(f"the new member is being added{why}", RejectionCode.BUSY)
+
+    async def _add(self, newcomer: Member) -> None:
+        try:
+            await self._member.change_membership(Change(add=(newcomer,), learners=True))
+        except ChangeRefused as refusal:
+            _log.debug("member %s was not added: %s", newcomer.label, refusal)  # another member was faster
+        except RequestError as error:
+            self._add_problem = f"{error}. A majority of the voters must be running"
+        else:
+            self._add_problem = ""
+            _log.info("member %s (%x) has added itself", newcomer.label, newcomer.id)
 
     def _is_up_to_date(self, join: Join) -> bool:
         """Return whether this member has applied all entries committed before the first join request arrived.

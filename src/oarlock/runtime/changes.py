@@ -98,7 +98,14 @@ class ChangeRequests:
     async def _append(self, request: _Request) -> tuple[Index, Term] | None:
         """Have the leader append the change. Return the entry's index and term, or None to retry."""
         raft = self.raft
-        await self._until(request, lambda: raft.leader_id != NOBODY and not raft.transferring)
+
+        def has_left() -> bool:
+            """A removed member gets no further replies, so the one to its request may never arrive."""
+            return request.sent and raft.id in request.change.remove and self.removed.done()
+
+        await self._until(request, lambda: (raft.leader_id != NOBODY and not raft.transferring) or has_left())
+        if has_left():
+            raise _AlreadyApplied
         sent_before = request.sent
         try:
             if raft.leader_id == raft.id:

@@ -45,10 +45,11 @@ def add_replacement(configuration: Configuration, lost: Member, successor: NodeI
 
 def replaced_voters(configuration: Configuration, member_id: NodeId) -> tuple[NodeId, ...]:
     """Return the IDs of the voters without data that this member will replace once it has caught up."""
-    return tuple(voter for voter in _predecessors(configuration, member_id) if voter in configuration.voters)
+    return tuple(voter for voter in predecessors(configuration, member_id) if voter in configuration.voters)
 
 
-def _predecessors(configuration: Configuration, member_id: NodeId) -> list[NodeId]:
+def predecessors(configuration: Configuration, member_id: NodeId) -> list[NodeId]:
+    """Return a member's old IDs that are still in the configuration."""
     member = configuration.member(member_id)
     lost = filter(is_lost_voter, configuration.members)
     return [voter.id for voter in lost if member and voter.name == _lost_voter_name(member.name, voter.id)]
@@ -85,7 +86,7 @@ def complete_replacement(
     voters = replaced_voters(configuration, member_id)
     if not voters:
         # If the predecessor was demoted meanwhile, it only has to leave, and its replacement stays a learner.
-        demoted = [old for old in _predecessors(configuration, member_id) if old in configuration.learners]
+        demoted = [old for old in predecessors(configuration, member_id) if old in configuration.learners]
         return Change(remove=tuple(demoted)) if demoted else None
     return Change(promote=() if member_id in configuration.voters else (member_id,), remove=voters)
 

@@ -1,7 +1,8 @@
 """The join protocol: a new server obtains its identity, given only the address of one member.
 
 The operator first adds the server to the membership, along with its peer URLs (`oarlock member add`). The
-server then requests the cluster ID, its own ID and the member list from any member.
+server then requests the cluster ID, its own ID and the member list from any member. A server may also ask
+that member to add it: see `oarlock.node.self_adding`.
 
 A join request only returns an existing member ID if that member is a learner, as every new member is at
 first. If a voter sends a join request, it must have lost its data. That voter must not rejoin with its old
@@ -41,6 +42,12 @@ STARTING = HelloRejected(
     "this member is starting and does not know the cluster yet: ask another one", RejectionCode.LATER
 )
 _PIECE_BYTES = 1 << 16
+_UNKNOWN = "no member with "
+"""How all releases begin their reply to a server that is not a member."""
+_CANNOT_ADD = (
+    "it runs Oarlock 0.4 or earlier, which lets no member add itself: upgrade it, join through an upgraded "
+    "member, or call `add_member` first"
+)
 
 
 Ask = Callable[[Address, Join], Awaitable[JoinResponse | HelloRejected]]
@@ -65,6 +72,7 @@ async def ask_to_join(
     lost: bool = False,
     ask: Ask | None = None,
     history: History | None = None,
+    newcomer: NodeId = 0,
 ) -> JoinResponse:
     """Send a join request to each address in turn, until a member accepts it.
 
@@ -78,6 +86,7 @@ async def ask_to_join(
         lost: whether this server knows that it has lost its data.
         ask: sends the request to one member. The default connects over TCP.
         history: identifies the cluster that this server must rejoin; None accepts any cluster.
+        newcomer: the ID under which this server asks to be added, if it is no member and has lost nothing.
 
     Raises:
         RetryLater: a member is not ready, or is still replacing this server's previous ID.
@@ -89,7 +98,7 @@ async def ask_to_join(
             address.
     """
     urls = tuple(_canonical_url(url) for url in peer_urls)
-    join = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, urls, name, successor, lost, history)
+    join = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, urls, name, successor, lost, history, newcomer)
     if len(encode_handshake(join)) - FRAME_HEADER_BYTES > HANDSHAKE_BYTES_MAX:
         raise UsageError("the name and the peer URLs together are too long")
     if not addresses:
@@ -110,7 +119,7 @@ async def ask_to_join(
             if isinstance(answer, JoinResponse):
                 return answer
             codes.append(answer.code)
-            answers.append(f"{address}: {answer.reason[:REASON_CHARACTERS_MAX]}")
+            answers.append(f"{address}: {_reason(join, answer)}")
     line = f"cannot join the cluster: {'; '.join(answers)}"
     if RejectionCode.LATER in codes or RejectionCode.BUSY in codes:
         raise RetryLater(line)
@@ -119,6 +128,17 @@ async def ask_to_join(
     # An unreachable member may be the only one that can replace a lost one.
     final = len(codes) == len(addresses) if lost else bool(codes)
     raise UsageError(line) if final else ConnectionError(line)
+
+
+def _reason(join: Join, rejection: HelloRejected) -> str:
+    if join.newcomer and not join.lost and is_unknown(rejection):
+        return _CANNOT_ADD
+    return rejection.reason[:REASON_CHARACTERS_MAX]
+
+
+def is_unknown(rejection: HelloRejected) -> bool:
+    """Return whether a join request was valid, but named no member."""
+    return rejection.reason.startswith(_UNKNOWN)
 
 
 def member_for(configuration: Configuration, join: Join) -> Member | HelloRejected:
@@ -141,7 +161,7 @@ def member_for(configuration: Configuration, join: Join) -> Member | HelloReject
         found = [member for member in configuration.members if member.name == join.name]
     if not found:
         return HelloRejected(
-            f"no member with {identity[:200]}: add it first with `oarlock member add` or `Replica.add_member`"
+            f"{_UNKNOWN}{identity[:200]}: add it first with `oarlock member add` or `Replica.add_member`"
         )
     if len(found) > 1:
         ids = ", ".join(f"{member.id:x}" for member in found)

@@ -218,6 +218,9 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     """Whether the joining server has itself detected that it lost its data."""
     history: History | None = None
     """Identifies the cluster that the server must rejoin; None if any cluster is acceptable."""
+    newcomer: int = 0
+    """The ID under which the server asks to be added, if it is no member; otherwise 0. Release 0.4 ignores
+    it. See `oarlock.node.self_adding`."""
 
 
 class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=6):
@@ -273,7 +276,7 @@ def _problem(message: Handshake) -> str | None:
         position = message.seen_term, message.seen_index, message.seen_entry_term
         return number_problem(position, "the dialer's position")
     if isinstance(message, Join):
-        return number_problem(message.successor, "successor")
+        return number_problem(message.successor, "successor") or number_problem(message.newcomer, "newcomer")
     if isinstance(message, JoinResponse):
         ids = [member.id for member in message.members]
         if problem := number_problem(message, "JoinResponse"):

@@ -200,7 +200,9 @@ class Reads:
         try:
             await self._retry_barrier(timeout)
         except RequestTimeout:
-            raise RequestTimeout(timeout, False, disconnected_peers(self.runtime.status())) from None
+            status = self.runtime.status()
+            why = "; ".join(filter(None, (disconnected_peers(status), status.waiting)))
+            raise RequestTimeout(timeout, False, why) from None
 
     async def next_change(self, after: int) -> StateChange:
         """Wait indefinitely until the application's state has changed after a log index."""

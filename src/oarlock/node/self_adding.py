@@ -1,0 +1,151 @@
+"""Members that add themselves: which of them a cluster admits, and when they become voters.
+
+A *newcomer* names a new ID in its join request. The member that it asks adds it as a learner, with an
+ordinary membership change. The learner then requests its own promotion whenever the cluster has fewer voters
+than it wants. The leader refuses that request until the learner has caught up, and if the configuration has
+changed since the learner counted the voters. So the log holds nothing that release 0.4 does not know.
+
+The IDs of newcomers begin with a fixed prefix, which tells them from the learners that an operator has added.
+Those never promote themselves. Neither does a member that was a voter and has been demoted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import logging
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from oarlock.errors import DataLost, RequestError, Stopped
+from oarlock.host.addresses import is_loopback, parse_peer_url
+from oarlock.raft.membership import MEMBERS_MAX
+from oarlock.raft.types import Change, Configuration, NodeId
+from oarlock.runtime import Runtime
+from oarlock.storage.datadir import read_file
+from oarlock.storage.files import Files
+from oarlock.wire.handshake import Join
+
+_log = logging.getLogger("oarlock.node")
+
+VOTERS_DEFAULT = 5
+VOTER = "VOTER"
+"""The file that records that a member which has added itself was a voter."""
+_PREFIX, _RANDOM_BITS = 0xADD5E1, 40
+"""The form of a newcomer's ID. The IDs are stored in the log, so it must never change."""
+
+
+class Callers(enum.Enum):
+    """Who can use a member's peer port."""
+
+    ANYONE = enum.auto()
+    LOCAL = enum.auto()
+    """The processes of this host, because the port listens only on loopback."""
+    AUTHENTICATED = enum.auto()
+    """Those that have the cluster's secret, or a member's certificate."""
+
+    @classmethod
+    def of(cls, listen_host: str, *, authenticated: bool) -> Callers:
+        if authenticated:
+            return cls.AUTHENTICATED
+        return cls.LOCAL if is_loopback(listen_host) else cls.ANYONE
+
+
+class VoterFile(msgspec.Struct, frozen=True):
+    """The content of the file VOTER."""
+
+    member_id: NodeId
+
+
+def newcomer_id(drawn: int) -> NodeId:
+    """Turn a random number into the ID of a member that adds itself."""
+    return _PREFIX << _RANDOM_BITS | drawn % (1 << _RANDOM_BITS)
+
+
+def has_added_itself(member_id: NodeId) -> bool:
+    return member_id >> _RANDOM_BITS == _PREFIX
+
+
+def refusal(configuration: Configuration, join: Join, callers: Callers) -> str:
+    """Return why a newcomer, whose peer URLs are valid and belong to no member, may not add itself, or ""."""
+    if not (join.name and join.peer_urls and has_added_itself(join.newcomer)):
+        return "a member that adds itself needs a name, a peer URL and a valid ID"
+    own = [parse_peer_url(url) for url in join.peer_urls]
+    others = [parse_peer_url(url) for member in configuration.members for url in member.peer_urls]
+    is_local = callers is Callers.LOCAL and all(is_loopback(address.host) for address in (*own, *others))
+    if not (is_local or callers is Callers.AUTHENTICATED):
+        return (
+            "a member may add itself only if the peer port authenticates it, or if all members are on "
+            "loopback: give all of them the same `secret=`, or `tls=` with a trusted_ca_file, or add this "
+            "one with `add_member`"
+        )
+    if all(address.tls for address in others) and not all(address.tls for address in own):
+        return "the peer URLs of this cluster begin with https://, so the new one has to as well"
+    for member in configuration.members:
+        if member.name == join.name:
+            return (
+                f"the name {join.name[:100]!r} is in use at {', '.join(member.peer_urls)}: choose another "
+                "name, or `remove` that member first"
+            )
+    if len(configuration.ids) >= MEMBERS_MAX:
+        return f"a cluster can have at most {MEMBERS_MAX} members: `remove` those that are gone"
+    return ""
+
+
+def was_voter(files: Files, directory: Path, member_id: NodeId) -> bool:
+    """Return whether the file VOTER names this member. In doubt, it does, so that it stays a learner."""
+    try:
+        return read_file(files, directory / VOTER, VoterFile) == VoterFile(member_id)
+    except (DataLost, OSError):
+        return True
+
+
+class SelfPromotion:
+    """Makes a learner that has added itself a voter, once, when the cluster has too few voters.
+
+    Args:
+        max_voters: the number of voters at which this member stays a learner.
+        on_voter: called when this member has become a voter.
+    """
+
+    def __init__(self, runtime: Runtime, max_voters: int, on_voter: Callable[[], None]) -> None:
+        self._runtime = runtime
+        self._max_voters = max_voters
+        self._on_voter = on_voter
+        self._was_voter = False
+        self._changed = asyncio.Event()
+        runtime.configuration_observers.append(self._observe)
+        self._observe(runtime.configuration)
+
+    def is_due(self) -> bool:
+        """Return whether this member is a learner, and the cluster has room for another voter."""
+        configuration = self._runtime.committed_configuration
+        if self._was_voter or configuration.joint or self._runtime.node_id not in configuration.learners:
+            return False
+        return len(configuration.voters) + len(configuration.joining) < self._max_voters
+
+    async def run(self, pause: float) -> None:
+        """Request the promotion whenever it is due, with this many seconds between two attempts."""
+        runtime = self._runtime
+        while not self._was_voter:
+            if not self.is_due():
+                self._changed.clear()
+                await self._changed.wait()
+                continue
+            change = Change(promote=(runtime.node_id,), expected_index=runtime.committed_configuration_index)
+            try:
+                await runtime.change_membership(change)
+            except Stopped:
+                return
+            except RequestError as error:
+                _log.debug("this member cannot become a voter yet: %s", error)
+            await asyncio.sleep(pause)
+
+    def _observe(self, configuration: Configuration) -> None:
+        runtime = self._runtime
+        if not self._was_voter and runtime.committed_configuration.is_voter(runtime.node_id):
+            self._was_voter = True
+            self._on_voter()
+        self._changed.set()
