@@ -91,10 +91,11 @@ async def test_a_member_joins_and_gets_a_snapshot_at_http_and_https_urls(team: T
     async with alone(team, secret=OLD, snapshots=policy) as first:
         await first.submit(Book.write, "one")
         await first.snapshot()
+        await first.submit(Book.write, "two")  # The log is trimmed when the next entry is applied.
         await first.add_member("b", url)
         joining = {"join": team.peers["a"], "peer_url": url, "secret": OLD}
         async with oarlock.Replica(Book(), name="b", data_dir=team.directory / "b", **joining) as second:
-            assert await second.within(60).query(Book.read) == ["one"]
+            assert await second.within(60).query(Book.read) == ["one", "two"]
             assert second.status().snapshot.index > 0
 
 
