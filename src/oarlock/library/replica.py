@@ -41,6 +41,7 @@ from oarlock.runtime import (
     SnapshotPolicy,
     Status,
 )
+from oarlock.runtime.leaving import leave
 from oarlock.runtime.settings import CLOCK_INTERVAL
 from oarlock.tls import Certificates
 from oarlock.tls.secret import SecretArgument, Secrets
@@ -62,10 +63,10 @@ class Replica(ClusterHandle[M]):
             await replica.query(Counter.read)
 
     Start the initial members with the same `initial_cluster` and `cluster_token`, each with its own `name`
-    and `data_dir`. To add a member later, call `add_member` on any member, and start the new member with
-    `join` instead of `initial_cluster`. After the first start, a member reads its identity from its data
-    directory, and the membership from the log. A `Replica` can be started only once: to restart a member,
-    create a new `Replica` with a new state machine.
+    and `data_dir`. Start a later member with `join` instead of `initial_cluster`, either with
+    ``add_self=True`` or after `add_member` on any member. After the first start, a member reads its identity
+    from its data directory, and the membership from the log. A `Replica` can be started only once: to restart
+    a member, create a new `Replica` with a new state machine.
 
     Args:
         machine: The state machine, in its initial state. On startup, its state is restored from the snapshot
@@ -74,13 +75,18 @@ class Replica(ClusterHandle[M]):
             that only the member's process opens the files.
         name: The name of this member, which cannot be changed.
         data_dir: The directory for this member's data, created if it does not exist. None keeps everything in
-            memory, which is only for tests. An in-memory member must not be restarted, because it forgets its
-            votes.
+            memory: after a restart, the member rejoins under a new ID, provided that a majority has kept
+            running. A restart of all members loses the state, and fencing tokens then start over.
         initial_cluster: The names and peer URLs of the initial members, including this one, as a mapping or
             as ``a=http://host:port,b=…``.
         join: The peer URLs of one or several members of an existing cluster, to join it. Pass either `join`
             or `initial_cluster`.
-        peer_url: Only with `join`: the URL with which this member was added.
+        peer_url: Only with `join`: the URL at which the others reach this member.
+        add_self: Whether a member with `join` adds itself to the cluster, so that nobody has to call
+            `add_member`. The cluster allows that only if it authenticates its peers, or is all on loopback.
+            A sole initial member without a disk instead waits two seconds for its cluster to call it back.
+        max_voters: Only with `add_self`: this member stays a learner while the cluster has this many voters.
+            With 0, it never votes.
         listen: The URL to listen on for peer traffic. The default is this member's peer URL.
         secret: A string that all members share, from ``openssl rand -hex 32``. It authenticates and encrypts
             all traffic between them, also at http URLs, but does not protect `serve` or `monitor`. To rotate
@@ -167,6 +173,8 @@ class Replica(ClusterHandle[M]):
         serve_tls: Certificates | None = None,
         cluster_token: str | None = None,
         unsafe_skip_bootstrap_check: bool = False,
+        add_self: bool = False,
+        max_voters: int = 5,
     ) -> None:
         if not request_timeout > 0:
             raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
@@ -175,7 +183,7 @@ class Replica(ClusterHandle[M]):
         self._name = name
         origin = BootstrapArguments.of(
             name, either_token(token, cluster_token), initial_cluster, join, peer_url
-        )
+        ).adding_itself(add_self, max_voters)
         pages = page_address(monitor)
         address = parse_peer_url(origin.peer_url if listen is None else listen)
         assembly = Assembly(
@@ -234,7 +242,7 @@ class Replica(ClusterHandle[M]):
 
         Raises:
             UsageError: The member cannot listen on its address, a certificate cannot be used, the cluster to
-                join does not know this member, or this object was started before.
+                join refuses this member, or this object was started before.
             DataDirError: The data directory is in use, not writable, or belongs to another member or cluster.
             IncompatibleCode: The state machine cannot read the snapshot, lacks a logged command, or does not
                 reproduce its result. The error message explains how to recover.
@@ -250,6 +258,17 @@ class Replica(ClusterHandle[M]):
         then writes a snapshot, so that a restart with new code does not have to replay old commands.
         """
         await self._close()
+
+    async def leave(self) -> None:
+        """Remove this member from its cluster for good, even if it is the leader. Idempotent.
+
+        `removed` then resolves, and requests raise `Stopped`. The stored data is kept, but cannot rejoin.
+
+        Raises:
+            ChangeRefused: This member is the last voter, or too few of the others are running.
+            RequestTimeout, Stopped: See `add_member`.
+        """
+        await leave(self.status, self._access.configuration, self._access.change_membership, self._timeout)
 
     async def __aenter__(self) -> Replica[M]:
         await self.start()

@@ -85,6 +85,8 @@ class Replica(ClusterHandle[M]):
         serve_tls: Certificates | None = None,
         cluster_token: str | None = None,
         unsafe_skip_bootstrap_check: bool = False,
+        add_self: bool = False,
+        max_voters: int = 5,
     ) -> None:
         self._replica = AsyncReplica(
             machine,
@@ -115,6 +117,8 @@ class Replica(ClusterHandle[M]):
             serve_tls=serve_tls,
             cluster_token=cluster_token,
             unsafe_skip_bootstrap_check=unsafe_skip_bootstrap_check,
+            add_self=add_self,
+            max_voters=max_voters,
         )
         super().__init__(self._replica)
         self._shared = shared
@@ -247,6 +251,7 @@ class Replica(ClusterHandle[M]):
         return self._replica
 
     backup = waits(AsyncReplica[Any].backup)
+    leave = waits(AsyncReplica[Any].leave)
     transfer_leadership = waits(AsyncReplica[Any].transfer_leadership)
 
 

@@ -25,6 +25,7 @@ from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
+from oarlock.node.self_adding import Callers
 from oarlock.raft import Config, Member
 from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy, Status
 from oarlock.runtime.replacement import is_lost_voter
@@ -148,6 +149,9 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             limits=self.limits,
             skip_bootstrap_check=self.skip_founding_check,
             auto_replace=self.auto_replace,
+            add_self=origin.add_self,
+            max_voters=origin.max_voters,
+            callers=Callers.of(self.address.host, authenticated=self.authenticates_peers),
         )
         ssl_server, ssl_client = await self._peer_contexts()
         environment = Environment(
