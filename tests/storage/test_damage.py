@@ -126,18 +126,12 @@ def test_any_flipped_bit_is_repaired_or_reported(damaged: Damaged) -> None:
     everything = len(SAMPLE)
     reported = 0
     for path, sound in damaged.sound.items():
-        last = path == damaged.paths[-1]
         for offset in range(len(sound)):
             data = bytearray(sound)
             data[offset] ^= 1 << offset % 8
             count = damaged.load(path, bytes(data))
             reported += count is None
-            if count is None or count == everything:
-                continue
-            assert count == everything - 1, f"flip at {offset} of {path.name} lost more than the last batch"
-            assert last, f"flip at {offset} of {path.name} lost a batch that others follow"
-            assert offset >= last_record_begin(damaged), f"flip at {offset} lost a batch behind it"
-            assert not damaged.closed, "after a clean close nothing is taken for torn"
+            assert count in (None, everything), f"flip at {offset} of {path.name} lost a batch"
     records = sum(len(find_records(data)) for data in damaged.sound.values())
     assert reported >= (records - 1) * 64, "nearly every flip within a record is noticed"
 
@@ -221,7 +215,7 @@ def test_a_copy_of_a_record_in_a_value_does_not_count_as_a_record() -> None:
     start = find_records(data)[1]
     second = next(offset for offset in find_records(data) if offset > start)
     damaged = bytearray(data)
-    damaged[second + 20] ^= 1
+    damaged[second:512] = bytes(512 - second)
     files.overwrite(path, bytes(damaged))
     assert loaded(open_storage(files, 8192)) == states(hostile)[1]
 
@@ -250,7 +244,7 @@ def test_invalid_bytes_in_place_of_committed_entries_are_corruption() -> None:
     path = WAL / "00000000000000000001.log"
     data = bytearray(files.contents(path))
     second = find_records(bytes(data))[2]
-    data[second + 70] ^= 1
+    data[second + 70 :] = bytes(len(data) - second - 70)
     files.overwrite(path, bytes(data))
     with pytest.raises(CorruptLog, match="up to 4 are known to be durable"):
         open_storage(files, 4096).load()
@@ -264,7 +258,7 @@ def test_a_large_torn_write_is_zeroed_completely() -> None:
     path = WAL / "00000000000000000001.log"
     data = bytearray(files.contents(path))
     second = find_records(bytes(data))[2]
-    data[second + 1000] ^= 1
+    data[1024:1536] = bytes(512)
     files.overwrite(path, bytes(data))
     assert loaded(open_storage(files, 4 << 20)) == states(batches)[1]
     files.crash()
@@ -272,14 +266,14 @@ def test_a_large_torn_write_is_zeroed_completely() -> None:
 
 
 def test_invalid_bytes_in_place_of_applied_entries_are_corruption() -> None:
-    """The last record looks torn if it was damaged after a kill, but its entries were applied."""
+    """The last record looks torn if it has lost its end after a kill, but its entries were applied."""
     files = MemoryFiles()
     batches = [(None, make_entries(1, 3)), (None, make_entries(4, 5))]
     run_log(files, batches, close=False, segment_bytes=4096)
     path = WAL / "00000000000000000001.log"
     data = bytearray(files.contents(path))
     second = find_records(bytes(data))[2]
-    data[second + 70] ^= 1
+    data[second + 70 :] = bytes(len(data) - second - 70)
     files.overwrite(path, bytes(data))
     with pytest.raises(CorruptLog, match="up to 5 are known to be durable") as caught:
         DiskStorage(WAL, files=files, worker=LoopWorker(), durable_index=5).load()

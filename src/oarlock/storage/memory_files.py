@@ -18,8 +18,8 @@ from random import Random
 from typing import NamedTuple
 
 from oarlock.storage.files import DiskUsage
+from oarlock.storage.record import SECTOR_BYTES
 
-SECTOR_BYTES = 512
 _UNLIMITED = 1 << 50
 
 Before = Callable[[str, Path], None]
@@ -51,8 +51,15 @@ class _Inode:
             self.apply(change, self.durable)
         self.unsynced.clear()
 
-    def forget_unsynced(self) -> None:
-        """Simulate a failed sync on Linux: the data can still be read, but never becomes durable."""
+    def forget_unsynced(self, random: Random | None) -> None:
+        """Simulate a failed sync on Linux: the data can still be read, but no later sync writes it.
+
+        Args:
+            random: selects the sectors that reached the disk before the failure. None: no sector did.
+        """
+        if random is not None:
+            for change in self.unsynced:
+                _survive(self, change, self.durable, random)
         self.unsynced.clear()
 
 
@@ -129,7 +136,13 @@ class MemoryFile:
         return bytes(self._inode.current[offset : offset + size])
 
     def pwrite(self, data: bytes, offset: int) -> None:
-        self._files.before("pwrite", self._path)
+        try:
+            self._files.before("pwrite", self._path)
+        except BaseException:
+            # A write that extends the file is left out, because it may lack the space.
+            if self._files.partial is not None and data and offset + len(data) <= self.size():
+                self._inode.change((offset, data[: self._files.partial.randrange(len(data))]))
+            raise
         self._files._disk.check_space(offset + len(data) - self.size(), self._path)
         self._inode.change((offset, data))
 
@@ -141,7 +154,7 @@ class MemoryFile:
         try:
             self._files.before("fdatasync", self._path)
         except OSError:
-            self._inode.forget_unsynced()
+            self._inode.forget_unsynced(self._files.partial)
             raise
         self._inode.sync()
 
@@ -174,10 +187,14 @@ class MemoryFiles:
         before: called before each operation, with the operation's name, such as "pwrite", and the file's
             path. If the `before` callback raises an exception, the operation fails with that exception. After
             a failed "fdatasync", the unsynced data can still be read, but never becomes durable.
+        partial: if set, an operation that fails has a partial effect, which this generator selects. A
+            "pwrite" within the file writes the beginning of its data, and an "fdatasync" makes some sectors
+            durable.
     """
 
     def __init__(self, before: Before | None = None) -> None:
         self.before: Before = before or (lambda operation, path: None)
+        self.partial: Random | None = None
         self._disk = _Disk()
 
     def for_process(self, before: Before | None = None) -> MemoryFiles:

@@ -3,7 +3,7 @@
 ::
 
     offset  0       4            8             12       16     17        24
-            | magic | header crc | payload crc | length | kind | (zeros) | sequence | first index |
+            | magic | header crc | payload crc | length | kind | zeros   | sequence | first index |
               u32     u32          u32           u32      u8     7 bytes   u64        u64
             40           48          56             64
             | last index | last term | commit index | payload ... | zeros up to a multiple of 8 |
@@ -15,7 +15,9 @@ the record's offset in the file. A record is therefore valid only at its origina
 example in a reused disk block, fails the checksum. Recovery relies on these position-dependent checksums when
 it scans past an invalid record for a valid one.
 
-The header has its own checksum, so that it can be trusted even if the payload is damaged.
+The header has its own checksum, so that it can be trusted even if the payload is damaged. The field `zeros`
+counts the zeros in the payload that look like an interrupted write: sectors (u24), and bytes at the end
+(u32). Releases up to 0.4 write 0 there, and ignore the field when they read.
 """
 
 from __future__ import annotations
@@ -32,13 +34,15 @@ _MAGIC = 0x524C4F89
 MAGIC = struct.pack("<I", _MAGIC)
 """``\\x89OLR``: the record magic, which is not text and so is rare in user data."""
 _PREFIX = struct.Struct("<II")
-_CHECKED = struct.Struct("<IIB7xQQQQQ")
+_CHECKED = struct.Struct("<IIB3sIQQQQQ")
 _PLACE = struct.Struct("<QQ")
 _SHARED = struct.Struct("<IB7x")
-"""The header's length and kind fields, which `find_last` searches for."""
+"""The header's length and kind fields, and `zeros` with counts of 0, which `find_last` searches for."""
 _SHARED_OFFSET = 12
 HEADER_BYTES = _PREFIX.size + _CHECKED.size
 ALIGNMENT = 8
+SECTOR_BYTES = 512
+"""The smallest unit that a disk writes atomically. Larger sectors and pages consist of such units."""
 PAYLOAD_BYTES_MAX = 1 << 30
 """Maximum size of a payload. The core limits uncommitted entries to much less."""
 
@@ -46,6 +50,7 @@ invariant(HEADER_BYTES == 64, "the header's size is part of the format")
 
 _crc32c = google_crc32c.value
 _extend = google_crc32c.extend
+_EMPTY_SECTOR = bytes(SECTOR_BYTES)
 _PADDING = tuple(bytes(-length % ALIGNMENT) for length in range(ALIGNMENT))
 
 
@@ -63,6 +68,15 @@ class RecordKind(enum.IntEnum):
     """Replaces the whole log with a new base index and term, followed by a batch of entries."""
 
 
+class Zeros(NamedTuple):
+    """The zeros in a payload that look like an interrupted write (`oarlock.storage.torn`)."""
+
+    sectors: int
+    """Number of sectors in which the payload has only zeros."""
+    trailing: int
+    """Number of zero bytes at the payload's end."""
+
+
 class RecordHeader(NamedTuple):
     """The header of a record in the log, without its checksum."""
 
@@ -70,6 +84,8 @@ class RecordHeader(NamedTuple):
     length: int
     """Size of the payload without padding."""
     kind: int
+    zero_sectors: bytes
+    trailing_zeros: int
     sequence: int
     """Number of the record, counted from 1 across all segments."""
     first_index: int
@@ -83,10 +99,29 @@ class RecordHeader(NamedTuple):
     def record_bytes(self) -> int:
         return record_bytes(self.length)
 
+    @property
+    def zeros(self) -> Zeros:
+        """The zeros that the payload had when it was written."""
+        return Zeros(int.from_bytes(self.zero_sectors, "little"), self.trailing_zeros)
+
 
 def record_bytes(payload_bytes: int) -> int:
     """Return the size of a record with a payload of this size."""
     return HEADER_BYTES + payload_bytes + -payload_bytes % ALIGNMENT
+
+
+def count_zeros(payload: bytes, offset: int) -> Zeros:
+    """Count the zeros in a payload that starts at this offset of its file."""
+    first = -offset % SECTOR_BYTES
+    sectors = 1 if first and payload and _EMPTY_SECTOR.startswith(payload[:first]) else 0
+    # Every write passes here, so only the sectors that begin with a zero are compared.
+    beginnings = payload[first::SECTOR_BYTES]
+    number = beginnings.find(0)
+    while number >= 0:
+        begin = first + number * SECTOR_BYTES
+        sectors += _EMPTY_SECTOR.startswith(payload[begin : begin + SECTOR_BYTES])
+        number = beginnings.find(0, number + 1)
+    return Zeros(sectors, len(payload) - len(payload.rstrip(b"\0")))
 
 
 def encode_record(
@@ -104,8 +139,19 @@ def encode_record(
     """Return a record, which is only valid at `offset` of the segment with this `salt`."""
     padding = _PADDING[len(payload) % ALIGNMENT]
     payload_crc = _extend(_crc32c(payload), padding)
+    # Every release finds a summary by the bytes of its header, so its counts stay 0: see `find_last`.
+    zeros = Zeros(0, 0) if kind == RecordKind.SUMMARY else count_zeros(payload, offset + HEADER_BYTES)
     checked = _CHECKED.pack(
-        payload_crc, len(payload), kind, sequence, first_index, last_index, last_term, commit_index
+        payload_crc,
+        len(payload),
+        kind,
+        zeros.sectors.to_bytes(3, "little"),
+        zeros.trailing,
+        sequence,
+        first_index,
+        last_index,
+        last_term,
+        commit_index,
     )
     prefix = _PREFIX.pack(_MAGIC, _header_crc(checked, salt, offset))
     return b"".join((prefix, checked, payload, padding))
@@ -124,7 +170,6 @@ def decode_header(data: bytes, offset: int, salt: int) -> RecordHeader | str:
     if magic != _MAGIC:
         return "not the beginning of a record"
     checked = data[offset + _PREFIX.size : offset + HEADER_BYTES]
-    # The checksum covers the seven unused bytes, too.
     if header_crc != _header_crc(checked, salt, offset):
         return "a record header with a wrong checksum"
     return RecordHeader._make(_CHECKED.unpack(checked))
@@ -153,7 +198,8 @@ def find_header(data: bytes, begin: int, end: int, salt: int) -> int | None:
 def find_last(data: bytes, end: int, salt: int, kind: RecordKind, length: int) -> int | None:
     """Return the offset of the last valid record before `end` with this kind and payload length, or None.
 
-    For speed, the function does a byte search for the encoded length and kind.
+    For speed, the function does a byte search for the encoded length and kind. So it finds only records
+    whose header counts no zeros.
     """
     shared = _SHARED.pack(length, kind)
     position = data.rfind(shared, 0, end)

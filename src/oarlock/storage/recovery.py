@@ -5,11 +5,11 @@ The writer syncs each record before it writes the next. Two rules follow:
 1. An invalid record that is followed by a valid record or by another segment must have been fully
    written and synced. Damage to a record that was synced is **corruption**, and recovery leaves the files
    untouched.
-2. An invalid record with nothing valid after it is treated as **torn**: a crash interrupted the write, so it
-   was never acknowledged. A torn record is zeroed, with a warning.
+2. An invalid record with nothing valid after it is treated as **torn** if an interrupted write explains it
+   (`oarlock.storage.torn`). A torn record is zeroed, with a warning. Otherwise it is corrupt, too, because it
+   may have been acknowledged.
 
-A clean shutdown appends a final empty record, so that damage to the last data record is also detected as
-corruption. After an unclean shutdown, damage to the last record is indistinguishable from a torn write.
+A clean shutdown appends a final empty record, so that the last data record is never taken for torn.
 
 The following also count as corruption:
 
@@ -49,6 +49,7 @@ from oarlock.storage.segment import (
     segment_name,
     segment_number,
 )
+from oarlock.storage.torn import completed, is_torn
 from oarlock.wire.entries import decode_batch
 
 _log = logging.getLogger(__name__)
@@ -140,6 +141,10 @@ def recover(
             _check_continuity(segment, path, log, tail, broken)
             begun, offset, broken = _read_segment(segment, path, log)
             if segment is last:
+                if (data := completed(last.data, offset, last.end, last.header.salt)) is not None:
+                    _log.warning("%s: the record at offset %d lacks its last bit, and is kept", path, offset)
+                    last = _Segment(last.header, data)
+                    begun, offset, broken = _read_segment(last, path, log, offset)
                 _check_end(last, path, offset, broken)
                 if segment_number(paths[0].name) != begin:
                     raise CorruptLog(directory / segment_name(begin), 0, "the file is missing")
@@ -188,8 +193,8 @@ def find_end(files: Files, directory: Path) -> tuple[CompactedPrefix, Index] | N
         record = decode_header(data, offset, salt)
         payload = record if isinstance(record, str) else decode_payload(data, offset, record)
         if isinstance(record, str) or isinstance(payload, str):
-            offset = find_header(data, offset + ALIGNMENT, segment.end, salt)
-            if offset is not None:
+            invalid, offset = offset, find_header(data, offset + ALIGNMENT, segment.end, salt)
+            if offset is not None or not is_torn(data, invalid, segment.end, salt):
                 last = None  # the damaged record may have had later entries
             continue
         if record.kind == RecordKind.SUMMARY:
@@ -266,14 +271,16 @@ def _segments(directory: Path, numbers: list[int]) -> list[Path]:
     return [directory / segment_name(number) for number in numbers]
 
 
-def _read_segment(segment: _Segment, path: Path, log: Log) -> tuple[int, int, str]:
-    """Add a segment's records to the log.
+def _read_segment(
+    segment: _Segment, path: Path, log: Log, offset: int = SEGMENT_HEADER_BYTES
+) -> tuple[int, int, str]:
+    """Add a segment's records to the log, starting at `offset`.
 
     Returns:
         the offsets at which the last valid record starts and ends, and why the next one is invalid.
     """
     header, data = segment.header, segment.data
-    last = offset = SEGMENT_HEADER_BYTES
+    last = offset
     while True:
         record = decode_header(data, offset, header.salt)
         payload = record if isinstance(record, str) else decode_payload(data, offset, record)
@@ -350,18 +357,20 @@ def _check_end(segment: _Segment, path: Path, offset: int, broken: str) -> None:
 def _torn_bytes(
     segment: _Segment, path: Path, offset: int, broken: str, log: Log, durable_index: Index
 ) -> int:
-    """Return the size of a torn write. Raise `CorruptLog` if durable entries are missing."""
+    """Return the size of a torn write. Raise `CorruptLog` if the invalid bytes are something else."""
     garbage = max(segment.end - offset, 0)
     known = max(log.state.commit_index, durable_index) if garbage else durable_index
     if known > log.state.last.index:
         raise CorruptLog(path, offset, f"{broken}, and entries up to {known} are known to be durable")
+    if not is_torn(segment.data, offset, segment.end, segment.header.salt):
+        raise CorruptLog(path, offset, f"{broken}, in a last record that was written completely")
     return garbage
 
 
 def _cut(file: File, path: Path, offset: int, broken: str, torn: int) -> None:
     """Zero a torn write."""
     _log.warning(
-        "%s: removed a torn write of %d bytes at offset %d (%s); it was never acknowledged",
+        "%s: removed a torn write of %d bytes at offset %d (%s): a part is missing, as after a crash",
         *(path, torn, offset, broken),
     )
     write_zeros(file, offset, torn)

@@ -37,7 +37,7 @@ disk."""
 class LogWriter:
     """Appends records to the log's files, and syncs each record before the next one is written.
 
-    The writer remains usable after ENOSPC: the next record overwrites the one that did not fit. After any
+    The writer remains usable after ENOSPC: the next record replaces the one that did not fit. After any
     other `OSError`, the log's state on disk is unknown, and the writer must not be used again.
 
     Args:
@@ -202,18 +202,25 @@ class LogWriter:
         if self._offset + size + left > self._capacity:
             self._begin_segment(size + left, reset=kind == RecordKind.RESET)
         record = self._encode(payload, self._salt, self._offset, kind, first, last, term)
-        if self._torn:
-            record += bytes(max(self._torn - self._offset - size, 0))
+        self._erase_fragments()
         try:
             self._open_file().write_through(record, self._offset)
         except OSError:
             self._torn = self._offset + len(record)
             raise
-        self._torn = 0
         self._record_bytes = size
         self._offset += size
         self._state.next_sequence += 1
         self._closed_cleanly = kind == RecordKind.CLOSED
+
+    def _erase_fragments(self) -> None:
+        """Zero what a record that hit ENOSPC has left, durably, before anything else is written.
+
+        Otherwise a power cut could leave a mixture of two records, which looks like corruption.
+        """
+        if self._torn:
+            self._open_file().write_through(bytes(self._torn - self._offset), self._offset)
+            self._torn = 0
 
     def _encode(
         self,
@@ -243,10 +250,7 @@ class LogWriter:
         If `reset` is set, the new segment will replace all other segments, so the limit for the log's size
         does not apply.
         """
-        if self._torn:
-            # Otherwise recovery would find both the fragments and the rewritten record.
-            self._open_file().write_through(bytes(self._torn - self._offset), self._offset)
-            self._torn = 0
+        self._erase_fragments()
         state, number, salt = self._state, self._number + 1, self._random.getrandbits(64)
         begin = SEGMENT_HEADER_BYTES + _SUMMARY_RECORD_BYTES
         capacity = max(self._segment_bytes, begin + record_size)
