@@ -10,7 +10,7 @@ import pytest
 
 from oarlock.errors import CorruptLog, CorruptSnapshot
 from oarlock.raft.types import HardState
-from oarlock.sim.engine.bit_rot import ChecksummedRange, sealed
+from oarlock.sim.engine.bit_rot import ChecksummedRange, last_batch, sealed
 from oarlock.storage import DiskSnapshots, DiskStorage, LoopWorker, MemoryFiles
 from oarlock.testing.snapshot_suite import make_snapshot
 from oarlock.testing.storage_suite import make_entries, store
@@ -65,11 +65,22 @@ def test_all_data_is_sealed_except_the_last_record_and_superseded_files() -> Non
     names = {part.path.name for part in PARTS}
     assert len([name for name in names if name.endswith(".log")]) == 2
     assert [name for name in names if name.endswith(".snap")] == [f"{4:016x}.snap"]
-    last = PARTS[-2]
+    assert PARTS[-2].end == last_batch(written())[0].begin
+
+
+def test_every_flipped_bit_in_the_last_batch_is_found() -> None:
     files = written()
-    assert last.path.suffix == ".log"
-    files.flip(last.path, last.end + 5, 0)
-    assert load(files) == 7, "the last record cannot be told from a torn write"
+    positions = [(part.path, each) for part in last_batch(files) for each in range(part.begin, part.end)]
+    assert len(positions) > 64 + 60
+    for path, position in positions:
+        files.flip(path, position, position % 8)
+        with pytest.raises(CorruptLog, match=path.name):
+            load(files)
+        files.flip(path, position, position % 8)
+
+
+def test_a_closed_log_does_not_end_with_a_batch() -> None:
+    assert last_batch(written(close=True)) == []
 
 
 def test_in_a_closed_log_the_last_record_with_data_is_sealed() -> None:
@@ -94,6 +105,7 @@ def test_a_record_that_may_still_be_lost_seals_nothing() -> None:
 
     asyncio.run(main())
     assert sealed(files) == PARTS
+    assert last_batch(files) == []
 
 
 def test_a_file_that_was_replaced_without_a_sync_is_not_sealed() -> None:
@@ -105,4 +117,4 @@ def test_a_file_that_was_replaced_without_a_sync_is_not_sealed() -> None:
 
 
 def test_an_empty_disk_has_nothing_to_rot() -> None:
-    assert sealed(MemoryFiles()) == []
+    assert sealed(MemoryFiles()) == last_batch(MemoryFiles()) == []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import random
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,8 +12,10 @@ import pytest
 from oarlock.sim.engine.disk import Disk
 from oarlock.sim.engine.loop import ProcessKilled
 from oarlock.sim.plan import DiskQuality
+from oarlock.storage.files import File
 
 FILE = Path("/d/file")
+SECTORS = b"x" * 512 * 20
 
 
 class Clock:
@@ -74,35 +77,64 @@ def test_a_full_disk_refuses_writes_but_not_reads() -> None:
     files.open(FILE).pwrite(b"more", 4)
 
 
-def test_a_sync_fails_once_and_its_data_never_becomes_durable() -> None:
+def test_a_sync_fails_once_and_some_of_its_sectors_never_become_durable() -> None:
     disk = new_disk()
     files = disk.mount().files
     file = files.create(FILE)
     files.sync_dir(FILE.parent)
-    file.pwrite(b"data", 0)
+    file.pwrite(SECTORS, 0)
     disk.failing = True
     with pytest.raises(OSError, match="Input/output"):
         file.fdatasync()
     file.fdatasync()
-    assert file.read(0, 9) == b"data", "it is in the page cache"
+    assert file.read(0, len(SECTORS)) == SECTORS, "it is in the page cache"
     disk.files.crash()
-    assert files.open(FILE).read(0, 9) == b""
+    assert files.open(FILE).read(0, len(SECTORS)).count(b"x") in range(512, len(SECTORS), 512)
 
 
-def test_a_failed_sync_loses_the_data_of_a_file_that_was_renamed_in_the_meantime() -> None:
+def test_a_failed_sync_loses_data_of_a_file_that_was_renamed_in_the_meantime() -> None:
     """The log's segments are renamed like this when they are taken from the stock of new files."""
     disk = new_disk()
     files = disk.mount().files
     file = files.create(FILE)
     files.rename(FILE, FILE.with_name("other"))
     files.sync_dir(FILE.parent)
-    file.pwrite(b"data", 0)
+    file.pwrite(SECTORS, 0)
     disk.failing = True
     with pytest.raises(OSError, match="Input/output"):
         file.fdatasync()
     file.fdatasync()
     disk.files.crash()
-    assert files.open(FILE.with_name("other")).read(0, 9) == b""
+    assert files.open(FILE.with_name("other")).read(0, len(SECTORS)).count(b"x") in range(
+        512, len(SECTORS), 512
+    )
+
+
+def test_a_write_that_is_killed_or_finds_no_space_may_leave_its_beginning() -> None:
+    lengths: dict[bool, set[int]] = {False: set(), True: set()}
+    for seed in range(200):
+        disk = new_disk(seed)
+        mount = disk.mount()
+        file = mount.files.create(FILE)
+        file.preallocate(4)
+        disk.full = full = seed < 30
+        if full:
+            with pytest.raises(OSError, match="No space"):
+                file.pwrite(b"data", 0)
+        else:
+            mount.cut_short(partial(write_and_clean_up, file))
+        written = disk.files.contents(FILE).rstrip(b"\0")
+        assert b"data".startswith(written)
+        lengths[full].add(len(written))
+    assert lengths == {True: {0, 1, 2, 3}, False: {0, 1, 2, 3, 4}}
+
+
+def write_and_clean_up(file: File) -> None:
+    file.fdatasync()
+    try:
+        file.pwrite(b"data", 0)
+    except ProcessKilled:
+        file.pwrite(b"late", 0)
 
 
 def test_a_killed_process_has_done_an_arbitrary_part_of_its_work() -> None:

@@ -6,11 +6,13 @@ flipped in
 
 - each log segment's header and first record, which summarizes the preceding log;
 - every record that is followed by another durable record, in its segment or in a later one;
-- the newest snapshot.
+- the newest snapshot;
+- the last batch of a log, once its member is down (`last_batch`).
 
 Bits are never flipped in
 
-- the last durable record of a log that was not closed, because bit rot there looks like a torn write;
+- a last record without a batch, which holds no acknowledged data and may be removed;
+- the very end of the last batch, or a sector's only bit in it, where a flip can look like a torn write;
 - the space after the last durable record, which holds no acknowledged data;
 - data that is not durable yet;
 - the state machine's store, which has no checksums.
@@ -22,12 +24,20 @@ must ensure that only a minority is corrupt at any time.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 from oarlock.node.quarantine import QUARANTINE
 from oarlock.storage.memory_files import MemoryFiles
-from oarlock.storage.record import decode_header, decode_payload
+from oarlock.storage.record import (
+    HEADER_BYTES,
+    SECTOR_BYTES,
+    RecordHeader,
+    RecordKind,
+    decode_header,
+    decode_payload,
+)
 from oarlock.storage.segment import SEGMENT_HEADER_BYTES, decode_segment_header, segment_number
 
 
@@ -40,7 +50,10 @@ class ChecksummedRange(NamedTuple):
 
 
 def sealed(files: MemoryFiles) -> list[ChecksummedRange]:
-    """Return all ranges on a disk in which corruption is detectable, ordered by path."""
+    """Return the ranges on a disk in which corruption is detectable, except for the log's last record.
+
+    The ranges are ordered by path.
+    """
     there = frozenset(files.paths())
     # Skip files whose removal is not durable yet: they would reappear only to be removed again.
     durable = {
@@ -60,17 +73,41 @@ def sealed(files: MemoryFiles) -> list[ChecksummedRange]:
     ]
 
 
+def last_batch(files: MemoryFiles) -> list[ChecksummedRange]:
+    """Return the ranges of the log's last record in which corruption is detectable, if it is a durable batch.
+
+    No process may be using the disk.
+    """
+    segments = [
+        path
+        for path in files.paths()
+        if segment_number(path.name) is not None and QUARANTINE not in path.parts
+    ]
+    if not segments or files.durable().get(path := segments[-1]) != (data := files.contents(path)):
+        return []
+    *_, (offset, header) = _records(path, data)
+    if header.kind not in (RecordKind.BATCH, RecordKind.RESET):
+        return []
+    begin = offset + HEADER_BYTES
+    end = begin + header.length - header.zeros.trailing - 1
+    sectors = range(begin - begin % SECTOR_BYTES + SECTOR_BYTES, end, SECTOR_BYTES)
+    parts = [ChecksummedRange(path, *bounds) for bounds in pairwise([offset, begin, *sectors, end])]
+    return [part for part in parts if int.from_bytes(data[part.begin : part.end]).bit_count() != 1]
+
+
 def _of_segment(path: Path, data: bytes, last: bool) -> Iterator[ChecksummedRange]:
-    salt = decode_segment_header(data, path).salt
     yield ChecksummedRange(path, 0, SEGMENT_HEADER_BYTES)
+    records = list(_records(path, data))
+    for offset, header in records[:-1] if last and len(records) > 1 else records:
+        yield ChecksummedRange(path, offset, offset + header.record_bytes)
+
+
+def _records(path: Path, data: bytes) -> Iterator[tuple[int, RecordHeader]]:
+    """Yield the offset and the header of each record in a segment, up to the first invalid one."""
+    salt = decode_segment_header(data, path).salt
     offset = SEGMENT_HEADER_BYTES
-    before: ChecksummedRange | None = None
     while not isinstance(header := decode_header(data, offset, salt), str):
         if isinstance(decode_payload(data, offset, header), str):
             break
-        if before is not None:
-            yield before
-        before = ChecksummedRange(path, offset, offset + header.record_bytes)
-        offset = before.end
-    if before is not None and (not last or before.begin == SEGMENT_HEADER_BYTES):
-        yield before
+        yield offset, header
+        offset += header.record_bytes

@@ -7,6 +7,8 @@
 - **Killed processes.** Each process accesses the disk through its own `Mount`. When the process is killed,
   `Mount.cut_short` stops the write in flight after a random number of file operations. Later writes by a
   killed process, for example from a finalizer, have no effect.
+- **Partial effects.** A write that is killed or finds no space may have written its beginning, and a failed
+  sync may have made some sectors durable.
 - **Power cuts.** `Disk.lose_power` loses data that was not synced.
 - **Bit rot.** `Disk.flip` corrupts durable data and records the position. The simulation checks that the
   member detects the corruption at startup.
@@ -166,6 +168,10 @@ class Mount:
 
     def __init__(self, disk: Disk, fuse: int | None, on_blown: Callable[[], None]) -> None:
         self.files = disk.files.for_process(self._before)
+        # A separate generator, so that a partial effect does not change the disk's later timing.
+        self._partial = random.Random(hash(disk.random.getstate()[1]))
+        self._interrupted = False
+        """Whether a kill has interrupted the current job."""
         self.operations = 0
         self._disk = disk
         self._fuse = fuse
@@ -177,6 +183,7 @@ class Mount:
         if self._dead:
             return
         self._on_blown = lambda: None
+        self._interrupted = False
         # A log batch is a write followed by an fsync. Favor a crash between the two, which tears the write.
         rng = self._disk.random
         self._fuse = rng.choice((None, _WRITTEN, _WRITTEN, rng.randint(0, _OPERATIONS)))
@@ -193,10 +200,13 @@ class Mount:
         self.files.end_process()
 
     def _before(self, operation: str, path: Path) -> None:
+        # Only the operation that a kill interrupts has a partial effect, and no later one.
+        self.files.partial = None if self._dead or self._interrupted else self._partial
         if self._dead:
             raise ProcessKilled
         if self._fuse is not None:
             if self._fuse == 0:
+                self._interrupted = True
                 self._on_blown()
                 raise ProcessKilled
             self._fuse -= 1
