@@ -24,6 +24,7 @@ from oarlock.library.members import (
     MemberInfo,
     members_of,
 )
+from oarlock.library.no_state import NoState
 from oarlock.library.recipes.leadership import ReplicaLeadership
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
@@ -49,8 +50,11 @@ from oarlock.transport import parse_peer_url
 
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
+    from typing_extensions import TypeVar as TypeVarWithDefault
 
-M = TypeVar("M", bound=StateMachine | Machine)
+    M = TypeVarWithDefault("M", bound=StateMachine | Machine, default=StateMachine)
+else:  # `typing.TypeVar` has no default before Python 3.13
+    M = TypeVar("M", bound=StateMachine | Machine)
 
 
 class Replica(ClusterHandle[M]):
@@ -72,7 +76,8 @@ class Replica(ClusterHandle[M]):
         machine: The state machine, in its initial state. On startup, its state is restored from the snapshot
             and the log. From then on, only commands may change the state machine. An
             `oarlock.machine.Machine` may keep its state on disk. With ``shared=True``, pass its class, so
-            that only the member's process opens the files.
+            that only the member's process opens the files. Omit it if the cluster only elects a leader, or
+            only has locks.
         name: The name of this member, which cannot be changed.
         data_dir: The directory for this member's data, created if it does not exist. None keeps everything in
             memory: after a restart, the member rejoins under a new ID, provided that a majority has kept
@@ -101,6 +106,8 @@ class Replica(ClusterHandle[M]):
             individual requests.
         priority: The preference for this member as leader. A leader transfers leadership to an up-to-date
             member with a higher priority. None keeps the stored priority, which is 0 for a new member.
+        tie_breaker: Whether this member only helps to form a majority. It votes and stores the state like any
+            other, but whenever it is elected, it transfers the leadership as soon as another voter can lead.
         lease_reads: Let the leader answer queries without contacting a majority each time (section 6.4.1 of
             the Raft dissertation). The correctness of lease reads depends on bounded clock drift: no member's
             clock may run more than 10 % faster or slower than another. All members need the same
@@ -144,7 +151,7 @@ class Replica(ClusterHandle[M]):
 
     def __init__(
         self,
-        machine: M | type[M],
+        machine: M | type[M] | None = None,
         *,
         name: str,
         data_dir: Path | str | None,
@@ -159,6 +166,7 @@ class Replica(ClusterHandle[M]):
         heartbeat_interval: float = 0.05,
         request_timeout: float = 5.0,
         priority: int | None = None,
+        tie_breaker: bool = False,
         lease_reads: bool = False,
         snapshots: SnapshotPolicy | None = None,
         limits: RuntimeLimits | None = None,
@@ -178,7 +186,10 @@ class Replica(ClusterHandle[M]):
     ) -> None:
         if not request_timeout > 0:
             raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
-        self._adapter = _adapter_for(machine, shared)
+        if tie_breaker and priority:
+            raise UsageError("a tie-breaker cannot have a priority, because it does not keep the leadership")
+        self._is_tie_breaker = tie_breaker
+        self._adapter = _adapter_for(NoState() if machine is None else machine, shared)
         machine = cast(M, self._adapter.backend.machine)
         self._name = name
         origin = BootstrapArguments.of(
@@ -206,7 +217,12 @@ class Replica(ClusterHandle[M]):
                 lease_reads=lease_reads,
             ),
             monitor=pages,
-            own=MemberAttributes(priority=priority, client_urls=advertised_urls(pages, origin.peer_url)),
+            own=MemberAttributes(
+                # A stored priority would make the others hand the leadership back.
+                priority=0 if tie_breaker else priority,
+                client_urls=advertised_urls(pages, origin.peer_url),
+            ),
+            tie_breaker=tie_breaker,
             policy=snapshots,
             limits=msgspec.structs.replace(limits or RuntimeLimits(), request_timeout=request_timeout),
             skip_founding_check=unsafe_skip_bootstrap_check or unsafe_skip_founding_check,
@@ -383,6 +399,8 @@ class Replica(ClusterHandle[M]):
             async with replica.leadership() as leading:
                 await work(leading.token)  # a fencing token, which grows with each leader
         """
+        if self._is_tie_breaker:
+            raise UsageError("a tie-breaker does not keep the leadership: run the job on the other members")
         return ReplicaLeadership(self._access)
 
     async def transfer_leadership(self, to: str | int | None = None) -> str:

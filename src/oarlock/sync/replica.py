@@ -21,8 +21,8 @@ from oarlock.host.concurrency.background import hold
 from oarlock.host.concurrency.threads import Messenger, messenger
 from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.members import MemberInfo
+from oarlock.library.replica import M
 from oarlock.library.replica import Replica as AsyncReplica
-from oarlock.machine import Machine, StateMachine
 from oarlock.monitoring.health import Health
 from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
 from oarlock.sync.background import wait, waits
@@ -37,7 +37,6 @@ from oarlock.tls.secret import SecretArgument
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
-M = TypeVar("M", bound=StateMachine | Machine)
 R = TypeVar("R")
 
 
@@ -56,7 +55,7 @@ class Replica(ClusterHandle[M]):
 
     def __init__(
         self,
-        machine: M | type[M],
+        machine: M | type[M] | None = None,
         *,
         name: str,
         data_dir: Path | str | None,
@@ -71,6 +70,7 @@ class Replica(ClusterHandle[M]):
         heartbeat_interval: float = 0.05,
         request_timeout: float = 5.0,
         priority: int | None = None,
+        tie_breaker: bool = False,
         lease_reads: bool = False,
         snapshots: SnapshotPolicy | None = None,
         limits: RuntimeLimits | None = None,
@@ -103,6 +103,7 @@ class Replica(ClusterHandle[M]):
             heartbeat_interval=heartbeat_interval,
             request_timeout=request_timeout,
             priority=priority,
+            tie_breaker=tie_breaker,
             lease_reads=lease_reads,
             snapshots=snapshots,
             limits=limits,

@@ -20,6 +20,7 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
 from oarlock.library.member.handover import when_released
 from oarlock.library.member.monitoring import MoreMetrics, serve_pages
+from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
@@ -68,6 +69,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     serving: ServeSettings | None = None
     secrets: Secrets | None = None
     """If set, they protect all peer traffic, and `certificates` protect none of it."""
+    tie_breaker: bool = False
 
     def __post_init__(self) -> None:
         needs = "needs tls=oarlock.Certificates(cert_file=…, key_file=…)"
@@ -227,6 +229,8 @@ class _Embedded(Application):
         self._check_identity(runtime)
         loop = asyncio.get_running_loop()
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
+        if self._assembly.tie_breaker:
+            parts.callback(runtime.spawn(pass_leadership_on(runtime)).cancel)
 
     def _check_identity(self, runtime: Runtime) -> None:
         """Raise `DataDirError` if the data directory belongs to another member."""

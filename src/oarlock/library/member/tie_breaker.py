@@ -1,0 +1,54 @@
+"""Makes a tie-breaker pass the leadership on, so that a member that runs the leader's job gets it.
+
+A tie-breaker has to campaign like any voter: if it has the longest log, nobody else can be elected. It then
+leads until another voter has caught up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from oarlock.errors import ChangeRefused, RequestError, Stopped
+from oarlock.raft import NodeId, Role
+from oarlock.raft.leader_state import leading_of, responsive
+from oarlock.raft.progress import ProgressState
+from oarlock.raft.types import NOBODY
+from oarlock.runtime import Runtime
+from oarlock.runtime.leader_changes import member_name
+
+_log = logging.getLogger("oarlock.library")
+
+
+async def pass_leadership_on(runtime: Runtime) -> None:
+    """Transfer the leadership whenever this member has it. Runs until the member stops."""
+    config, target = runtime.raft.config, NOBODY
+    with suppress(Stopped):
+        while True:
+            await runtime.until(lambda: runtime.role is Role.LEADER)
+            if not (ready := _ready_voters(runtime)):
+                await asyncio.sleep(config.heartbeat_interval)
+                continue
+            # The voters take turns, because the last one may be a tie-breaker, too, or unable to lead.
+            target = next((voter for voter in ready if voter > target), ready[0])
+            _log.info("this tie-breaker transfers the leadership to %s", member_name(runtime.raft, target))
+            with suppress(ChangeRefused, RequestError):
+                await runtime.transfer_leadership(target)
+            # Commands wait during a transfer, so they need some time between two of them.
+            await asyncio.sleep(config.election_timeout)
+
+
+def _ready_voters(runtime: Runtime) -> list[NodeId]:
+    """Return the other voters that are receiving this leader's entries, sorted by ID."""
+    raft = runtime.raft
+    if raft.role is not Role.LEADER:
+        return []
+    return sorted(
+        peer
+        for peer, progress in leading_of(raft).progress.items()
+        if peer != raft.id
+        and peer in raft.configuration.voters
+        and progress.state is ProgressState.REPLICATE
+        and responsive(raft, progress)
+    )
