@@ -58,6 +58,13 @@ STORAGE = (
         "if False:",
     ),
     Mutation(
+        "damaged_last_record_taken_for_torn",
+        "an invalid last record is removed only if an interrupted write explains it",
+        recovery._torn_bytes,
+        "if not is_torn(",
+        "if False and is_torn(",
+    ),
+    Mutation(
         "segment_name_not_synced",
         "a segment and its name are durable before any record in it is acknowledged",
         SegmentAllocator._make,
@@ -431,6 +438,7 @@ RETURN = (
 _POWER = has("power")
 _NEEDS: dict[str, Needs] = {
     "torn_record_read_as_valid": _POWER,
+    "damaged_last_record_taken_for_torn": has("rot"),
     "unsynced_tail_counts_after_restart": _POWER,
     "store_kept_after_power_loss": _POWER,
     "clean_end_claimed_at_the_start": _POWER,

@@ -23,7 +23,8 @@ full_disk      the targets' disks fail writes with ENOSPC
 sync_error     the next fsync on the targets' disks fails and drops the dirty data
 small_disk     other programs fill the targets' disks, except for up to four segments of the log
 rot            one bit on the first target's disk flips; with an amount up to 0.6, the member is killed, and
-               detects the corruption when it restarts after `seconds`
+               detects the corruption when it restarts after `seconds`; with an amount below 0.2, the bit is
+               in the last record that the killed member has written, if that is a durable batch
 lose_data      the first target is killed, loses its data directory, and restarts after `seconds`
 old_copy       after `seconds`, the first target is killed, and restarts with its stale data directory
 drift          the targets' clocks run faster or slower, by at most a third
@@ -46,7 +47,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from oarlock.raft import Config
-from oarlock.sim.engine.bit_rot import sealed
+from oarlock.sim.engine.bit_rot import last_batch, sealed
 from oarlock.sim.engine.event_log import NOBODY
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.operator import Operator, can_lose
@@ -71,6 +72,7 @@ _SIGTERM_BELOW = 0.2
 _CRASH_AT_START_ABOVE = 0.6
 _STALL_ABOVE = 0.7
 _NO_RESTART_ABOVE = 0.6
+_LAST_RECORD_BELOW = 0.2
 _FREE_SEGMENTS = 4
 _START_OPERATIONS = 45
 """Typical number of file operations during startup."""
@@ -149,6 +151,9 @@ class Faults:
         parts = sealed(member.disk.files)
         if not parts:
             return None
+        if fault.amount < _LAST_RECORD_BELOW:
+            member.kill()  # first, because the write in flight may add a record
+            parts = last_batch(member.disk.files) or sealed(member.disk.files)
         rng = cluster.world.stream(f"rot/{fault.at}/{fault.amount}")
         path = rng.choice(sorted({part.path for part in parts}))
         part = rng.choice([part for part in parts if part.path == path])
