@@ -46,8 +46,8 @@
     └── Compacted                  a watch needs compacted revisions (in oarlock.client)
         └── ClusterRestored        a watch cannot resume, because the cluster was restored or replaced
 
-Exceptions expose their details as attributes, so that no program has to parse error messages. For example,
-`outcome_unknown` of a `RequestError` says whether the command may still be applied.
+Exceptions expose their details as attributes, so that no program has to parse error messages. Each has a
+`code`, and `outcome_unknown` of a `RequestError` says whether the command may still be applied.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ from __future__ import annotations
 import enum
 import math
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
@@ -64,11 +64,29 @@ DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError, OverflowError
 
 
 class OarlockError(Exception):
-    """Base class of all exceptions that Oarlock raises on purpose."""
+    """Base class of all exceptions that Oarlock raises on purpose.
+
+    Attributes:
+        code: What has happened, as a word that stays the same in later releases, unlike the message. Each
+            public class has its own code, and some errors have a more specific one: see the reference.
+    """
+
+    code: str = "oarlock_error"
+
+
+_Error = TypeVar("_Error", bound=OarlockError)
+
+
+def with_code(error: _Error, code: str) -> _Error:
+    """Give an error a more specific code than that of its class, and return the error."""
+    error.code = code
+    return error
 
 
 class InvariantViolated(OarlockError):
     """A bug in Oarlock has violated a safety invariant. The process must not continue."""
+
+    code = "invariant_violated"
 
 
 class LogForked(InvariantViolated):
@@ -79,6 +97,8 @@ class LogForked(InvariantViolated):
     Attributes:
         same_term: Whether the conflicting entries have the same term, which thus had two leaders.
     """
+
+    code = "log_forked"
 
     def __init__(self, *args: object, same_term: bool = False) -> None:
         super().__init__(*args)
@@ -94,9 +114,13 @@ def invariant(condition: object, message: str) -> None:
 class UsageError(OarlockError):
     """The caller made a mistake. The message is one line that says what to do."""
 
+    code = "usage_error"
+
 
 class NotAvailable(UsageError):
     """A resource named in the settings, such as a DNS record, does not exist yet. A retry may succeed."""
+
+    code = "not_available"
 
 
 class ResultTooLarge(OarlockError):
@@ -105,9 +129,13 @@ class ResultTooLarge(OarlockError):
     This is neither a `UsageError` nor a `RequestError`, whose handlers may assume that nothing has happened.
     """
 
+    code = "result_too_large"
+
 
 class StorageError(OarlockError):
     """Base class of problems with stored data, such as damage, a locked directory or a full disk."""
+
+    code = "storage_error"
 
 
 class CorruptLog(StorageError):
@@ -118,6 +146,8 @@ class CorruptLog(StorageError):
         offset: The position in bytes at which the damage begins.
         reason: What is wrong at this position.
     """
+
+    code = "corrupt_log"
 
     def __init__(self, path: Path | str, offset: int, reason: str) -> None:
         self.path = Path(path)
@@ -137,6 +167,8 @@ class CorruptSnapshot(StorageError):
         reason: What is wrong with the file.
     """
 
+    code = "corrupt_snapshot"
+
     def __init__(self, path: Path | str, reason: str) -> None:
         self.path = Path(path)
         self.reason = reason
@@ -148,6 +180,8 @@ class CorruptSnapshot(StorageError):
 class DataDirError(StorageError):
     """The data directory is in use, is not writable, or belongs to another member, cluster or version."""
 
+    code = "data_dir_error"
+
 
 class DataLost(DataDirError):
     """This member's data is lost or stale. The member can rejoin with a new ID.
@@ -155,6 +189,8 @@ class DataLost(DataDirError):
     Attributes:
         peer_urls: Peer URLs of members that are known to be running, in addition to those in the settings.
     """
+
+    code = "data_lost"
 
     def __init__(self, message: str, peer_urls: tuple[str, ...] = ()) -> None:
         self.peer_urls = peer_urls
@@ -171,9 +207,13 @@ class DiskFailure(StorageError):
     Failed writes are never retried, because the contents of the disk are unknown afterwards.
     """
 
+    code = "disk_failure"
+
 
 class DiskFull(DiskFailure):
     """The disk is full. The writes that failed for lack of disk space were never acknowledged."""
+
+    code = "disk_full"
 
 
 class IncompatibleCode(StorageError):
@@ -183,25 +223,37 @@ class IncompatibleCode(StorageError):
     version of the state machine.
     """
 
+    code = "incompatible_code"
+
 
 class WireError(OarlockError):
     """A peer sent bytes that break the protocol. Only the connection to that peer is closed."""
+
+    code = "wire_error"
 
 
 class Lost(OarlockError):
     """Base class of `LockLost`, `LeaseLost` and `LeadershipLost`: another process may have taken over."""
 
+    code = "lost"
+
 
 class LeadershipLost(Lost):
     """This member has stepped down, or can no longer confirm that it is the leader."""
+
+    code = "leadership_lost"
 
 
 class LockLost(Lost):
     """The lease on a lock, a semaphore or a task may have expired, so another process may be the holder."""
 
+    code = "lock_lost"
+
 
 class SnapshotUnavailable(OarlockError):
     """The peer does not have the requested snapshot."""
+
+    code = "snapshot_unavailable"
 
 
 class RequestError(OarlockError):
@@ -211,6 +263,7 @@ class RequestError(OarlockError):
         outcome_unknown: Whether the command may still be applied.
     """
 
+    code = "request_error"
     outcome_unknown = False
 
 
@@ -220,6 +273,8 @@ class NotLeader(RequestError):
     Attributes:
         leader_id: The ID of the leader, or 0 if it is unknown.
     """
+
+    code = "not_leader"
 
     def __init__(self, leader_id: int = 0) -> None:
         self.leader_id = leader_id
@@ -232,6 +287,7 @@ class Busy(RequestError):
     The request had no effect: try again later.
     """
 
+    code = "busy"
     _lasting = False
     """Whether a retry may never succeed, as at the limits on waiting callers and on disk space. This is no
     subclass, because clients of 0.2 would not recognize one."""
@@ -240,6 +296,8 @@ class Busy(RequestError):
 class OutOfSpace(Busy):
     """This member's disk is full, or the members' disks have no room for more data. Nothing was done."""
 
+    code = "out_of_space"
+
 
 NoRoom = OutOfSpace  # compat: 0.1
 
@@ -247,6 +305,7 @@ NoRoom = OutOfSpace  # compat: 0.1
 class RequestTimeout(RequestError):
     """The request timed out. `outcome_unknown` says whether the command may still be applied."""
 
+    code = "request_timeout"
     _what = "no answer"
 
     def __init__(self, seconds: float, outcome_unknown: bool, why: str = "") -> None:
@@ -261,12 +320,14 @@ class RequestTimeout(RequestError):
 class LockHeld(RequestTimeout):
     """The cluster has responded, but others held the lock or all permits until the timeout."""
 
+    code = "lock_held"
     _what = "not acquired"
 
 
 class QueueEmpty(RequestTimeout):
     """The cluster has responded, but the queue had no available item until the timeout."""
 
+    code = "queue_empty"
     _what = "no item"
 
 
@@ -276,11 +337,18 @@ class OutcomeUnknown(RequestError):
     The command may have been applied already, or may be applied later.
     """
 
+    code = "outcome_unknown"
     outcome_unknown = True
 
 
 class CommandFailed(RequestError):
-    """The state machine raised an exception while it applied the command. Every member sees this failure."""
+    """The state machine raised an exception while it applied the command. Every member sees this failure.
+
+    The exception is the `__cause__`, unless the command was retried. `code` is the same in both cases: "full"
+    if the exception is `Full`.
+    """
+
+    code = "command_failed"
 
 
 class SessionExpired(RequestError):
@@ -290,6 +358,8 @@ class SessionExpired(RequestError):
     dissertation, 6.3).
     """
 
+    code = "session_expired"
+
 
 class WrongVersion(RequestError):
     """The cluster's version of the state machine does not allow this request. Nothing was done.
@@ -297,6 +367,8 @@ class WrongVersion(RequestError):
     Attributes:
         needed: The later version of the state machine that would allow the request, or 0.
     """
+
+    code = "wrong_version"
 
     def __init__(self, message: str, needed: int = 0) -> None:
         self.needed = needed
@@ -342,6 +414,8 @@ class ChangeRefused(RequestError):
         reason: The reason as a `ChangeReason`, so that a program need not parse the message.
     """
 
+    code = "change_refused"
+
     def __init__(self, reason: ChangeReason, message: str) -> None:
         self.reason = reason
         super().__init__(message)
@@ -353,6 +427,8 @@ class Stopped(RequestError):
     Attributes:
         outcome_unknown: Whether the command may still be applied.
     """
+
+    code = "stopped"
 
     def __init__(self, message: str = "the replica has stopped", outcome_unknown: bool = False) -> None:
         self.outcome_unknown = outcome_unknown
@@ -366,6 +442,8 @@ class ConditionFailed(OarlockError):
         condition: The first such condition, as `require`, `require_absent` or `acknowledge` has returned it.
     """
 
+    code = "condition_failed"
+
     def __init__(self, message: str, condition: Any = None) -> None:
         self.condition = condition
         super().__init__(message)
@@ -377,6 +455,8 @@ class MessagesMissed(OarlockError):
     Attributes:
         channels: The names of the channels.
     """
+
+    code = "messages_missed"
 
     def __init__(self, channels: list[str]) -> None:
         self.channels = channels
@@ -400,6 +480,8 @@ class Retry(OarlockError):
         delay: The delay in seconds. None: the worker's `retry_delay` applies, as after any failure.
     """
 
+    code = "retry"
+
     def __init__(self, reason: str = "", *, delay: float | _Timedelta | None = None) -> None:
         self.delay: float | None = None
         if delay is not None:
@@ -411,3 +493,5 @@ class Retry(OarlockError):
 
 class Reject(OarlockError):
     """Raised by a job's handler to make the job a dead letter, without further attempts."""
+
+    code = "reject"

@@ -30,6 +30,8 @@ _COPY_HOOKS = frozenset(
 class Full(OarlockError):
     """A replicated collection has reached its limit. Nothing was changed."""
 
+    code = "full"
+
 
 class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
     """The contents of a replicated collection, as a snapshot stores them.

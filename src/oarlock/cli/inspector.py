@@ -36,7 +36,7 @@ def new_cluster(endpoints: Endpoints, timeout: float) -> Cluster:
 
 def lacks_query(error: Exception) -> bool:
     """Return whether a query has failed because the member runs another class, or an earlier release."""
-    return isinstance(error, UsageError) and "has no query" in str(error)
+    return isinstance(error, UsageError) and error.code == "unknown_query"
 
 
 def overview_of(structures: list[StructureInfo]) -> Overview:  # compat: 0.3, which has no `overview`

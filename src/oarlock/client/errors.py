@@ -14,6 +14,8 @@ class Compacted(OarlockError):
         revision: The oldest revision at which a watch can still start.
     """
 
+    code = "compacted"
+
     def __init__(self, revision: int) -> None:
         self.revision = revision
         super().__init__(f"the history before revision {revision} is compacted: read the keys again")
@@ -30,6 +32,8 @@ class ClusterRestored(Compacted):
         revision: The next revision of the restored cluster.
     """
 
+    code = "cluster_restored"
+
     def __init__(self, revision: int, why: str) -> None:
         super().__init__(revision)
         self.args = (f"the cluster was restored or replaced ({why}): read the keys again",)
@@ -45,3 +49,5 @@ class LeaseLost(Lost):
     If no server responds to a renewal, the client must assume that the lease has expired, because another
     client might already hold the lock.
     """
+
+    code = "lease_lost"

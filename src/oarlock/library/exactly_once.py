@@ -16,13 +16,12 @@ from oarlock.errors import (
     Stopped,
     UsageError,
     WrongVersion,
+    with_code,
 )
 from oarlock.machine import Refused
 
 ATTEMPT_SECONDS = 2.0
 """How long to wait for a response before retrying a command."""
-TOO_SLOW = "data was still in transit, so this link needs a longer timeout or smaller values"
-"""The reason for a timeout that is not the cluster's fault."""
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.05, 1.0
 
 SendOnce = Callable[[float, float], Awaitable[bytes]]
@@ -44,6 +43,14 @@ class Clock(Protocol):
 def attempt_seconds(timeout: float, left: float) -> float:
     """Return the timeout of one attempt, given that of the call and how much of it is left."""
     return min(left, max(ATTEMPT_SECONDS, timeout / 5))
+
+
+def timeout_of(seconds: float, outcome_unknown: bool, *, in_transit: bool) -> RequestTimeout:
+    """Return the error for a timeout, which is not the cluster's fault if data was still in transit."""
+    if not in_transit:
+        return RequestTimeout(seconds, outcome_unknown)
+    why = "data was still in transit, so this link needs a longer timeout or smaller values"
+    return with_code(RequestTimeout(seconds, outcome_unknown, why), "slow_link")
 
 
 class Attempts:
@@ -72,14 +79,14 @@ class Attempts:
             Refused: The command was not executed. It can be retried with a new serial number.
             RequestError: See `Session.submit`.
         """
-        pause, why = _PAUSE_SECONDS, ""
+        pause, in_transit = _PAUSE_SECONDS, False
         while (left := self._deadline - clock.time()) > 0 or first is not None:
             made, first = first, None
             try:
                 return made() if made else await send(attempt_seconds(self._timeout, left), left)
             except RequestTimeout as error:
                 self.maybe_applied |= error.outcome_unknown
-                why = TOO_SLOW if str(error).endswith(TOO_SLOW) else ""
+                in_transit = error.code == "slow_link"
             except OutcomeUnknown:
                 self.maybe_applied = True
             except Stopped as error:
@@ -104,4 +111,4 @@ class Attempts:
                     break
                 await clock.sleep(pause)
                 pause = min(2 * pause, _PAUSE_SECONDS_MAX)
-        raise RequestTimeout(self._timeout, self.maybe_applied, why)
+        raise timeout_of(self._timeout, self.maybe_applied, in_transit=in_transit)

@@ -11,12 +11,19 @@ from typing import Any, NamedTuple
 import msgspec
 
 from oarlock.decoders import json_decoder
-from oarlock.errors import DECODE_ERRORS, UsageError
+from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.library.results import Draft, draft_of, is_small_atom
 from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_part
 from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS
 from oarlock.machine.declare import commands_of, kind_of, queries_of
-from oarlock.machine.values.calls import Call, MethodSignature, decode_call, encode_decoded, spec_of
+from oarlock.machine.values.calls import (
+    Call,
+    MethodSignature,
+    argument_error,
+    decode_call,
+    encode_decoded,
+    spec_of,
+)
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.pydantic_models import encode_value, from_fields
@@ -79,10 +86,11 @@ class Methods:
             raise UsageError(f"not an encoded query: {error}") from None
         method = self._by_name.get(decoded.name)
         if method is None or kind_of(method.function) != "query":  # a command would bypass the log
-            raise UsageError(
+            why = (
                 f"the member's {self._label} has no query {decoded.name!r:.100}: it runs another class, or "
                 "an older version of it"
             )
+            raise with_code(UsageError(why), "unknown_query")
         arguments = method.spec.arguments_of(decoded)
         run = partial(_run_query, method, decoded, arguments, bytes_max)
         return PreparedQuery(run, method.prefix, method.spec.name, arguments, call, bytes_max)
@@ -109,7 +117,7 @@ class Methods:
             try:
                 values[parameter] = _from_json(text, hints.get(parameter, Any))
             except (TypeError, *DECODE_ERRORS) as error:
-                raise UsageError(f"{name}: argument {parameter} does not match: {error}") from None
+                raise argument_error(name, parameter, str(error), is_mismatch=True) from None
         named = {parameter: values.pop(parameter) for parameter in kwargs}
         call = decode_call(spec.encode(prefix, tuple(values.values()), named))
         # Without the class, the caller has no use for the details of a result.

@@ -13,6 +13,7 @@ from oarlock.errors import (
     DECODE_ERRORS,
     CommandFailed,
     IncompatibleCode,
+    OarlockError,
     RequestError,
     UsageError,
     WrongVersion,
@@ -38,6 +39,7 @@ from oarlock.machine.commands import CommandTable
 from oarlock.machine.context import FixedContext
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
+from oarlock.machine.error_texts import command_failure
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
@@ -53,7 +55,7 @@ T = TypeVar("T")
 _number = msgspec.msgpack.Decoder(int)
 
 
-class Skipped(Exception):
+class Skipped(OarlockError):
     """The cause of `CommandFailed` for a log entry that the state machine class lists in `skip`."""
 
 
@@ -641,6 +643,6 @@ def skip_advice(command: Command) -> str:
 
 def failure_of(error: Exception) -> CommandFailed:
     """Wrap an exception raised by a command in `CommandFailed`."""
-    failure = CommandFailed(f"{type(error).__name__}: {error}")
+    failure = command_failure(f"{type(error).__name__}: {error}")
     failure.__cause__ = error
     return failure

@@ -18,6 +18,8 @@ from oarlock.errors import IncompatibleCode, OarlockError
 class CaptureFailed(OarlockError):
     """The state could not be captured for a snapshot. The member keeps its log and retries later."""
 
+    code = "capture_failed"
+
 
 class UnreadableSnapshot(IncompatibleCode):
     """Raised by `Machine.prepare` at a start to begin halted, because a peer's snapshot may be readable."""

@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.errors import DataLost, StorageError, UsageError
+from oarlock.errors import DataLost, StorageError, UsageError, with_code
 from oarlock.machine import InThread, Machine
 from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
@@ -126,10 +126,11 @@ async def _install(
     snapshots: SnapshotStorage | None, machine: Machine, index: Index, in_thread: InThread
 ) -> None:
     if snapshots is None or not getattr(machine, "can_restore", machine.can_snapshot):
-        raise StorageError(
+        why = (
             f"there is a snapshot up to index {index}, but this state machine cannot be restored from it: "
             "it needs both `snapshot` and `restore`"
         )
+        raise with_code(StorageError(why), "cannot_restore")
     machine.install(await in_thread(prepare, snapshots, machine, index), index)
 
 

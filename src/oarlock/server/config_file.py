@@ -87,7 +87,7 @@ def _parse(content: str, suffix: str) -> ConfigFile:
     """
     import tomllib  # imported lazily: slow, and most members have no config file
 
-    from oarlock.server.yaml_settings import read_yaml
+    from oarlock.server.yaml_settings import NotYaml, read_yaml
 
     wrong = None
     if suffix not in {".yaml", ".yml"}:
@@ -102,9 +102,7 @@ def _parse(content: str, suffix: str) -> ConfigFile:
     try:
         nodes = read_yaml(content)
     except ValueError as error:
-        is_toml = (
-            wrong and str(error).startswith("not YAML") and not re.search(r"(?m)^[\w-]+:\s|\A\s*{", content)
-        )
+        is_toml = wrong and isinstance(error, NotYaml) and not re.search(r"(?m)^[\w-]+:\s|\A\s*{", content)
         raise ValueError(wrong if is_toml else str(error)) from None
     if wrong and any("=" in key for key in nodes):  # a line of TOML with a colon is valid YAML, too
         raise ValueError(wrong)

@@ -19,6 +19,10 @@ _TAG = "tag:yaml.org,2002:"
 _QUOTED_OR_TAB = re.compile(r"""("(?:[^"\\\n]|\\.)*"|'[^'\n]*')|\t""")
 
 
+class NotYaml(ValueError):
+    """A document is not YAML with settings at all, as opposed to one with a wrong setting."""
+
+
 def read_yaml(content: str) -> dict[str, Node]:
     """Return the settings of a document. Raises `ValueError`, or `RecursionError`."""
     if content.lstrip().startswith("{"):
@@ -27,11 +31,11 @@ def read_yaml(content: str) -> dict[str, Node]:
     try:
         root = yaml.compose(content, yaml.SafeLoader)
     except yaml.YAMLError as error:
-        raise ValueError(f"not YAML: {' '.join(str(error).split())}") from None
+        raise NotYaml(f"not YAML: {' '.join(str(error).split())}") from None
     if root is None or _is_null(root):
         return {}
     if not isinstance(root, MappingNode):
-        raise ValueError("not YAML with settings, such as name: a")
+        raise NotYaml("not YAML with settings, such as name: a")
     return entries(root)
 
 

@@ -50,7 +50,7 @@ class _LinkFetch:
         try:
             answer: Answer = json_decoder(kind).decode((await link.ask(request)).value)
         except (OarlockError, *DECODE_ERRORS) as error:
-            if isinstance(error, UsageError) and "may not administer" in str(error):
+            if isinstance(error, UsageError) and error.code == "not_admin":
                 self.is_admin = False
             return str(error)
         if isinstance(answer, Status):

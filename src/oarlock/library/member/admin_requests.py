@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from oarlock.errors import DataDirError, OarlockError
+from oarlock.errors import DataDirError, OarlockError, with_code
 from oarlock.library.in_thread import in_thread
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
@@ -26,6 +26,8 @@ _VALID_SECONDS = 10.0
 """Requests older than this are ignored, because their sender has already timed out."""
 _NAME = re.compile(r"([a-z]+)\.[0-9a-f]{16}\.(order|done)")
 _RESPONSE_BYTES_MAX = 1 << 16
+_UNSUPPORTED = "unsupported request"
+"""The response of every release to a request that it does not know."""
 
 
 def is_running(data_dir: Path) -> bool:
@@ -67,6 +69,8 @@ def send_request(data_dir: Path, request: str, timeout: float) -> int:
             with suppress(OSError):
                 each.unlink()
     text = response.decode(errors="replace").strip()
+    if text == _UNSUPPORTED:
+        raise with_code(OarlockError(text), "unsupported_request")
     if not text.isdecimal():
         raise OarlockError(text)
     return int(text)
@@ -80,7 +84,7 @@ async def serve_requests(data_dir: Path, handlers: Mapping[str, Callable[[], Awa
             for path in await in_thread(_collect, data_dir):
                 perform = handlers.get(path.name.partition(".")[0])
                 try:
-                    response = "unsupported request" if perform is None else await perform()
+                    response = _UNSUPPORTED if perform is None else await perform()
                 except OarlockError as error:
                     response = str(error)
                 await in_thread(path.with_suffix(".done").write_text, f"{response}\n", "utf-8")

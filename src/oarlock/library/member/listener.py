@@ -179,6 +179,7 @@ class RemoteService(Service):
             hello = decode_connect(greeting)
         except DECODE_ERRORS:
             raise UsageError("this port is for clients from oarlock.connect, not for members") from None
+        connection.is_before_0_4 = hello.optional is msgspec.UNSET
         if hello.oldest_version > VERSION or hello.version < OLDEST_VERSION:
             raise UsageError(
                 f"it speaks versions {OLDEST_VERSION} to {VERSION} of the protocol, and the client "
@@ -192,7 +193,7 @@ class RemoteService(Service):
         except UsageError as error:
             self._complain(connection, error)
             raise Busy("it cannot read its token file") from None
-        connection.optional = hello.optional
+        connection.optional = hello.optional is True
         self._check_room(connection)
         self._greeting.pop(connection).cancel()
         self.connections[connection] = None

@@ -154,7 +154,7 @@ class LocalAccess(MemberAccess):
                 components.machine, parts, partial(self._more_metrics, self), self._describe
             )
         except StorageError as error:
-            if self._machine.backend.no_snapshots and "`restore`" in str(error):
+            if self._machine.backend.no_snapshots and error.code == "cannot_restore":
                 raise IncompatibleCode(f"{error}, because {self._machine.backend.no_snapshots}") from None
             raise
 

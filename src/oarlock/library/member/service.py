@@ -29,6 +29,7 @@ from oarlock.errors import (
     ResultTooLarge,
     UsageError,
     WireError,
+    with_code,
 )
 from oarlock.host import keep_connection_from_children
 from oarlock.host.garbage import note_processed
@@ -187,12 +188,14 @@ class Connection(asyncio.Protocol):
         admin: The interface for admin requests, if the client has admin rights.
         host: The client's IP address, or "".
         optional: See `Connect.optional`.
+        is_before_0_4: Whether the client runs a release that has other names for some exceptions.
     """
 
     def __init__(self, service: Service) -> None:
         self.admin: Access | None = None
         self.host = ""
         self.optional = False
+        self.is_before_0_4 = False  # compat: 0.3
         self.transport: asyncio.Transport
         self._service = service
         self._machine = service.frontend.machine
@@ -264,7 +267,7 @@ class Connection(asyncio.Protocol):
 
     def reject(self, error: OarlockError) -> None:
         """Send the client the reason for its rejection, and close the connection."""
-        self.notify(frame(0, Failure.of(error)))
+        self.notify(self._failure_frame(0, Failure.of(error)))
         self._end()
         self.transport.close()
         self._loop.call_later(_FAREWELL_SECONDS, self.transport.abort)
@@ -405,7 +408,11 @@ class Connection(asyncio.Protocol):
     async def _send_failure(self, pending: _Pending, failure: Failure, error: BaseException) -> None:
         await self._drain()
         if self._service.should_respond(error):
-            self._send(pending, frame(pending.number, replace(failure, index=self._machine.applied_index)))
+            failure = replace(failure, index=self._machine.applied_index)
+            self._send(pending, self._failure_frame(pending.number, failure))
+
+    def _failure_frame(self, number: int, failure: Failure) -> bytes:
+        return frame(number, failure.for_0_3() if self.is_before_0_4 else failure)
 
     def _send(self, pending: _Pending, response: bytes) -> None:
         """Write a response, after the others of this iteration if there may be some.
@@ -557,10 +564,11 @@ class Connection(asyncio.Protocol):
 
     def require_admin(self) -> Access:
         if self.admin is None:
-            raise UsageError(
+            why = (
                 "this client may not administer the cluster: connect with admin.toml, or with a token from "
                 "the members' admin_token_file"
             )
+            raise with_code(UsageError(why), "not_admin")
         return self.admin
 
     async def _administer(self, request: AdminRequest, timeout: float) -> bytes:

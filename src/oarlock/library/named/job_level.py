@@ -102,7 +102,7 @@ async def _find_out(requests: Requests[Any], timeout: float) -> bool:
             await access.wait_for_leader(timeout)  # A new cluster may not have logged its level yet.
             answer = await fresh.query(Structures.has_jobs)
     except UsageError as error:
-        if "has_jobs" not in str(error):
+        if error.code != "unknown_query":
             raise
         answer = False  # compat: 0.3, which lacks the query
     level.has_jobs, level.epoch = answer, requests.epoch

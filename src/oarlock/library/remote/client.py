@@ -129,7 +129,7 @@ class RemoteAccess(LinkAccess[PooledLink]):
         try:
             encoded = await self.ask(partial(EncodeCall, name, args, kwargs), self._timeout, repeat=True)
         except UsageError as error:
-            if name in STORING and "does not match" in str(error) and await self._has_structures():
+            if name in STORING and error.code == "argument_mismatch" and await self._has_structures():
                 error.add_note(ADVICE)
             raise
         is_command, call = msgspec.msgpack.decode(encoded, type=tuple[bool, bytes])

@@ -2,7 +2,8 @@
 
 The member sends the name of the exception's class, the arguments and the attributes. The client rebuilds the
 exception if its class is allowed, and otherwise raises `CommandFailed`. The client never imports a module to
-rebuild an exception, and never calls an `__init__` that is written in Python.
+rebuild an exception, and never calls an `__init__` that is written in Python. Oarlock's own exceptions have
+pinned names (`oarlock.library.remote.wire_names`), and are always allowed.
 
 Each argument and attribute is sent as a scalar or as text. If it is data, it is also sent exactly
 (`oarlock.library.remote.exception_data`), and the text is for a client that cannot rebuild it.
@@ -21,11 +22,11 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock import errors
-from oarlock.batteries.battery import Full
-from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, ResultTooLarge
+from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, ResultTooLarge, with_code
 from oarlock.library.remote.exception_data import DataEncoder, decode_data, is_record_or_enum
+from oarlock.library.remote.wire_names import MODULES, MODULES_OF_0_3, pinned_class, pinned_module
 from oarlock.library.type_reference import module_of
-from oarlock.machine import Refused
+from oarlock.machine.error_texts import add_missing_code
 
 _TEXT_MAX = 10_000
 """The maximum length of a transmitted text, in characters. Longer texts are truncated."""
@@ -44,11 +45,11 @@ def any_imported(module: str, name: str) -> Any:
 
 
 def known_to(machines: Collection[object]) -> FindClass:
-    """Accept Python's and Oarlock's exceptions, and the classes in the state machine's modules."""
+    """Accept the classes in `builtins`, in `oarlock.errors`, and in the state machine's modules."""
     modules = {kind.__module__ for machine in machines for kind in type(machine).__mro__}
     scopes: list[Mapping[str, Any]] = [vars(kind) for machine in machines for kind in type(machine).__mro__]
     scopes += [vars(sys.modules[name]) for name in sorted(modules) if name in sys.modules]
-    candidates = [*vars(builtins).values(), *vars(errors).values(), Full, Refused]
+    candidates = [*vars(builtins).values(), *vars(errors).values()]
     candidates += [value for scope in scopes for value in scope.values()]
     classes = {(module_of(kind), kind.__qualname__): kind for kind in candidates if _is_accepted(kind)}
     # One side may run the state machine's module as its main program.
@@ -82,11 +83,15 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     def of(cls, error: BaseException) -> Failure:
         """Describe an exception."""
         if type(error) is ResultTooLarge:
-            return replace(cls.of(errors.OarlockError(*error.args)), subclass=type(error).__name__)
+            base = with_code(errors.OarlockError(*error.args), error.code)
+            return replace(cls.of(base), subclass=type(error).__name__)
         cause = error.__cause__ if isinstance(error, CommandFailed) else None
         attributes = {name: value for name, value in vars(error).items() if not name.startswith("__")}
+        module = pinned_module(type(error))
+        if module and isinstance(error, errors.OarlockError):
+            attributes["code"] = error.code  # Even that of its class, so that the client ignores the text.
         return cls(
-            module_of(type(error)),
+            module or module_of(type(error)),
             type(error).__qualname__,
             [_plain(each) for each in error.args],
             {name: _plain(value) for name, value in attributes.items()},
@@ -94,9 +99,19 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
             data=_data([*enumerate(error.args), *attributes.items()]),
         )
 
+    def for_0_3(self) -> Failure:  # compat: 0.3
+        """Return this failure with the names that clients of 0.3 and earlier know."""
+        is_pinned = MODULES.get(self.name) == self.module
+        return replace(
+            self,
+            module=MODULES_OF_0_3[self.name] if is_pinned else self.module,
+            cause=None if self.cause is None else self.cause.for_0_3(),
+        )
+
     def exception(self, find: FindClass = any_imported) -> Exception:
         """Rebuild the exception, or return a `CommandFailed` if `find` does not accept its class."""
-        kind = find(self.module, self.subclass or self.name)
+        name = self.subclass or self.name
+        kind = pinned_class(self.module, name) or find(self.module, name)
         error: Exception | None = None
         accepted = isinstance(kind, type) and issubclass(kind, Exception)
         if accepted and not issubclass(kind, StopIteration | StopAsyncIteration):  # they would end a loop
@@ -104,6 +119,8 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
                 error = self._with_data(find)._build(kind)
         if error is None:
             return CommandFailed(f"{self.name}: {', '.join(map(str, self.arguments))}")
+        if "code" not in self.attributes:
+            add_missing_code(error)
         if self.cause is not None:
             error.__cause__ = self.cause.exception(find)
         return error

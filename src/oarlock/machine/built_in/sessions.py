@@ -43,7 +43,8 @@ from zlib import adler32, crc32
 
 import msgspec
 
-from oarlock.errors import Busy, CommandFailed, OarlockError, SessionExpired, UsageError, invariant
+from oarlock.errors import Busy, OarlockError, SessionExpired, UsageError, invariant
+from oarlock.machine.error_texts import command_failure
 from oarlock.machine.values.calls import Call, encode_decoded
 from oarlock.machine.values.unordered_checksum import unordered
 
@@ -136,6 +137,8 @@ def check_timeout(timeout_ms: int) -> None:
 class Refused(Busy):
     """A cached rejection: the command was not executed and never will be, even if retried."""
 
+    code = "refused"
+
 
 class Outcome(msgspec.Struct, frozen=True, gc=False):
     """The outcome of a command in a client session: its result or an exception."""
@@ -169,7 +172,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
         """Return the cached exception of a command that has not succeeded, without its `__cause__`."""
         text = self.data.decode("utf-8", "replace")
         if self.kind == FAILED:
-            return CommandFailed(text)
+            return command_failure(text)
         if self.kind == WRONG_RESULT:
             return UsageError(text)
         return Refused(_REFUSAL)

@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.errors import DECODE_ERRORS, UsageError
+from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.values.compatibility import Node, Problem, checksum, mismatches
@@ -213,8 +213,8 @@ class MethodSignature:
         try:
             passed.extend(map(Gate.pass_, self._gates, args))
         except Rejected as error:
-            verb = " does not match" if isinstance(error, Mismatched) else ""
-            raise UsageError(f"{self.qualname}: argument {self.names[len(passed)]}{verb}: {error}") from None
+            name, is_mismatch = self.names[len(passed)], isinstance(error, Mismatched)
+            raise argument_error(self.qualname, name, str(error), is_mismatch=is_mismatch) from None
         except RecursionError:
             raise self._too_deep() from None
         return passed
@@ -294,7 +294,7 @@ class MethodSignature:
             arguments.extend(map(decode, self._gates, raw))
         except (msgspec.DecodeError, ValueError) as error:  # ValueError: invalid UTF-8
             name = self.names[len(arguments)]
-            raise UsageError(f"{self.qualname}: argument {name} does not match: {reason(error)}") from None
+            raise argument_error(self.qualname, name, reason(error), is_mismatch=True) from None
         return arguments
 
     def _with_details(self, arguments: list[Any], call: Call, *, as_0_3: bool = False) -> list[Any]:
@@ -551,3 +551,10 @@ def _check_kind(function: Callable[..., Any], kind: str) -> None:
     if kind_of(function) != kind:
         name = getattr(function, "__qualname__", repr(function))
         raise UsageError(f"{name} is not a {kind}: mark it with @oarlock.{kind}")
+
+
+def argument_error(method: str, parameter: str, why: str, *, is_mismatch: bool) -> UsageError:
+    """Return the error for an argument that does not match its annotation, or that cannot be sent."""
+    if not is_mismatch:
+        return UsageError(f"{method}: argument {parameter}: {why}")
+    return with_code(UsageError(f"{method}: argument {parameter} does not match: {why}"), "argument_mismatch")

@@ -13,7 +13,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
-from oarlock.machine.values.calls import MethodSignature, is_too_deep
+from oarlock.machine.values.calls import MethodSignature, argument_error, is_too_deep
 from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Rejected, Unnamed, reason
 from oarlock.machine.values.pydantic_models import encode_value, from_fields
@@ -93,8 +93,7 @@ class Items:
             )
 
     def _refusal(self, place: int, why: str, is_mismatch: bool) -> UsageError:
-        verb = " does not match" if is_mismatch else ""
-        return UsageError(f"{self._spec.qualname}: argument {self._spec.names[place]}{verb}: {why}")
+        return argument_error(self._spec.qualname, self._spec.names[place], why, is_mismatch=is_mismatch)
 
 
 def _copy(gate: Gate, value: Any) -> Any:

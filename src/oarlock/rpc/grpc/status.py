@@ -41,6 +41,8 @@ class RpcError(OarlockError):
         not_processed: True if the server is known not to have processed the call, so that a retry is safe.
     """
 
+    code: StatusCode  # type: ignore[assignment]  # This protocol has its own codes.
+
     def __init__(self, code: StatusCode, message: str = "", *, not_processed: bool = False) -> None:
         self.code = code
         self.message = message

@@ -44,6 +44,8 @@ class Http2Error(OarlockError):
         code: the `ErrorCode` that is sent to the peer.
     """
 
+    code: ErrorCode  # type: ignore[assignment]  # This protocol has its own codes.
+
     def __init__(self, code: ErrorCode, reason: str) -> None:
         self.code = code
         self.reason = reason

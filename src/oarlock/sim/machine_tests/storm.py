@@ -42,6 +42,8 @@ _UPGRADE_CHANGES = 2
 class StormFailed(OarlockError, AssertionError):
     """A user's state machine failed its test in the simulator. The message explains why."""
 
+    code = "storm_failed"
+
 
 class Storm(msgspec.Struct, frozen=True):
     """Statistics of a successful `storm()` call, which show how thoroughly the state machine was tested."""

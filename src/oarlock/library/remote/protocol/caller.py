@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import CommandFailed, OutcomeUnknown, RequestTimeout, SessionExpired, Stopped
 from oarlock.library.access import CLOSED
-from oarlock.library.exactly_once import TOO_SLOW
+from oarlock.library.exactly_once import timeout_of
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.messages import (
     ROLLED_BACK,
@@ -221,7 +221,7 @@ class Caller(ABC, Generic[C, S]):
         is_busy = self._is_transferring(connection)
         if self.has_other_members and not is_busy:
             self._leave(connection, request, None)
-        return RequestTimeout(timeout, not repeat, TOO_SLOW if is_busy else "")
+        return timeout_of(timeout, not repeat, in_transit=is_busy)
 
     def _exchange(self, connection: C, request: Request, deadlines: Deadlines) -> Awaitable[object]:
         conversation = connection.conversation

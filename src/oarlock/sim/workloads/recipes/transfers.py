@@ -12,7 +12,6 @@ from contextlib import suppress
 from random import Random
 from typing import NamedTuple
 
-from oarlock.batteries import Full
 from oarlock.errors import CommandFailed, ConditionFailed, LockLost, RequestError
 from oarlock.library.named.consumer import Delivery
 from oarlock.library.recipes.job import Job
@@ -56,7 +55,7 @@ class Transfers:
         try:
             await getattr(self, f"_{kind or self._random.choice((*_KINDS, 'order'))}")()
         except CommandFailed as error:
-            if not str(error).startswith(f"{Full.__name__}: "):  # After a retry, it has no `__cause__`.
+            if error.code != "full":
                 raise
         except (RequestError, LockLost, ConditionFailed):
             return False

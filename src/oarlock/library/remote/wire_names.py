@@ -1,0 +1,75 @@
+"""The names under which Oarlock's exceptions travel between members and clients.
+
+A name on the wire consists of a module and a class name, and released clients compare both. So the module is
+part of a pinned name, and says nothing about where the class is defined: a class that moves keeps its entry.
+A new class needs an entry, and a name that no other class has.
+
+The errors of `oarlock.server` have no entries, because they travel as etcd's status codes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from oarlock.errors import OarlockError
+
+_NAMES_BY_MODULE = {
+    "oarlock.batteries.battery": "Full",
+    "oarlock.cli.dashboard.links": "Unreachable",
+    "oarlock.client.errors": "ClusterRestored Compacted LeaseLost",
+    "oarlock.errors": """
+        Busy ChangeRefused CommandFailed ConditionFailed CorruptLog CorruptSnapshot DataDirError DataLost
+        DiskFailure DiskFull IncompatibleCode InvariantViolated LeadershipLost LockHeld LockLost LogForked
+        Lost MessagesMissed NotAvailable NotLeader OarlockError OutOfSpace OutcomeUnknown QueueEmpty Reject
+        RequestError RequestTimeout ResultTooLarge Retry SessionExpired SnapshotUnavailable Stopped
+        StorageError UsageError WireError WrongVersion
+    """,
+    "oarlock.library.consistency.code_rules": "ReplayDiffers",
+    "oarlock.linearizability.history": "HistoryError",
+    "oarlock.machine.built_in.extensions": "NotEnabled",
+    "oarlock.machine.built_in.sessions": "Refused",
+    "oarlock.machine.dispatcher": "Skipped",
+    "oarlock.machine.ports": "CaptureFailed UnreadableSnapshot",
+    "oarlock.machine.values.results": "UnreadableResult",
+    "oarlock.machine.versions": "NewerVersion",
+    "oarlock.node.ports": "HaltRequired ReopenRequired",
+    "oarlock.node.suspect_data": "SuspectDataError",
+    "oarlock.rpc.grpc.status": "RpcError",
+    "oarlock.rpc.http2.errors": "Http2ConnectionError Http2Error Http2StreamError",
+    "oarlock.sim.campaigns.failure": "FailureFileError",
+    "oarlock.sim.engine.world": "Livelock",
+    "oarlock.sim.figures.election": "NoLeader",
+    "oarlock.sim.machine_tests.execution_history": "Finding",
+    "oarlock.sim.machine_tests.storm": "StormFailed",
+    "oarlock.transport.joining": "AddressTaken",
+}
+MODULES = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names.split()}
+"""The module on the wire, by the name of the class."""
+MODULES_OF_0_3 = MODULES | {  # compat: 0.3
+    "NotEnabled": "oarlock.machine.extensions",
+    "Refused": "oarlock.machine.sessions",
+    "ReplayDiffers": "oarlock.library.consistency.replay_check",
+    "UnreadableResult": "oarlock.machine.calls",
+}
+"""The same for members and clients of 0.3 and earlier."""
+
+
+def pinned_module(kind: type) -> str | None:
+    """Return the module on the wire for one of Oarlock's exception classes, and None for any other class."""
+    package = kind.__module__.split(".")[:2]
+    is_ours = package[0] == "oarlock" and package != ["oarlock", "server"] and issubclass(kind, OarlockError)
+    return MODULES.get(kind.__qualname__) if is_ours else None
+
+
+def pinned_class(module: str, name: str) -> type[OarlockError] | None:
+    """Return the class that has this name on the wire in any release, if this process has imported it."""
+    if module not in (MODULES.get(name), MODULES_OF_0_3.get(name)):
+        return None
+    named = (kind for kind in _with_subclasses(OarlockError) if kind.__qualname__ == name)
+    return next(filter(pinned_module, named), None)
+
+
+def _with_subclasses(kind: type[OarlockError]) -> Iterator[type[OarlockError]]:
+    yield kind
+    for subclass in kind.__subclasses__():
+        yield from _with_subclasses(subclass)

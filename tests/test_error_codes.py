@@ -1,0 +1,88 @@
+"""Every error has a documented code, which survives the wire and a retry."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import msgspec
+import pytest
+
+import oarlock
+from oarlock.batteries import Full
+from oarlock.errors import with_code
+from oarlock.library.methods import Methods
+from oarlock.library.remote.failures import Failure
+from oarlock.machine import MachineAdapter
+from oarlock.machine.built_in.sessions import FAILED, Outcome
+from oarlock.machine.dispatcher import failure_of
+from tests.remote.exception_samples import Archive, error_classes
+
+ROOT = Path(__file__).parents[1]
+SOURCE = ROOT / "src/oarlock"
+
+
+def sent(error: Exception, *, with_codes: bool = True) -> Exception:
+    """Return what a client makes of an error. Members of 0.4 and earlier send no codes."""
+    failure = msgspec.msgpack.decode(msgspec.msgpack.encode(Failure.of(error)), type=Failure)
+    if not with_codes:
+        del failure.attributes["code"]
+    return failure.exception()
+
+
+class Overflowing(Full):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("raised", "code"),
+    [
+        (Full("no room"), "full"),
+        (Full(), "full"),
+        (KeyError("Full: "), "command_failed"),
+        (Overflowing("no room"), "command_failed"),
+        (oarlock.Busy("later"), "command_failed"),
+    ],
+)
+def test_a_retried_command_fails_with_the_code_of_its_first_attempt(raised: Exception, code: str) -> None:
+    first = failure_of(raised)
+    cached = Outcome.of_error(FAILED, first)
+    assert cached.data.decode() == f"{type(raised).__name__}: {raised}"  # This is replicated state.
+    for error in (first, cached.error()):
+        assert error.code == sent(error).code == sent(error, with_codes=False).code == code
+
+
+def test_the_text_does_not_count_if_a_member_sends_the_code() -> None:
+    text = "this client may not administer the cluster"
+    assert sent(oarlock.UsageError(text)).code == "usage_error"
+    assert sent(oarlock.UsageError(text), with_codes=False).code == "not_admin"
+    assert sent(with_code(oarlock.UsageError("reworded"), "not_admin")).code == "not_admin"
+    assert sent(oarlock.ResultTooLarge("applied")).code == "result_too_large"
+
+
+def test_a_wrong_argument_has_the_same_code_from_members_with_and_without_codes() -> None:
+    with pytest.raises(oarlock.UsageError) as raised:
+        Methods(MachineAdapter(Archive())).call_from_json("export", [b"[]"], {})
+    assert raised.value.code == sent(raised.value, with_codes=False).code == "argument_mismatch"
+
+
+def documented_codes() -> list[tuple[str, str]]:
+    page = (ROOT / "docs/reference/errors.md").read_text().partition("## Codes")[2].partition("\n## ")[0]
+    return re.findall(r"^\| `([a-z_]+)` \| `(\w+)` \|", page, re.MULTILINE)
+
+
+@pytest.mark.slow
+def test_the_reference_lists_every_code() -> None:
+    of_classes = {(each.code, each.__name__) for each in error_classes() if "code" in vars(each)}
+    assert len(dict(of_classes)) == len(of_classes), "two classes have the same code"
+    assert {name for _, name in of_classes} >= {
+        name
+        for name, each in vars(oarlock.errors).items()
+        if isinstance(each, type) and issubclass(each, oarlock.OarlockError) and name == each.__name__
+    }
+    assert of_classes <= set(documented_codes())
+
+    source = "".join(path.read_text() for path in SOURCE.rglob("*.py"))
+    assigned = {*re.findall(r'with_code\(.*, "(\w+)"\)', source), *dict(of_classes)}
+    assert assigned == dict(documented_codes()).keys()
+    assert set(re.findall(r'error\.code [!=]= "(\w+)"', source)) <= assigned
