@@ -10,7 +10,6 @@ from weakref import WeakValueDictionary
 
 from celery import signals
 
-from oarlock.batteries import Full
 from oarlock.errors import CommandFailed, OutOfSpace, UsageError
 from oarlock.sync import Cluster, connect
 
@@ -77,7 +76,4 @@ def timeout_in(options: Mapping[str, Any]) -> float:
 
 def is_full(error: BaseException | None) -> bool:
     """Whether a write was refused at a limit, a budget or a full disk."""
-    # The response to a retried command has the message of its exception, but no `__cause__`.
-    return isinstance(error, OutOfSpace) or (
-        isinstance(error, CommandFailed) and str(error).startswith(f"{Full.__name__}: ")
-    )
+    return isinstance(error, OutOfSpace) or (isinstance(error, CommandFailed) and error.code == "full")

@@ -288,7 +288,7 @@ def _warn_of(data_dir: Path, request: str, timeout: float) -> None:
     try:
         send_request(data_dir, request, timeout)
     except OarlockError as error:
-        if str(error) != "unsupported request":  # The member runs an earlier release.
+        if error.code != "unsupported_request":  # The member runs an earlier release.
             click.echo(f"Warning: {error}", err=True)
 
 
