@@ -138,6 +138,12 @@ class StorageError(OarlockError):
     code = "storage_error"
 
 
+_AFTER_DAMAGE = (
+    "This member gets the data from the other members once a majority of the cluster is running without it. "
+    "If that is impossible, run `oarlock member recover` on an intact member, or restore a backup"
+)
+
+
 class CorruptLog(StorageError):
     """The log is damaged, and an interrupted write cannot be the cause. Nothing was changed.
 
@@ -155,7 +161,7 @@ class CorruptLog(StorageError):
         self.reason = reason
         super().__init__(
             f"{path}: corrupt at offset {offset}: {reason}; this is not a torn write, so nothing was "
-            "removed. Restore this member from the other members"
+            f"removed. {_AFTER_DAMAGE}"
         )
 
 
@@ -172,9 +178,7 @@ class CorruptSnapshot(StorageError):
     def __init__(self, path: Path | str, reason: str) -> None:
         self.path = Path(path)
         self.reason = reason
-        super().__init__(
-            f"{path}: the snapshot is damaged: {reason}. Restore this member from the other members"
-        )
+        super().__init__(f"{path}: the snapshot is damaged: {reason}. {_AFTER_DAMAGE}")
 
 
 class DataDirError(StorageError):

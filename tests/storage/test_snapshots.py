@@ -206,7 +206,7 @@ def test_an_invalid_footer_is_reported_with_file_and_advice(footer: bytes) -> No
         len(footer), snapshot_file._footer_crc(footer), snapshot_file._MAGIC
     )
     file.pwrite(footer + trailer, 0)
-    with pytest.raises(CorruptSnapshot, match=rf"^{path}: .* Restore this member from the other members$"):
+    with pytest.raises(CorruptSnapshot, match=rf"^{path}: .* from the other members .* restore a backup$"):
         snapshot_file.read_footer(file, path)
 
 
