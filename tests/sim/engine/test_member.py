@@ -116,6 +116,7 @@ def test_a_member_with_little_space_continues() -> None:
 def test_a_member_that_ignores_damage_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     """A broken record is mistaken for a torn write, whatever follows it."""
     monkeypatch.setattr(recovery, "_check_end", lambda *arguments: None)
+    monkeypatch.setattr(recovery, "is_torn", lambda *arguments: True)
     # Without the power cut the store would say which entries the log has to hold.
     faults = Fault(1.0, "rot", ("n2",), 0.3, 0.9), Fault(1.05, "power", ("n2",), 0.1)
     reports = (run(*faults, seed=seed, passes=False)[0] for seed in range(1, 6))
