@@ -13,7 +13,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.machine.values import bounded_encoding
 from oarlock.machine.values.bounded_encoding import encode_within
 from oarlock.machine.values.pydantic_models import encode_value
 
@@ -59,6 +58,15 @@ def containers_of(values: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
     return wrapped | st.lists(values) | values.map(lambda value: [value] * 13) | st.frozensets(ATOMS)
 
 
+def with_peak(value: Any, limit: int) -> tuple[bytes | None, int]:
+    """Encode a value, and also return the most bytes that were allocated meanwhile."""
+    tracemalloc.start()
+    try:
+        return encode_within(value, limit), tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
 @given(st.recursive(ATOMS, containers_of, max_leaves=8), st.data())
 def test_a_value_is_encoded_exactly_if_it_fits(value: Any, data: st.DataObject) -> None:
     whole = encode_value(value)
@@ -66,13 +74,8 @@ def test_a_value_is_encoded_exactly_if_it_fits(value: Any, data: st.DataObject) 
     assert encode_within(value, data.draw(st.integers(0, len(whole) - 1))) is None
 
 
-@pytest.mark.parametrize("in_steps", [False, True])
 @pytest.mark.parametrize("wrap", [*CONTAINERS, lambda content: Model(content=content)])
-def test_the_limit_is_exact_for_a_large_value(
-    wrap: Any, in_steps: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if in_steps:
-        monkeypatch.setattr(bounded_encoding, "_CAN_EXTEND", False)
+def test_the_limit_is_exact_for_a_large_value(wrap: Any) -> None:
     whole = encode_value(value := wrap([wrap(TEXT)] * 500))
     assert encode_within(value, len(whole)) == encode_within(value, 1 << 26) == whole
     assert encode_within(value, len(whole) - 1) is None
@@ -87,14 +90,29 @@ def test_the_limit_is_exact_for_a_large_value(
     ],
 )
 def test_a_refusal_takes_no_more_memory_than_the_limit(build: Any) -> None:
-    value = build()
-    tracemalloc.start()
-    try:
-        assert encode_within(value, 1 << 20) is None
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
+    encoded, peak = with_peak(build(), 1 << 20)
+    assert encoded is None
     assert peak < 2 << 20
+
+
+@pytest.mark.parametrize("items", [12, 17, 24, 33, 70, 300, 1100, 4200])
+def test_the_memory_depends_on_the_value_and_not_on_the_limit(items: int) -> None:
+    encoded, peak = with_peak([TEXT] * items, 64 << 20)
+    assert encoded is not None
+    assert peak < 4 * len(encoded)
+
+
+@pytest.mark.parametrize("items", [17, 33, 70, 300, 1100])
+def test_all_attempts_together_read_a_value_at_most_three_times(items: int) -> None:
+    reads = []
+
+    class Counted(Model):
+        def model_dump(self, **options: Any) -> Any:
+            reads.append(self)
+            return super().model_dump(**options)
+
+    assert encode_within([Counted(content=TEXT) for _ in range(items)], 64 << 20)
+    assert items <= len(reads) <= 3 * items
 
 
 def test_a_large_model_is_read_once() -> None:

@@ -1,8 +1,8 @@
-"""Encodes a value unless it exceeds a limit, at the encoder's own speed.
+"""Encodes a value unless it exceeds a limit, with time and memory in proportion to the smaller of the two.
 
 msgspec has no limit on its output. But it can write into a `bytearray`, and Python refuses to resize a
-`bytearray` while a `memoryview` of it exists. So the encoder fails as soon as such a buffer is full, and the
-time and memory that it takes depend on the limit and not on the value.
+`bytearray` while a `memoryview` of it exists. So the encoder fails as soon as such a buffer is full. The
+next attempt gets one of twice the size, so all attempts together write less than three times the encoding.
 """
 
 from __future__ import annotations
@@ -11,59 +11,62 @@ from typing import Any
 
 from msgspec.msgpack import Encoder
 
-from oarlock.machine.values.pydantic_models import fields_of
+from oarlock.machine.values.pydantic_models import encode_value, fields_of
 
-_SMALL = 1 << 14
-"""The size of the buffer that is tried first, because a large one takes a system call to allocate."""
+_FIRST_MAX = 1 << 15
+"""The largest size of the first buffer. Every call fills it with zeros, also for a small value."""
 _END = object()
 """Follows the value, to release the buffer before the encoder truncates it."""
-_encode_into = Encoder().encode_into
+_FRAME_BYTES = 2
+"""The header of the pair of a value and `_END`, and the encoding of `_END`."""
 
 
-def _extended(size: int) -> bytearray:
-    """Return a buffer that is not filled with zeros, so that only the part that is written takes memory."""
-    buffer = bytearray()
-    _encode_into(None, buffer, size - 1)  # The encoder extends a buffer up to the offset.
-    return buffer
+class _Attempts:
+    """The attempts to encode one value."""
+
+    def __init__(self, value: Any) -> None:
+        self._value = value
+        self._view = memoryview(b"")
+        self._model: tuple[Any, Any] = (_END, None)
+        """The Pydantic model that was read last, with its fields."""
+        self._unfinished = self._model
+        """The same for the previous attempt. That model may be far larger than the buffer was."""
+
+    def encode(self, size: int) -> bytes | None:
+        """Encode the value into a buffer of a fixed size, or return None if it does not fit."""
+        self._unfinished = self._model
+        buffer = bytearray(size)  # A failure leaves a buffer in an unspecified state, so none is used again.
+        with memoryview(buffer) as self._view:
+            try:
+                Encoder(enc_hook=self._convert).encode_into((self._value, _END), buffer)
+            except BufferError:
+                return None
+        return memoryview(buffer)[1:-1].tobytes()
+
+    def _convert(self, unknown: Any) -> Any:
+        if unknown is _END:
+            self._view.release()
+            return None
+        self._model = self._unfinished if unknown is self._unfinished[0] else (unknown, fields_of(unknown))
+        return self._model[1]
 
 
-_CAN_EXTEND = len(_extended(2)) == 2
-"""False before msgspec 0.19. Filling a buffer with zeros takes time, so its size then grows in steps."""
+_CAN_BOUND = _Attempts("text").encode(64) == encode_value("text")
+"""Whether the encoder leaves the size of a buffer alone while it has room. If not, nothing is bounded."""
 
 
 def encode_within(value: Any, limit: int) -> bytes | None:
     """Return the same bytes as `encode_value`, or None if they would be more than `limit`."""
-    models: list[tuple[Any, Any]] = []
-    size = min(_SMALL, limit)
-    while (encoded := _encode(value, size, models)) is None and size < limit:
-        size = limit if _CAN_EXTEND else min(4 * size, limit)
-    return encoded
+    encoded = _encode_in_steps(value, limit + _FRAME_BYTES) if _CAN_BOUND else encode_value(value)
+    return encoded if encoded is not None and len(encoded) <= limit else None
 
 
-def _encode(value: Any, size: int, models: list[tuple[Any, Any]]) -> bytes | None:
-    """Encode a value into a buffer of a fixed size, or return None if it does not fit.
-
-    Args:
-        models: The Pydantic models that the first attempt has read, with their fields. The last one may be
-            large, and reading it takes longer than encoding it, so it is not read again.
-    """
-    allocate = _extended if _CAN_EXTEND and size > _SMALL else bytearray
-    buffer = allocate(1 + size)  # The header of the pair takes one byte.
-    view = memoryview(buffer)
-
-    def convert(unknown: Any) -> Any:
-        if unknown is _END:
-            view.release()
-            return None
-        if models and unknown is models[-1][0]:
-            return models[-1][1]
-        fields = fields_of(unknown)
-        if size <= _SMALL:
-            models.append((unknown, fields))
-        return fields
-
-    try:
-        Encoder(enc_hook=convert).encode_into((value, _END), buffer)
-    except BufferError:
-        return None
-    return memoryview(buffer)[1:-1].tobytes()
+def _encode_in_steps(value: Any, size_max: int) -> bytes | None:
+    # The first size is chosen so that doubling it ends just above the maximum, and not at twice that.
+    doublings = (size_max // _FIRST_MAX).bit_length()
+    attempts, first = _Attempts(value), (size_max >> doublings) + 1
+    least = len(value) if type(value) in (str, bytes) else 0
+    for size in (first << step for step in range(doublings + 1)):
+        if size > least and (encoded := attempts.encode(size)) is not None:
+            return encoded
+    return None
