@@ -10,14 +10,17 @@ import pytest
 import yaml
 
 from oarlock.cli.replica import replica_command
+from oarlock.host.advice import GENERAL, READY_MEMBER, Wording, worded_for, wording
 from oarlock.library.config_files import ClientFile, MemberFile
-from oarlock.monitoring.ready_advice import _PHRASES, for_ready_member
+from oarlock.raft import Configuration
+from oarlock.transport.joining import member_for
+from oarlock.wire.handshake import Join
 from tests.test_docs import ROOT, blocks, check_command
 
 SOURCE = ROOT / "src/oarlock"
 PACKAGES = "batteries host library machine monitoring node raft runtime storage tls transport wire"
-ELSEWHERE = ("node/force_flag.py", "host/concurrency/background.py", "monitoring/ready_advice.py")
-"""A flag of the server, advice for uWSGI, and the phrases that are translated."""
+ELSEWHERE = ("node/force_flag.py", "host/concurrency/background.py", "host/advice.py")
+"""A flag of the server, advice for uWSGI, and the wording of each product."""
 ALARMS = ("oarlock alarm", "oarlock compaction")
 """Only the key-value store raises alarms."""
 COMMANDS = ("replica ", "inspect", "member recover", "member replace")
@@ -54,9 +57,9 @@ def check(text: str) -> None:
 
 def test_every_command_and_flag_in_the_advice_exists_for_a_ready_member() -> None:
     advice = [text for text in MESSAGES if not any(alarm in text for alarm in ALARMS)]
-    assert sum("`oarlock " in text for text in advice) > 30
-    for text in advice:
-        check(for_ready_member(text))
+    assert sum("`oarlock " in text for text in advice) > 20
+    for text in (*advice, *READY_MEMBER):
+        check(text)
     rules = yaml.safe_load((ROOT / "deploy/prometheus-rules.yaml").read_text())["groups"][1]["rules"]
     for rule in rules:
         check(rule["annotations"]["description"])
@@ -71,8 +74,19 @@ def test_advice_for_the_server_is_detected(text: str) -> None:
         check(text)
 
 
-def test_each_phrase_that_is_translated_occurs_in_a_message() -> None:
-    assert [phrase for phrase in _PHRASES if not any(phrase in text for text in MESSAGES)] == []
+def test_each_part_of_the_wording_is_used_and_differs_for_a_ready_member() -> None:
+    source = "".join(path.read_text() for name in PACKAGES.split() for path in (SOURCE / name).rglob("*.py"))
+    assert set(re.findall(r"(?:wording\(\)|\bwords)\.(\w+)", source)) >= set(Wording._fields)
+    assert all(general != ready for general, ready in zip(GENERAL, READY_MEMBER, strict=True))
+
+
+def test_advice_is_worded_where_it_is_made_and_leaves_the_user_s_text_alone() -> None:
+    join = Join(version_oldest=1, version_newest=1, name="`oarlock doctor`", peer_urls=())
+    with worded_for(READY_MEMBER):
+        reason = member_for(Configuration(), join).reason
+    assert reason.endswith("'`oarlock doctor`': add it first with `oarlock replica add`")
+    assert wording() is GENERAL
+    assert member_for(Configuration(), join).reason.endswith("`oarlock member add` or `Replica.add_member`")
 
 
 def test_the_reference_lists_every_command_and_key() -> None:

@@ -112,7 +112,6 @@ def _serve(
     """
     require_unix("a member")
     from oarlock.library.ready.member import run
-    from oarlock.monitoring.ready_advice import for_ready_member
     from oarlock.server.transient_errors import is_transient
 
     try:
@@ -120,7 +119,6 @@ def _serve(
     except OarlockError as error:
         if isinstance(error, IncompatibleCode):
             error.add_note("check that MODULE:CLASS is the same as in earlier starts, and on all members")
-        error.args = tuple(for_ready_member(each) if isinstance(each, str) else each for each in error.args)
         if is_transient(error):
             raise Failure(explained(error), 1) from None
         raise

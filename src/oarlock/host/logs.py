@@ -5,7 +5,6 @@ from __future__ import annotations
 import atexit
 import logging
 import sys
-from collections.abc import Callable
 
 from oarlock.host.escaping import one_line
 from oarlock.host.log_stream import LogStream
@@ -15,29 +14,24 @@ EXIT_SECONDS = 2.0
 
 
 class LogFormat(logging.Formatter):
-    """Escapes line breaks, so that clients cannot forge log lines. Tracebacks are indented.
+    """Escapes line breaks, so that clients cannot forge log lines. Tracebacks are indented."""
 
-    Args:
-        reword: Adapts the advice in a line to the kind of member.
-    """
-
-    def __init__(self, reword: Callable[[str], str] = str) -> None:
-        self._reword = reword
+    def __init__(self) -> None:
         super().__init__("%(asctime)s.%(msecs)03d %(levelname)-7s %(name)s: %(message)s", "%F %T")
 
     def formatMessage(self, record: logging.LogRecord) -> str:
-        return one_line(self._reword(super().formatMessage(record)))
+        return one_line(super().formatMessage(record))
 
     def format(self, record: logging.LogRecord) -> str:
         return "\n    ".join(map(one_line, super().format(record).split("\n")))
 
 
-def configure_logging(level: str, reword: Callable[[str], str] = str) -> LogStream:
+def configure_logging(level: str) -> LogStream:
     """Log to standard error, and replace `sys.stderr` so that writing to it never blocks."""
     sys.stderr = stream = LogStream(sys.stderr)
     atexit.register(stream.drain, EXIT_SECONDS)
     handler = logging.StreamHandler(stream)
-    handler.setFormatter(LogFormat(reword))
+    handler.setFormatter(LogFormat())
     for name in ("oarlock", "asyncio"):
         logger = logging.getLogger(name)
         logger.handlers[:] = [handler]

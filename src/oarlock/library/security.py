@@ -16,6 +16,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.host import read_text
 from oarlock.host.addresses import Address, advertised_urls, is_loopback, parse_peer_url
+from oarlock.host.advice import wording
 from oarlock.library.config_files import ClientFile, Credentials
 from oarlock.tls import Certificates
 
@@ -94,10 +95,7 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
         # A certificate from the peers' authority would also let a client pose as a member.
         authenticated = token_file is not None or (serve_tls is not None and serve_tls.trusted_ca_file)
         if not is_loopback(address.host) and not (address.tls and authenticated):
-            raise UsageError(
-                f"serve={serve!r} would be open to the network: use an https URL, and require a token with "
-                "token_file=…, or client certificates with serve_tls=Certificates(trusted_ca_file=…)"
-            )
+            raise UsageError(f"serve={serve!r} would be open to the network: {wording().how_to_secure_port}")
         settings = cls(
             serve=address,
             advertised=advertised_urls(address, peer_url),
@@ -108,7 +106,7 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
         paths = {"client_tokens": settings.token_file, "admin_tokens": settings.admin_token_file}
         tokens = [set(map(secret_of, read_tokens(path, key))) for key, path in paths.items() if path]
         if len(tokens) == 2 and tokens[0] & tokens[1]:
-            raise UsageError("token_file and admin_token_file share a token: every client could administer")
+            raise UsageError(f"{wording().token_settings} share a token: every client could administer")
         return settings
 
     def is_admin(self, token: str) -> bool:
@@ -126,7 +124,9 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
         ):
             return True
         if self.token_file:
-            raise PermissionError("the token is wrong" if token else "it needs a token: pass token_file=…")
+            raise PermissionError(
+                "the token is wrong" if token else f"it needs a token: {wording().how_to_log_in}"
+            )
         return False
 
 

@@ -316,7 +316,8 @@ class MachineAdapter:
             level = self.backend.snapshot_level
             raise CaptureFailed(
                 f"Oarlock {RELEASES[level - 1]} cannot read a snapshot of {self.commands.label}, which has "
-                "no `restore`: call `upgrade()` once all members run this release"
+                "no `restore`: once all members run this release, call `upgrade()` or run "
+                "`oarlock replica upgrade`"
             ) from NotEnabled("derived snapshots", level)
         decimal = self.context.changed_decimal()
         return self._as_machine(

@@ -10,22 +10,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property
 
-from msgspec.structs import replace
-
+from oarlock.host.advice import GENERAL, READY_MEMBER
 from oarlock.host.lookups import HANGS
 from oarlock.monitoring.findings import Finding as Finding
 from oarlock.monitoring.findings import Severity as Severity
 from oarlock.monitoring.findings import critical, info, warning
-from oarlock.monitoring.ready_advice import for_ready_member
 from oarlock.monitoring.ready_findings import member_findings, usage_findings
 from oarlock.raft.reasons import Reason
 from oarlock.runtime.status import (
-    HISTORY_CONFLICT_ADVICE,
     AlarmStatus,
     ConfigurationStatus,
     MemberStatus,
     PeerProgress,
     Status,
+    history_conflict_advice,
     moment,
 )
 
@@ -71,11 +69,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _connections,
     )
     findings = [finding for check in checks for finding in check(view)]
-    if any(status.ready is not None or status.certificate_days is not None for status in view.answers):
-        findings = [
-            replace(each, text=for_ready_member(each.text), advice=for_ready_member(each.advice))
-            for each in findings
-        ]
+    if view.has_ready_members:
         findings += _ready_members(view)
     return sorted(findings, key=lambda finding: -finding.severity)
 
@@ -97,6 +91,10 @@ class _ClusterView:
         answers = [status for status in statuses.values() if isinstance(status, Status)]
         self.silent = {endpoint: error for endpoint, error in statuses.items() if isinstance(error, str)}
         self.answers = answers
+        self.has_ready_members = any(
+            status.ready is not None or status.certificate_days is not None for status in answers
+        )
+        self.words = READY_MEMBER if self.has_ready_members else GENERAL
         serving = [status for status in answers if status.state == "serving"]
         self.strangers = [status for status in serving if _are_strangers(status, serving[0])]
         """The members of other histories than the first endpoint's. Their IDs and terms mean nothing here."""
@@ -184,10 +182,10 @@ def _unreachable(view: _ClusterView) -> Iterator[Finding]:
         )
     clusters = sorted({status.cluster_id for status in view.answers if status.cluster_id})
     if len(clusters) > 1:
+        settings = view.words.cluster_settings
         yield critical(
             f"the endpoints belong to {len(clusters)} clusters: {', '.join(clusters)}",
-            "check one cluster at a time. If there should be only one, compare --initial-cluster and "
-            "--initial-cluster-token of the members",
+            f"check one cluster at a time. If there should be only one, compare {settings}",
         )
 
 
@@ -195,7 +193,7 @@ def _not_queried(view: _ClusterView) -> Iterator[Finding]:
     if view.not_queried:
         yield info(
             f"not queried, because they have published no client address: {view.names(view.not_queried)}",
-            "add their addresses to --endpoints. A member in your own program needs the argument `monitor`",
+            view.words.how_to_query_all,
         )
 
 
@@ -234,33 +232,32 @@ _WAITING = {
     "--cancel`, which loses nothing. Otherwise, see `oarlock member recover --help`, which loses the writes "
     "that only the others have",
     "halted": "start the member with a release that can apply the entry: its data is intact",
-    "serving": HISTORY_CONFLICT_ADVICE,
 }
 """Advice for the operator, for each life cycle state in which a member does not participate in Raft."""
 
 
 def _waiting(view: _ClusterView) -> Iterator[Finding]:
+    advice = _WAITING | {"serving": history_conflict_advice(view.words)}
     for status in view.by_id.values():
         if status.waiting and not status.failed:
             state = "" if status.state == "serving" else f" ({status.state})"
             yield Finding(
                 Severity.WARNING if view.progressing() and status is not view.leader else Severity.CRITICAL,
                 f"{status.name or status.id} does not participate{state}: {status.waiting}",
-                _WAITING.get(status.state, "wait, and check that the other members run"),
+                advice.get(status.state, "wait, and check that the other members run"),
                 status.id,
             )
 
 
 def _conflicts(view: _ClusterView) -> Iterator[Finding]:
+    advice = history_conflict_advice(view.words)
     for status in view.strangers:
         if status.history is not None:
             text = f"{status.name} ({status.id}) belongs to another history: it has {status.history.text}"
-            yield critical(text, HISTORY_CONFLICT_ADVICE, status.id)
+            yield critical(text, advice, status.id)
     for status in view.by_id.values():
         for conflict in status.conflicts:
-            yield critical(
-                f"{view.name(status.id)} reports that {conflict.text}", HISTORY_CONFLICT_ADVICE, status.id
-            )
+            yield critical(f"{view.name(status.id)} reports that {conflict.text}", advice, status.id)
 
 
 def _quarantines(view: _ClusterView) -> Iterator[Finding]:
@@ -449,7 +446,7 @@ def _versions(view: _ClusterView) -> Iterator[Finding]:
     if machine.held_back_by:
         yield info(text, f"for the switch, deploy the new code to {', '.join(machine.held_back_by)}")
     elif machine.manual:
-        yield info(text, "switch with `upgrade`, after which there is no rollback")
+        yield info(text, f"to switch, {view.words.how_to_upgrade}, after which there is no rollback")
 
 
 # ---- Commits and disks
@@ -566,7 +563,7 @@ def _membership(view: _ClusterView) -> Iterator[Finding]:
         elif view.members and status.id not in view.members and not status.waiting:
             yield warning(
                 f"{status.name or status.id} ({status.id}) is not a member of this cluster's configuration",
-                "it was replaced or removed: stop it. To bring it back, add it if `oarlock member list` "
+                f"it was replaced or removed: stop it. To bring it back, add it if {view.words.list_members} "
                 "lacks its address, run `oarlock member replace --data-dir DIR`, and start it again",
                 status.id,
             )

@@ -28,6 +28,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataLost, LogForked, StorageError, UsageError
 from oarlock.host.addresses import parse_peer_url
+from oarlock.host.advice import wording
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX, is_confirmed
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
@@ -72,12 +73,12 @@ _SPLIT_IN_MEMORY = (
 )
 _CLAIMED = (
     "an older cluster has a member at this member's address. If that cluster is a leftover, stop it. If this "
-    "member belongs to it, stop this member, run `oarlock member replace`, and start it with `--join URL` "
-    "(server) or `join=` (a Replica), which loses the writes that only it has"
+    "member belongs to it, stop this member, run `oarlock member replace`, and start it with {}, which loses "
+    "the writes that only it has"
 )
 _CONFLICTS = {
-    HistoryRelation.OTHER: "the two members belong to different histories: see `oarlock doctor`",
-    HistoryRelation.FORKED: "the two members have different committed entries: see `oarlock doctor`",
+    HistoryRelation.OTHER: "the two members belong to different histories",
+    HistoryRelation.FORKED: "the two members have different committed entries",
 }
 TOO_OLD = "one of the two members runs Oarlock 0.1: upgrade to 0.2 first, or upgrade all members at once"
 _ONE_IS_EMPTY = "one of the two members has started without its data, and needs a new ID"
@@ -315,14 +316,14 @@ class Admission(HandshakePolicy):
         if hello.urls and not self._skip and (cause := rules.yields_to_caller(own, hello, relation)):
             # With another cluster ID, the caller may be a stranger, whose effect has to end when it is gone.
             if own.alone and theirs.cluster_id != own.history.cluster_id and self.has_writes():
-                self.pause(_CLAIMED, CONFLICT_SECONDS)
+                self.pause(_CLAIMED.format(wording().join_setting), CONFLICT_SECONDS)
             else:
                 self._suspect(cause, urls=hello.urls)
         if rules.supersedes(own.history, theirs):
             return HelloRejected(
                 f"a forced recovery has made cluster {own.history.cluster_id:x} from the data of cluster "
                 f"{hello.cluster_id:x}, without member {hello.sender:x}: if it is to join the new cluster, "
-                "add it first with `oarlock member add`. See `oarlock doctor`",
+                f"add it first with {wording().add_member}. See {wording().diagnosis}",
                 RejectionCode.SUPERSEDED,
                 replaced=self._transport.handshaker.has_member_at(hello.urls),
                 history=own.history,
@@ -403,7 +404,10 @@ class Admission(HandshakePolicy):
             if not self.fork:
                 return None
             tracker.refuse(peer, theirs, relation := HistoryRelation.FORKED)
-        reason = _ONE_IS_EMPTY if tracker.one_is_empty(theirs) else _CONFLICTS[relation]
+        if tracker.one_is_empty(theirs):
+            reason = _ONE_IS_EMPTY
+        else:
+            reason = f"{_CONFLICTS[relation]}: see {wording().diagnosis}"
         return HelloRejected(reason, RejectionCode.HISTORY, history=tracker.current())
 
     # ---- Checking this member's data
@@ -539,9 +543,9 @@ class Admission(HandshakePolicy):
         return (
             "this member has no data yet, and participates once the other initial members confirm that it "
             f"never had any: the first start needs {needed} initial members. It waits for "
-            f"{', '.join(missing)}. {elsewhere}`--join URL` or `join=`. If those members cannot be "
-            "started, use `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` (a "
-            "Replica): if it ever had data, that can lose acknowledged writes"
+            f"{', '.join(missing)}. {elsewhere}{wording().join_setting}. If those members cannot be "
+            f"started, use {wording().skip_bootstrap_setting}: if it ever had data, that can lose "
+            "acknowledged writes"
         )
 
     def _bind(self, hello: Hello, accepted: HelloAccepted) -> HelloAccepted | HelloRejected:

@@ -30,6 +30,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DataLost
+from oarlock.host.advice import wording
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import MEMBERS_MAX
@@ -37,7 +38,7 @@ from oarlock.node.rules import HandshakeParty, HistoryRelation, LossCause
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import Index, NodeId, Raft
 from oarlock.raft.log import RaftLog
-from oarlock.runtime.status import HISTORY_CONFLICT_ADVICE, HistoryConflict, HistoryStatus, hexadecimal
+from oarlock.runtime.status import HistoryConflict, HistoryStatus, hexadecimal, history_conflict_advice
 from oarlock.storage.datadir import read_file, write_file
 from oarlock.storage.files import Files
 from oarlock.wire.handshake import History, Landmark, Origin
@@ -273,7 +274,7 @@ class HistoryTracker:
             is_news = peer not in self._conflicts or self._conflicts[peer][2] < now
             _remember(self._conflicts, peer, (theirs, relation, now + CONFLICT_SECONDS))
             if is_news:
-                _log.error("%s: %s", self._conflict(peer).text, HISTORY_CONFLICT_ADVICE)
+                _log.error("%s: %s", self._conflict(peer).text, history_conflict_advice(wording()))
 
     def drop(self, peer: NodeId) -> None:
         """Disconnect a peer that was accepted."""

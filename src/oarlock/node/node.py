@@ -19,6 +19,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, UsageError, invariant
+from oarlock.host.advice import wording
 from oarlock.node import force_new_cluster, quarantine, rules
 from oarlock.node.admission import TOO_OLD, WARN_SECONDS
 from oarlock.node.background_files import to_completion
@@ -57,8 +58,8 @@ ROUND_SECONDS_MAX = 30.0
 _OBSTACLE_SECONDS = 1.0
 _LOGGED_MAX = 16
 _NO_PEERS = (
-    ", but this member knows no other one. Start it with `--join URL` (server) or `join=` (a Replica), which "
-    "loses the writes that only it has, or run `oarlock member replace --cancel`"
+    ", but this member knows no other one. Start it with {}, which loses the writes that only it has, "
+    "or run `oarlock member replace --cancel`"
 )
 _RECOVERABLE = (*LOST_DATA, ReopenRequired, HaltRequired)
 """Errors that leave the disk in a known state, so that the process can continue."""
@@ -308,7 +309,8 @@ class Node:
         """
         others = self._others(path, suspicion)
         if not others:
-            raise DataLost(suspicion.reason + (_NO_PEERS if suspicion.cause is LossCause.ORDERED else ""))
+            advice = _NO_PEERS.format(wording().join_setting) if suspicion.cause is LossCause.ORDERED else ""
+            raise DataLost(suspicion.reason + advice)
         why = suspicion.reason + (" " if suspicion.reason.endswith("?") else ". ")
         kept = "" if suspicion.cause is LossCause.EMPTY else "keeps its data without using it, and "
         self._log_once(logging.ERROR, f"{why}This member {kept}needs a new ID from its cluster")

@@ -137,17 +137,14 @@ async def _ping_watchdog(supervisor: Supervisor) -> None:
         await asyncio.sleep(supervisor.alive_seconds)
 
 
-def run_process(main: Coroutine[Any, Any, int], log_level: str, reword: Callable[[str], str] = str) -> int:
+def run_process(main: Coroutine[Any, Any, int], log_level: str) -> int:
     """Set up the process for a member, run `main` on uvloop if installed, and return its exit code.
-
-    Args:
-        reword: See `LogFormat`.
 
     Raises:
         UsageError, DataDirError: The settings or the data directory cannot be used.
         OarlockError: The member could not start or stop properly for another reason.
     """
-    log_stream = configure_logging(log_level, reword)
+    log_stream = configure_logging(log_level)
     raise_limit()
     keep_freed_memory()
     try:

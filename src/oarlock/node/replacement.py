@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from oarlock.errors import ChangeRefused, RequestError, Stopped, UsageError
+from oarlock.host.advice import wording
 from oarlock.node import rules, self_adding
 from oarlock.node.self_adding import Callers, has_added_itself
 from oarlock.raft.types import Change, Configuration, Member
@@ -148,7 +149,7 @@ class JoinHandler:
         if not join.successor:
             return HelloRejected(
                 f"member {name} ({found.id:x}) was started before, and cannot return with its ID after the "
-                "loss of its data: remove it with `oarlock member remove`, then add it again"
+                f"loss of its data: remove it with {wording().remove_member}, then add it again"
             )
         if self._member.is_connected(found.id):
             why = f"member {name} with this address is running: does another server have the same peer URL?"

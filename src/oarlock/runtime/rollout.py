@@ -18,6 +18,7 @@ from typing import Protocol
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, WrongVersion
+from oarlock.host.advice import wording
 from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
@@ -114,7 +115,7 @@ class Rollout:
         """Return what prevents the cluster from switching to a version, or "" if nothing does."""
         if late := [name for name, has in self.versions().items() if has < version]:
             return f"these members have not announced version {version}: {', '.join(late)}"
-        return "the switch is left to the operator: call `upgrade`" if self.manual else ""
+        return f"the switch is left to the operator: {wording().how_to_upgrade}" if self.manual else ""
 
     async def switch(self, timeout: float) -> int:
         """Switch to the version of this member's code, and return the cluster's version.

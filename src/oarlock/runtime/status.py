@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from oarlock.host.advice import Wording
 from oarlock.raft import NodeId, Raft, Role
 from oarlock.raft.messages import PreVoteReply
 from oarlock.raft.progress import Progress
@@ -278,13 +279,15 @@ class HistoryConflict(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-HISTORY_CONFLICT_ADVICE = (
-    "nothing was changed on either side. If volumes are missing, mount them and restart their members. "
-    "If one side is a copy or a leftover, stop it. Otherwise, choose a side: stop all members of the other "
-    "one, run `oarlock member replace --data-dir DIR` on each, and start them again. Add those that `oarlock "
-    "member list` lacks. Writes that only they have are then lost to clients, and kept in quarantine"
-)
-"""What an operator should do about a peer whose log is incompatible with this member's log."""
+def history_conflict_advice(words: Wording) -> str:
+    """Return what an operator should do about a peer whose log is incompatible with this member's log."""
+    return (
+        "nothing was changed on either side. If volumes are missing, mount them and restart their members. "
+        "If one side is a copy or a leftover, stop it. Otherwise, choose a side: stop all members of the "
+        "other one, run `oarlock member replace --data-dir DIR` on each, and start them again. Add those "
+        f"that {words.list_members} lacks. Writes that only they have are then lost to clients, and kept in "
+        "quarantine"
+    )
 
 
 class QuarantineStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from oarlock.errors import UsageError, WireError
 from oarlock.host.addresses import Address, parse_peer_url
+from oarlock.host.advice import wording
 from oarlock.host.connecting import connect_to_first
 from oarlock.host.lookups import look_up
 from oarlock.raft.types import Configuration, Member, NodeId
@@ -160,9 +161,7 @@ def member_for(configuration: Configuration, join: Join) -> Member | HelloReject
         identity = f"the name {join.name!r}"
         found = [member for member in configuration.members if member.name == join.name]
     if not found:
-        return HelloRejected(
-            f"{_UNKNOWN}{identity[:200]}: add it first with `oarlock member add` or `Replica.add_member`"
-        )
+        return HelloRejected(f"{_UNKNOWN}{identity[:200]}: add it first with {wording().ways_to_add_member}")
     if len(found) > 1:
         ids = ", ".join(f"{member.id:x}" for member in found)
         return HelloRejected(f"several members with {identity[:200]}: {ids}")

@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from contextlib import closing
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
 from oarlock.library.consistency.checksum_files import RecordedChecksums
 from oarlock.library.consistency.code_identity import Code
@@ -227,7 +228,10 @@ class ReplayCheck:
         if not self._adapter.can_snapshot:
             first = "annotate the attributes in the body of the previous class, run it, and stop it cleanly"
         elif not self._adapter.snapshots_enabled:
-            first = "start the previous code, call `upgrade()`, and stop it cleanly, which writes a snapshot"
+            first = (
+                f"start the previous code, {wording().how_to_upgrade}, and stop it cleanly, which writes a "
+                "snapshot"
+            )
         elif self._lossy or self._earlier is None:
             first = (
                 "start the previous code, correct what its snapshots omit unless that is a cache, call "

@@ -15,6 +15,7 @@ import msgspec
 
 from oarlock.errors import DataDirError, UsageError
 from oarlock.host.addresses import is_loopback, parse_peer_url
+from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
@@ -171,7 +172,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                 runtime = await node.start()
             except DataDirError as error:
                 if isinstance(error.__cause__, BlockingIOError):
-                    advice = "to let several processes use one member, give each of them shared=True"
+                    advice = wording().if_directory_in_use
                     raise DataDirError(f"{error}; {advice}") from error.__cause__
                 raise
             opened.push_async_callback(node.close)

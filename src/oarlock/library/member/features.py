@@ -15,6 +15,7 @@ from typing import NamedTuple
 import msgspec
 
 from oarlock.errors import WrongVersion
+from oarlock.host.advice import wording
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import (
     BEGIN_EPOCH,
@@ -152,7 +153,8 @@ class Features:
             return f"these members are down or run {release}: {', '.join(late)}"
         if self._rollout.manual and not by_operator:
             rollback = f"the option to roll back to {older}"
-            return f"with auto_upgrade=False, call `upgrade` first, which ends {rollback}"
+            words = wording()
+            return f"with {words.manual_upgrade_setting}, {words.how_to_upgrade} first, which ends {rollback}"
         return ""
 
     async def _common_level(self) -> int:

@@ -16,6 +16,7 @@ from msgspec.structs import asdict, replace
 
 from oarlock.errors import LOST_DATA, UsageError
 from oarlock.host.addresses import Address, parse_peer_url
+from oarlock.host.advice import READY_MEMBER, worded_for
 from oarlock.library.config_files import Credentials, MemberFile, data_path
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
@@ -27,7 +28,6 @@ from oarlock.library.ready.upkeep import Upkeep
 from oarlock.library.remote.settings import DEFAULT_URL
 from oarlock.library.replica import Replica
 from oarlock.machine import StateMachine
-from oarlock.monitoring.ready_advice import for_ready_member
 from oarlock.node.ports import ReopenRequired
 from oarlock.node.process import run_process, supervise
 from oarlock.runtime import Runtime, Status
@@ -45,6 +45,7 @@ _WITHOUT_FILE = {
 _RESTART_SECONDS = 0.5
 
 
+@worded_for(READY_MEMBER)
 def run(config: Path | None, machine: str | None, data_dir: Path | None, log_level: str, **more: Any) -> int:
     """Run a member until it stops: see `run_process`. The other arguments override the file, unless None."""
     overrides = {key: value for key, value in more.items() if value is not None}
@@ -61,7 +62,7 @@ def run(config: Path | None, machine: str | None, data_dir: Path | None, log_lev
     create = _load(machine) if machine else Structures
     member = ReadyMember(create, arguments | overrides, own, widens_monitor="monitor" in overrides)
     rejoin = f"delete {arguments['data_dir']} and run `oarlock replica add`"
-    return run_process(supervise(member, arguments["name"], rejoin, _log), log_level, for_ready_member)
+    return run_process(supervise(member, arguments["name"], rejoin, _log), log_level)
 
 
 def _arguments_of(file: MemberFile, credentials: Credentials) -> dict[str, Any]:

@@ -20,7 +20,6 @@ from oarlock.library.ready.tokens import Tokens
 from oarlock.library.ready.usage import UsageMeter
 from oarlock.monitoring.findings import Severity
 from oarlock.monitoring.health import catch_up
-from oarlock.monitoring.ready_advice import for_ready_member
 from oarlock.monitoring.ready_findings import member_findings, usage_findings
 from oarlock.raft import Member
 from oarlock.runtime import Runtime
@@ -67,13 +66,13 @@ class Upkeep:
             ready = replace(
                 ready,
                 tokens=Tokens(file.client_tokens, file.admin_tokens).checksum(),
-                rejected_file=for_ready_member(own.rejected),
+                rejected_file=own.rejected,
                 certificate_problem=own.certificate_problem(),
                 outdated_file=self._outdated,
                 needs_restart=own.needs_restart(),
             )
             status = replace(status, certificate_days=own.certificate_days())
-        return replace(status, ready=ready, waiting=for_ready_member(status.waiting))
+        return replace(status, ready=ready)
 
     async def _log_findings(self, runtime: Runtime) -> None:
         clock = asyncio.get_running_loop().time

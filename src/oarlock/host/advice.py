@@ -1,0 +1,76 @@
+"""The commands and settings that advice names, for each product.
+
+The server, a `Replica` and a ready member run the same engine, but their operators use different commands. A
+message takes such words from `wording()` when it is made. The choice holds for the whole process, because a
+ready member has a process to itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import NamedTuple
+
+
+class Wording(NamedTuple):
+    """The parts of messages that depend on the product. The defaults fit the server and a `Replica`."""
+
+    add_member: str = "`oarlock member add`"
+    ways_to_add_member: str = "`oarlock member add` or `Replica.add_member`"
+    remove_member: str = "`oarlock member remove`"
+    list_members: str = "`oarlock member list`"
+    diagnosis: str = "`oarlock doctor`"
+    join_setting: str = "`--join URL` (server) or `join=` (a Replica)"
+    skip_bootstrap_setting: str = (
+        "`--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_bootstrap_check=True` (a Replica)"
+    )
+    cluster_settings: str = "--initial-cluster and --initial-cluster-token of the members"
+    manual_upgrade_setting: str = "auto_upgrade=False"
+    token_settings: str = "token_file and admin_token_file"
+    how_to_upgrade: str = "call `upgrade()`"
+    how_to_query_all: str = (
+        "add their addresses to --endpoints. A member in your own program needs the argument `monitor`"
+    )
+    how_to_log_in: str = "pass token_file=…"
+    how_to_secure_port: str = (
+        "use an https URL, and require a token with token_file=…, or client certificates with "
+        "serve_tls=Certificates(trusted_ca_file=…)"
+    )
+    if_directory_in_use: str = "to let several processes use one member, give each of them shared=True"
+
+
+GENERAL = Wording()
+READY_MEMBER = Wording(
+    add_member="`oarlock replica add`",
+    ways_to_add_member="`oarlock replica add`",
+    remove_member="`oarlock replica remove`",
+    list_members="`oarlock replica status`",
+    diagnosis="`oarlock replica status`",
+    join_setting="the keys `join` and `peer_url` in its file, in place of `initial_cluster`",
+    skip_bootstrap_setting="`--unsafe-skip-bootstrap-check`",
+    cluster_settings="cluster_token in the members' files",
+    manual_upgrade_setting="auto_upgrade = false",
+    token_settings="client_tokens and admin_tokens",
+    how_to_upgrade="run `oarlock replica upgrade`",
+    how_to_query_all="run `oarlock replica status --config admin.toml`, which asks all members",
+    how_to_log_in="connect with client.toml",
+    how_to_secure_port="use an https URL",
+    if_directory_in_use="does the member run already?",
+)
+_current = GENERAL
+
+
+def wording() -> Wording:
+    """Return the wording for the product that this process runs."""
+    return _current
+
+
+@contextmanager
+def worded_for(product: Wording) -> Iterator[None]:
+    """Word the advice of all threads for a product, while the `with` block runs."""
+    global _current
+    previous, _current = _current, product
+    try:
+        yield
+    finally:
+        _current = previous
