@@ -19,6 +19,7 @@ from oarlock.cli.options import json_option
 from oarlock.cli.output import table
 from oarlock.cli.replica_client import as_json, client_options, endpoints_of
 from oarlock.cli.replica_cluster import COMMANDS, DIRECTORY, FILE, timeout_option, with_cluster
+from oarlock.cli.tie_breaker import tie_breaker_command
 from oarlock.errors import CommandFailed, OarlockError, StorageError, UsageError
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ def replica_command() -> None:
 for _each in (*COMMANDS, *replica_values.COMMANDS, *replica_jobs.COMMANDS, *replica_changes.COMMANDS):
     replica_command.add_command(_each)
 replica_command.add_command(dashboard.dashboard_command)
+replica_command.add_command(tie_breaker_command)
 
 
 class _CallCommand(Command):

@@ -59,7 +59,7 @@ def run(config: Path | None, machine: str | None, data_dir: Path | None, log_lev
         machine = machine or own.first.machine
         data_dir = data_dir or data_path(own.first.data_dir, config.parent)
     arguments["data_dir"] = os.path.abspath(data_dir or arguments["data_dir"])
-    create = _load(machine) if machine else Structures
+    create = load_machine(machine, ", or pass a member's file with --config") if machine else Structures
     member = ReadyMember(create, arguments | overrides, own, widens_monitor="monitor" in overrides)
     rejoin = f"delete {arguments['data_dir']} and run `oarlock replica add`"
     return run_process(supervise(member, arguments["name"], rejoin, _log), log_level)
@@ -79,9 +79,9 @@ def _check(name: str, overrides: dict[str, Any], file: MemberFile) -> None:
     Replica(StateMachine(), **_arguments_of(file, Credentials.fixed(name, file)) | overrides)
 
 
-def _load(name: str) -> Callable[[], StateMachine]:
+def load_machine(name: str, more_advice: str = "") -> Callable[[], StateMachine]:
     """Import a class or factory. Errors in the module's own code keep their traceback."""
-    advice = "write MODULE:CLASS, as in shop:Shop, or pass a member's file with --config"
+    advice = f"write MODULE:CLASS, as in shop:Shop{more_advice}"
     module, _, attribute = name.partition(":")
     if not all(part.isidentifier() for part in f"{module}.{attribute}".split(".")):
         raise UsageError(f"{name!r} is not a class: {advice}")
@@ -95,6 +95,14 @@ def _load(name: str) -> Callable[[], StateMachine]:
     if not callable(found):
         raise UsageError(f"the module {module} has no class {attribute}: {advice}")
     return cast(Callable[[], StateMachine], found)
+
+
+def instantiate(create: Callable[[], StateMachine]) -> StateMachine:
+    """Call what `load_machine` has returned. Raises `UsageError` if it needs arguments."""
+    try:
+        return create()
+    except TypeError as error:
+        raise UsageError(f"name a class or a function that takes no arguments: {error}") from None
 
 
 class _ReadyReplica(Replica[StateMachine]):
@@ -162,10 +170,7 @@ class ReadyMember:
         self._widens_monitor = widens_monitor
 
     async def start(self) -> None:
-        try:
-            machine = self._create()
-        except TypeError as error:
-            raise UsageError(f"name a class or a function that takes no arguments: {error}") from None
+        machine = instantiate(self._create)
         if not await asyncio.to_thread(os.path.exists, self._arguments["data_dir"]):
             _log.info("%(data_dir)s does not exist, so this member starts without data", self._arguments)
         arguments = self._arguments | self._upkeep.origin
