@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -16,6 +17,8 @@ from oarlock.library.remote.failures import Failure
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.sessions import FAILED, Outcome
 from oarlock.machine.dispatcher import failure_of
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import PATIENCE
 from tests.remote.exception_samples import Archive, error_classes
 
 ROOT = Path(__file__).parents[1]
@@ -86,3 +89,27 @@ def test_the_reference_lists_every_code() -> None:
     assigned = {*re.findall(r'with_code\(.*, "(\w+)"\)', source), *dict(of_classes)}
     assert assigned == dict(documented_codes()).keys()
     assert set(re.findall(r'error\.code [!=]= "(\w+)"', source)) <= assigned
+
+
+class Counter(oarlock.StateMachine):
+    count: int = 0
+
+    @oarlock.command
+    def add(self) -> None:
+        self.count += 1
+
+
+@pytest.mark.slow
+async def test_a_class_that_cannot_restore_its_snapshot_is_told_why(tmp_path: Path) -> None:
+    class Unannotated(oarlock.StateMachine):
+        @oarlock.command
+        def add(self) -> None:
+            pass
+
+    with closing(PortReservation()) as ports:
+        settings = {"name": "a", "initial_cluster": f"a=http://{HOST}:{ports.take()}", "data_dir": tmp_path}
+        async with oarlock.Replica(Counter(), request_timeout=PATIENCE, **settings) as replica:
+            await replica.submit(Counter.add)
+            await replica.snapshot()
+        with pytest.raises(oarlock.IncompatibleCode, match="`restore`, because it annotates no attribute"):
+            await oarlock.Replica(Unannotated(), **settings).start()
