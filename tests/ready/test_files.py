@@ -19,6 +19,9 @@ from oarlock.library.ready.files import change_endpoints, parse_hosts
 from oarlock.library.remote.settings import find_endpoints
 from oarlock.tls.authority import expiry
 
+RENEW = ["replica", "renew", "cluster", "--force"]
+"""The flag keeps it from asking whoever has the default ports on this machine."""
+
 
 @pytest.fixture(autouse=True)
 def _cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -81,7 +84,7 @@ def test_members_on_one_host_get_successive_ports() -> None:
 def test_renewing_keeps_edits_and_the_files_of_clients() -> None:
     Path("cluster/a.toml").write_text(f"# Tromsø\n{contents()['a.toml']}priority = 2\n")
     before, until = contents(), expiry("cluster/a.toml")
-    assert run(["replica", "renew", "cluster"]) == 0
+    assert run(RENEW) == 0
     assert {name for name, text in contents().items() if text != before[name]} == {"a.toml", "b.toml"}
     assert contents()["a.toml"].startswith("# Tromsø")
     assert read_file("cluster/a.toml", MemberFile).priority == 2
@@ -96,7 +99,7 @@ def test_files_that_a_tool_has_written_again_work_and_can_be_changed(layout: str
             lines = [layout.format(key=key, value=json.dumps(value)) for key, value in pairs]
             Path("cluster", name).write_text("".join(lines))
     before = tomllib.loads(contents()["a.toml"])
-    assert run(["replica", "renew", "cluster"]) == 0
+    assert run(RENEW) == 0
     after = tomllib.loads(contents()["a.toml"])
     assert [key for key in before | after if before.get(key) != after.get(key)] == ["tls"]
     change_endpoints(Path("cluster"), read_file("cluster/admin.toml", ClientFile).tls, add="https://[::1]:1")
@@ -107,7 +110,7 @@ def test_the_authority_of_another_cluster_renews_nothing() -> None:
     assert run(["replica", "init", "other", "a=127.0.0.1"]) == 0
     shutil.copy("other/authority.pem", "cluster")
     before = contents()
-    assert run(["replica", "renew", "cluster"]) == 2
+    assert run(RENEW) == 2
     assert contents() == before
 
 
@@ -182,7 +185,7 @@ def test_a_missing_file_is_named_however_long_its_path_is() -> None:
 def test_renew_accepts_a_home_directory_that_only_the_members_host_has() -> None:
     path = Path("cluster/a.toml")
     path.write_text(path.read_text().replace("a.data", "~nobody-has-this-name/a"))
-    assert run(["replica", "renew", "cluster"]) == 0
+    assert run(RENEW) == 0
 
 
 def test_a_file_keeps_its_group_and_mode_if_it_cannot_keep_its_owner(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -195,7 +198,7 @@ def test_a_file_keeps_its_group_and_mode_if_it_cannot_keep_its_owner(monkeypatch
 
     monkeypatch.setattr(os, "chown", chown_as_another_user)
     path.chmod(0o660)
-    assert run(["replica", "renew", "cluster"]) == 0
+    assert run(RENEW) == 0
     assert path.stat().st_mode & 0o777 == 0o660
 
 
@@ -207,5 +210,5 @@ def test_renew_does_not_undo_an_edit_that_is_made_meanwhile(monkeypatch: pytest.
         return issue(*arguments)
 
     monkeypatch.setattr(files, "issue_bundle", issue_during_an_edit)
-    assert run(["replica", "renew", "cluster"]) == 2
+    assert run(RENEW) == 2
     assert path.read_text().count("# edited") == 2

@@ -361,7 +361,7 @@ def test_a_rotation_that_is_half_done_is_reported_and_not_spread(site: Site) -> 
     assert "tokens" not in site.diagnosis()
     assert "has the tokens that" in site.cli(f"replica add {site.place('c')} {ADMIN}", (2,))
     rotate("k/a")
-    assert "k/a.toml lacks the token of k/client.toml" in site.cli("replica renew k")
+    assert "k/b.toml has a token that the running member b" in site.cli("replica renew k --timeout 60", (2,))
     site.cli(f"replica add {site.place('c')} {ADMIN}")
     assert tomllib.loads(Path("k/c.toml").read_text())["client_tokens"] == [new]
     site.cli(f"replica remove c {ADMIN}")

@@ -32,12 +32,13 @@ def added(names: str) -> list[Member]:
     return [new_member(name, f"https://{name}.test:7001") for name in names]
 
 
-def test_initial_cluster_stays_while_it_names_a_member_or_the_members_move(path: Path) -> None:
+def test_initial_cluster_stays_while_its_members_do_even_if_they_move(path: Path) -> None:
     file = read_file(path, MemberFile)
-    a, b, _ = sorted(files.origin_of(file).members, key=lambda each: each.name)
+    a, b, c = sorted(files.origin_of(file).members, key=lambda each: each.name)
     moved = replace(b, peer_urls=("https://old.test:7001",))
-    for members in ([a], added("acd"), [a, moved], added("de")):
+    for members in ([a], added("abcd"), [a, moved, c], added("de")):
         assert peer_changes(file, members) == {}
+    assert peer_changes(file, [a, b])["join"] == ["https://b.test:7001"]
     assert peer_changes(file, added("ade")) == {
         "initial_cluster": None,
         "join": ["https://d.test:7001", "https://e.test:7001"],

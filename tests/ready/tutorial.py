@@ -257,17 +257,18 @@ def main() -> None:
     assert produce("saved").wait(PATIENCE) == 0
     run(step("oarlock replica backup"))
     wipe("abcd")
-    restore("abc")
-    run(step("oarlock replica add"))
-    start("d")
+    shutil.copy("mail.backup", "a")
+    copy_file("a")
+    hosts = "--initial-cluster " + ",".join(f"{name}=https://{HOSTS[name]}:7001" for name in "abd")
+    assert hosts in run(step("oarlock replica restore"), "a", ok=False)  # c must not return
+    restore("abd", f" {hosts}")
     workers = start_workers()
     check_delivery(produce("restored"))
-    wait_for_voters("abcd")
     assert len(logged("queued")) == 580
     assert len(set(logged("sent"))) == len(logged("sent")) == 583
 
     wipe("abcd")
-    restore("abd", " --initial-cluster " + ",".join(f"{name}=https://{HOSTS[name]}:7001" for name in "abd"))
+    restore("abd", f" {hosts}")
     check_delivery(produce("moved"))  # by the same workers
     wipe("a")
     start("a")

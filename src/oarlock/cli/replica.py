@@ -230,18 +230,17 @@ def _restore(
     token: str | None,
 ) -> None:
     """Create DATA_DIR for one member of a new cluster, from the backup FILE."""
+    from oarlock.library.backups import read_backup
     from oarlock.library.config_files import MemberFile, data_path, read_file
+    from oarlock.library.ready.revocations import check_hosts
     from oarlock.library.restore import restore
 
     if config is not None:
         own = read_file(config, MemberFile)
         data_dir, name = data_dir or data_path(own.data_dir, config.parent), name or own.name
-        initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
         if not initial_cluster:
-            raise UsageError(
-                f"{name} was added later, or its cluster has grown from one host: give every member the same "
-                f"--initial-cluster {name}={own.peer_url},…"
-            )
+            check_hosts(config, own, read_backup(file)[0].configuration)
+        initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
     if data_dir is None or name is None or initial_cluster is None:
         raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
     token = "oarlock" if token is None else token

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -17,6 +17,7 @@ from oarlock.errors import IncompatibleCode, OarlockError, OutcomeUnknown, Reque
 from oarlock.host.unix import require_unix
 
 if TYPE_CHECKING:
+    from oarlock.library.config_files import MemberFile
     from oarlock.library.remote.client import RemoteAccess
     from oarlock.library.remote.endpoints import Endpoints
 
@@ -195,18 +196,28 @@ def _remove(name: str, config: Path | None) -> None:
 @command("renew")
 @click.argument("directory", type=DIRECTORY)
 @_days
-def _renew(directory: Path, days: int) -> None:
-    """Renew the certificates in the members' files in DIRECTORY."""
-    from oarlock.library.ready.files import renew, unaccepted_clients
+@click.option("--force", is_flag=True, help="Renew the files whatever their tokens are, and ask no member.")
+@timeout_option(2)
+def _renew(directory: Path, days: int, force: bool, timeout: float) -> None:
+    """Renew the certificates in the members' files in DIRECTORY.
 
-    click.echo(f"Renewed for {days} days: {', '.join(map(str, renew(directory, days)))}.")
+    The files also have the tokens, so an outdated one would undo a rotation on its host. This refuses a file
+    with a token that the running members reject, or, if none answers, files whose tokens differ.
+    """
+    from oarlock.library.ready.files import renew, unaccepted_clients
+    from oarlock.library.ready.revocations import check_tokens
+
+    def check(files: Mapping[Path, MemberFile]) -> None:
+        if not force and not run_async(check_tokens(directory, files, timeout)):
+            click.echo(
+                "Warning: no member answers. Before you copy a file, check that it has its host's tokens.",
+                err=True,
+            )
+
+    click.echo(f"Renewed for {days} days: {', '.join(map(str, renew(directory, days, check)))}.")
     click.echo("Copy each file to its host. Members need no restart, and clients keep their files.")
     for client, member in unaccepted_clients(directory):
-        click.echo(
-            f"Warning: {member} lacks the token of {client}. If you have rotated the tokens on the hosts, "
-            "copy them into that file first, or it brings the old ones back.",
-            err=True,
-        )
+        click.echo(f"Warning: {member} lacks the token of {client}, so it locks that client out.", err=True)
 
 
 COMMANDS = (_init, _serve, _status, _add, _remove, _renew)

@@ -57,7 +57,7 @@ def test_ctrl_c_interrupts_a_blocking_call(oarlock_member):
 
 
 def test_the_files_of_a_cluster_can_be_written_and_renewed(tmp_path):
-    assert run(["replica", "init", str(tmp_path), "a=127.0.0.1"]) == 0
+    assert run(["replica", "init", str(tmp_path), f"a=127.0.0.1:{PortReservation().take()}"]) == 0
     assert run(["replica", "renew", str(tmp_path)]) == 0
 
 
@@ -129,7 +129,7 @@ def test_a_clusters_files_and_their_names_flush_the_disks_cache(tmp_path, monkey
     assert run(["replica", "init", str(directory), "a=127.0.0.1"]) == 0
     assert flushed == {each.stat().st_ino for each in (tmp_path, directory, *directory.iterdir())}
     flushed.clear()
-    assert run(["replica", "renew", str(directory)]) == 0
+    assert run(["replica", "renew", str(directory), "--force"]) == 0
     assert flushed == {each.stat().st_ino for each in (directory, directory / "a.toml")}
 
 

@@ -6,7 +6,7 @@ import os
 import re
 import secrets
 import tempfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -164,10 +164,14 @@ def hosts_of(file: MemberFile) -> list[str]:
     return sorted({parse_peer_url(url).host for url in urls})
 
 
-def renew(directory: Path, days: float) -> list[Path]:
-    """Replace the certificate and the key in each member's file, and keep the rest of its text."""
-    texts = {}
-    for path, file in member_files(directory).items():
+def renew(directory: Path, days: float, check: Callable[[Mapping[Path, MemberFile]], object]) -> list[Path]:
+    """Replace the certificate and the key in each member's file, and keep the rest of its text.
+
+    Args:
+        check: Called before any file changes, once all are known to belong to the directory's authority.
+    """
+    texts, members = {}, member_files(directory)
+    for path, file in members.items():
         try:
             hosts = hosts_of(file)
         except UsageError as error:
@@ -177,6 +181,7 @@ def renew(directory: Path, days: float) -> list[Path]:
         texts[path] = text, _with_keys(path, text, {"tls": bundle})
     if not texts:
         raise UsageError(f"{directory} has no member's file: give the directory from `oarlock replica init`")
+    check(members)
     for path, (old, new) in texts.items():
         _replace(path, new, expected=old)
     return list(texts)

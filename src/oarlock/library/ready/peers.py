@@ -15,9 +15,12 @@ from oarlock.raft import Member
 def peer_changes(file: MemberFile, members: Sequence[Member]) -> dict[str, Any]:
     """Return the keys that have to change in the file of one of these members; None deletes a key.
 
-    `join` always lists the other members. `initial_cluster` stays while it names one of them, because a
-    restore takes its members from there. After that, `join` replaces it: with an empty disk, the member would
-    wait for hosts that are gone, or, as the only initial member, bootstrap a second cluster.
+    `join` always lists the other members. `initial_cluster` stays, because a restore takes its members from
+    there, until `join` has to replace it:
+
+    - It names a member that was removed, which a restore would bring back.
+    - It names no other member. With an empty disk, the member would wait for hosts that are gone, or, as the
+      only initial member, bootstrap a second cluster.
     """
     origin, others = origin_of(file), _others(file, members)
     if not others:
@@ -26,7 +29,9 @@ def peer_changes(file: MemberFile, members: Sequence[Member]) -> dict[str, Any]:
         return {} if set(file.join) == set(others) else {"join": others}
     initial_ids = {each.id for each in origin.members if each.name != file.name}
     is_moving = any(each.id in initial_ids and each.peer_urls for each in members)
-    if is_moving or not is_stranded(file, members):
+    names, urls = {each.name for each in members}, {origin.peer_url, *others}
+    names_removed = any(each.name not in names and urls.isdisjoint(each.peer_urls) for each in origin.members)
+    if not names_removed and (is_moving or not is_stranded(file, members)):
         return {}
     return {"initial_cluster": None, "join": others, "peer_url": origin.peer_url}
 

@@ -49,6 +49,23 @@ async def gather_statuses(config: Path | None, timeout: float) -> dict[str, Stat
 
 
 async def _fetch(endpoints: Endpoints, address: Address, timeout: float) -> Status | str:
+    try:
+        response = await request_status(endpoints, address, timeout)
+        if isinstance(response, Result):
+            return json_decoder(Status).decode(response.value)
+    except (OSError, OarlockError, *DECODE_ERRORS) as error:
+        return describe_problem(error)
+    raise response.exception()  # the client lacks the right, which says nothing about the member
+
+
+async def request_status(endpoints: Endpoints, address: Address, timeout: float) -> Result | Failure:
+    """Connect to one member, and return its response to a request for its status.
+
+    Raises:
+        UsageError: The member rejects this client.
+        OSError, OarlockError: The member does not answer.
+    """
+
     def on_notice(channel: Channel, notice: object) -> None:
         if isinstance(notice, Failure):
             channel.abort(notice.exception())
@@ -61,12 +78,8 @@ async def _fetch(endpoints: Endpoints, address: Address, timeout: float) -> Stat
         await wait_for(endpoints.dial(address, channel), timeout + lookup_seconds)
         end = asyncio.get_running_loop().time() + timeout
         response = await channel.exchange(GetStatus(timeout), Deadlines(end, end, end), REQUEST_BYTES_MAX)
-        if isinstance(response, Result):
-            return json_decoder(Status).decode(response.value)
-        if not isinstance(response, Failure):
+        if not isinstance(response, Result | Failure):
             raise (channel.closed.done() and channel.closed.result()) or TimeoutError()
-    except (OSError, OarlockError, *DECODE_ERRORS) as error:
-        return describe_problem(error)
+        return response
     finally:
         channel.abort()
-    raise response.exception()  # the client lacks the right, which says nothing about the member
