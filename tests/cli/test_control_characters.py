@@ -70,3 +70,37 @@ def test_a_history_cannot_forge_a_line_of_its_verdict(
     (tmp_path / "history").write_text("\n".join(map(json.dumps, rows)))
     assert run(["check", str(tmp_path / "history")]) == 1
     assert "\nforged" not in capsys.readouterr().out
+
+
+DECEPTIVE = "a\x7f\x9b\u202e\u2066\u200f\u2028\u200bé👩\u200d🚀"
+IN_JSON = r"a\u007f\u009b\u202e\u2066\u200f\u2028\u200b" + "é👩\u200d🚀"
+
+
+async def test_a_terminal_gets_no_character_that_reorders_or_hides_text(member: SingleMember) -> None:
+    async with member.client() as client:
+        await client.put("key", value := DECEPTIVE.encode() + b"\x9b\xff")
+        await client.user_add(DECEPTIVE, "password")
+    shown = (r"a\x7f\x9b\u202e\u2066\u200f\u2028\u200b" + "é👩\u200d🚀").encode() + b"\\x9b\xff"
+    assert await output(member, "get key", terminal=True) == b"key\n" + shown + b"\n"
+    assert await output(member, "get key", terminal=False) == b"key\n" + value + b"\n"
+    users = await output(member, "user list -w json", terminal=True)
+    assert IN_JSON.encode() in users
+    assert json.loads(users)["users"] == [DECEPTIVE, ODD]
+
+
+def test_json_has_escapes_that_keep_its_meaning(oarlock_member, capsys: pytest.CaptureFixture[str]) -> None:
+    oarlock_member.client.dict("texts", str).set(DECEPTIVE, DECEPTIVE)
+    oarlock_member.client.counter("counts").add(DECEPTIVE)
+    oarlock_member.client.queue(DECEPTIVE, str).put(DECEPTIVE)
+    for words in (
+        ["get", "texts"],
+        ["get", "texts", DECEPTIVE],
+        ["get", "texts", DECEPTIVE, "-w", "json"],
+        ["call", "counter_copy", "counts"],
+        ["list", "-w", "json"],
+        ["jobs", DECEPTIVE, "--waiting", "-w", "json"],
+    ):
+        assert run(["replica", *words, "--timeout", "60"]) == 0
+        printed = capsys.readouterr().out
+        assert IN_JSON in printed, words
+        assert DECEPTIVE in json.dumps(json.loads(printed), ensure_ascii=False)

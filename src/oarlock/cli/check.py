@@ -7,7 +7,6 @@ timeout. `check perf` and `check datascale`, which measure a cluster, are in `oa
 from __future__ import annotations
 
 import io
-import json
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -20,6 +19,7 @@ from oarlock.cli.failure import file_errors
 from oarlock.cli.flags import Group, group
 from oarlock.cli.options import duration_option, json_option
 from oarlock.cli.streams import status_line
+from oarlock.cli.wording import json_text
 from oarlock.errors import UsageError
 from oarlock.host.escaping import one_line
 
@@ -83,7 +83,7 @@ def history_command(file: Path, model: str | None, timeout: float, html: Path | 
         with file_errors(html):
             html.write_text(render_page(result, file.name), encoding="utf-8")
     if write_out == "json":
-        click.echo(json.dumps(_as_json(result), ensure_ascii=False))
+        click.echo(json_text(_as_json(result)))
     else:
         _show(result, html)
     return {Verdict.LINEARIZABLE: 0, Verdict.VIOLATION: 1, Verdict.UNDECIDED: 3}[result.verdict]

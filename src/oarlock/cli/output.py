@@ -18,7 +18,7 @@ import click
 
 from oarlock.cli.failure import BAD_FEATURE, Failure
 from oarlock.cli.quoting import in_hex, quoted
-from oarlock.host.escaping import one_line
+from oarlock.host.escaping import one_line, printable_json
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -78,7 +78,7 @@ def key_line(key: bytes) -> bytes:
 
 
 def json_line(value: Any) -> str:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False) + "\n"
+    return printable_json(json.dumps(value, separators=(",", ":"), ensure_ascii=False)) + "\n"
 
 
 def as_json(message: Message) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from oarlock.cli.replica_client import as_json, client_options, endpoints_of
 from oarlock.cli.replica_cluster import COMMANDS, DIRECTORY, FILE, timeout_option, with_cluster
 from oarlock.cli.tie_breaker import tie_breaker_command
 from oarlock.errors import CommandFailed, OarlockError, StorageError, UsageError
+from oarlock.host.escaping import printable_json
 
 if TYPE_CHECKING:
     from oarlock.library.remote.client import RemoteAccess
@@ -107,7 +108,7 @@ def _call_with_json(method: str, args: list[bytes], kwargs: dict[str, bytes], op
         except Exception as error:  # raised by a query
             raise CommandFailed(f"{type(error).__name__}: {error}") from None
 
-    return with_cluster(endpoints_of(options), options["timeout"], call)
+    return printable_json(with_cluster(endpoints_of(options), options["timeout"], call))
 
 
 @replica_command.command("list")

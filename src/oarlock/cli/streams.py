@@ -49,12 +49,13 @@ class _CompleteWriter(io.FileIO):
     def __init__(self, fd: int) -> None:
         super().__init__(fd, "wb", closefd=False)
         self.escapes = self.isatty()
+        self.text_encoding = "utf-8"
 
     def write(self, data: ReadableBuffer, /) -> int:
         rest = memoryview(data).cast("B")
         size = len(rest)
         if self.escapes:
-            rest = memoryview(for_terminal(bytes(rest)))
+            rest = memoryview(for_terminal(bytes(rest), self.text_encoding))
         while rest:
             try:
                 written = super().write(rest)
@@ -114,8 +115,8 @@ def status_line() -> Iterator[Callable[[str], None]]:
         yield status.update
 
 
-def _text(file: io.FileIO, encoding: str) -> io.TextIOWrapper:
-    encoding = "utf-8" if codecs.lookup(encoding).name == "ascii" else encoding
+def _text(file: _CompleteWriter, encoding: str) -> io.TextIOWrapper:
+    file.text_encoding = encoding = "utf-8" if codecs.lookup(encoding).name == "ascii" else encoding
     # Unbuffered: a failure to flush when the interpreter exits could not be handled.
     return io.TextIOWrapper(file, encoding, _UNPRINTABLE, write_through=True)
 

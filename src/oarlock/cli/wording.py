@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from oarlock.host.escaping import printable_json
+
 
 def counted(count: int, noun: str) -> str:
     """Return a phrase such as "1 job" or "1,200 jobs"."""
@@ -32,4 +34,4 @@ def shortened(text: str, length: int) -> str:
 
 
 def json_text(value: Any, indent: int | None = None) -> str:
-    return json.dumps(value, ensure_ascii=False, indent=indent)
+    return printable_json(json.dumps(value, ensure_ascii=False, indent=indent))

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import re
 
-_FOR_TERMINALS = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\r(?!\n)|\xc2[\x80-\x9f]")
-"""Control characters in UTF-8, except tabs and line ends."""
+_DECEPTIVE = r"\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb"
+"""Control characters beyond those that JSON escapes, and characters that reorder text or hide in it.
+
+The two joiners are missing, because emoji and several scripts need them.
+"""
+_FOR_JSON = re.compile(f"[{_DECEPTIVE}]")
+_FOR_TERMINALS = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{_DECEPTIVE}\udc80-\udc9f]|\r(?!\n)")
+"""Tabs and line ends stay. The surrogates stand for undecodable bytes, which some terminals also obey."""
 
 
 def one_line(text: str) -> str:
@@ -15,6 +21,16 @@ def one_line(text: str) -> str:
     return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
 
 
-def for_terminal(data: bytes) -> bytes:
-    """Return the data with escapes for the control characters that a terminal would interpret."""
-    return _FOR_TERMINALS.sub(lambda found: one_line(found[0].decode()).encode(), data)
+def for_terminal(data: bytes, encoding: str) -> bytes:
+    """Return the data with escapes for the characters that a terminal would interpret instead of showing."""
+    text, count = _FOR_TERMINALS.subn(_escape, data.decode(encoding, "surrogateescape"))
+    return text.encode(encoding, "surrogateescape") if count else data
+
+
+def _escape(found: re.Match[str]) -> str:
+    return one_line(found[0]).replace(r"\udc", r"\x")
+
+
+def printable_json(text: str) -> str:
+    """Return JSON with the same meaning, in which `for_terminal` finds nothing to escape."""
+    return _FOR_JSON.sub(lambda found: rf"\u{ord(found[0]):04x}", text)
