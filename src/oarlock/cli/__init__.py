@@ -7,7 +7,13 @@ Exit codes: 0 success, 1 the request failed, 2 usage error. Commands that also e
 exit codes instead: see `oarlock.cli.failure`.
 """
 
+# ruff: noqa: E402
+
 from __future__ import annotations
+
+from oarlock.cli.first_process import end_on_sigterm
+
+end_on_sigterm()  # This cannot wait for `main`, because the imports below take a while.
 
 import importlib
 import sys
