@@ -62,7 +62,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
 
     def as_uri(self, include_password: bool = False) -> str:
-        return str(self.url if include_password or "@" not in self.url else f"{SCHEME}**")
+        return str(self.url if include_password or set(self.url).isdisjoint("@?") else f"{SCHEME}**")
 
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, RequestTimeout | OutcomeUnknown | Busy)

@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 from celery import signals
 
 from oarlock.errors import CommandFailed, OutOfSpace, UsageError
+from oarlock.host.redaction import without_secrets
 from oarlock.sync import Cluster, connect
 
 SCHEME = "oarlock://"
@@ -40,8 +41,9 @@ def is_worker() -> bool:
 def file_in(url: str | None) -> str | None:
     """Return the client's file that a URL names, or None for the default cluster. Raises `UsageError`."""
     if not url or not url.startswith(SCHEME):
+        beginning = without_secrets(str(url)).partition(":")[0]
         raise UsageError(
-            f"the URL begins with {str(url).partition(':')[0]!r:.30}, not with {SCHEME}: check broker_url, "
+            f"the URL begins with {beginning!r:.30}, not with {SCHEME}: check broker_url, "
             "and the environment variable CELERY_BROKER_URL, which overrides it"
         )
     path = unquote(url.removeprefix(SCHEME))

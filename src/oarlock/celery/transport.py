@@ -43,7 +43,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         return oarlock.__version__
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
-        return uri if include_password or "@" not in uri else f"oarlock://{mask}"
+        return uri if include_password or set(uri).isdisjoint("@?") else f"oarlock://{mask}"
 
     def establish_connection(self) -> Connection:
         settings = current_app.conf

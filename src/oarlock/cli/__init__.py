@@ -25,6 +25,7 @@ from oarlock.cli.failure import BROKEN_PIPE, code_of, explained
 from oarlock.cli.streams import OutputError, replace_streams
 from oarlock.errors import DataDirError, OarlockError, UsageError
 from oarlock.host import fill_standard_streams
+from oarlock.host.redaction import without_passwords
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -189,5 +190,5 @@ def run(arguments: list[str]) -> int:
 
 
 def _fail(message: str, code: int = 1) -> int:
-    print(f"oarlock: {message}", file=sys.stderr)
+    print(f"oarlock: {without_passwords(message)}", file=sys.stderr)
     return code

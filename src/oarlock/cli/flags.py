@@ -17,6 +17,7 @@ import click
 from click.core import ParameterSource
 
 from oarlock.errors import UsageError
+from oarlock.host.redaction import without_secrets
 
 
 class _Int64(click.types.IntParamType):
@@ -126,9 +127,9 @@ class Command(click.Command):
             value = ctx.params.get(option.name or "")
             if isinstance(option, click.Option) and value is not None:
                 shown = "…" if option.name in _SECRETS and value else value
-                click.echo(
-                    f"{option.opts[-1]}={','.join(shown) if isinstance(shown, tuple) else shown}", err=True
-                )
+                if isinstance(shown, tuple):
+                    shown = ",".join(map(without_secrets, shown) if option.name == "endpoints" else shown)
+                click.echo(f"{option.opts[-1]}={shown}", err=True)
 
 
 _SECRETS = ("password", "user", "auth_jwt_token", "new_user_password", "dest_user", "dest_password")

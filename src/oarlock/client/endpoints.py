@@ -9,6 +9,7 @@ from urllib.parse import quote, urlsplit
 
 from oarlock.errors import UsageError
 from oarlock.host import socket_path
+from oarlock.host.redaction import without_secrets
 from oarlock.rpc.grpc import Channel, Limits, RpcError, StatusCode
 from oarlock.tls import Certificates, client_context
 
@@ -41,14 +42,17 @@ class Address:
         if path := socket_path(text):
             self.host, self.port, self.secure = path, 0, text.startswith("unixs:")
             return
-        expected = f"endpoint {text!r}: expected host:port, http://host:port or https://host:port"
+        shown = without_secrets(text)
+        expected = f"endpoint {shown!r}: expected host:port, http://host:port or https://host:port"
+        if "@" in text:  # This comes first, because the parser's message may quote part of a password.
+            raise UsageError(f"{expected}, without a user or a password")
         try:
             parts = urlsplit(text if "://" in text else f"//{text}")
             host, port = parts.hostname or "", parts.port
             host.encode("idna")  # fails for names that are invalid in DNS
         except ValueError as error:
-            raise UsageError(f"{expected} ({error})") from None
-        extra = parts.path not in ("", "/") or parts.query or parts.fragment or parts.username is not None
+            raise UsageError(f"{expected} ({without_secrets(str(error))})") from None
+        extra = parts.path not in ("", "/") or parts.query or parts.fragment
         if parts.scheme not in ("", "http", "https") or not host or extra:
             raise UsageError(expected)
         self.host = host

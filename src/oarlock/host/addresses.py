@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from oarlock.errors import UsageError
+from oarlock.host.redaction import without_secrets
 
 
 class MandatoryTls(ssl.SSLContext):
@@ -38,22 +39,28 @@ def parse_peer_url(url: str, what: str = "peer URL") -> Address:
         what: a label for the URL in error messages.
 
     Raises:
-        UsageError: the URL is invalid. The message is one line with the URL and the problem.
+        UsageError: the URL is invalid. The message is one line with the problem, and the URL without secrets.
     """
+    shown = without_secrets(str(url))
+    if "@" in str(url):  # This comes first, because the other messages may quote parts of a password.
+        raise UsageError(f"{what} {shown!r}: only a host and a port are allowed, as in http://host:port")
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
         (host or "").encode("idna")  # the form that is looked up in DNS
     except ValueError as error:
-        raise UsageError(f"{what} {url!r}: {error}; write http://host:port or https://host:port") from None
+        problem = without_secrets(str(error))
+        raise UsageError(
+            f"{what} {shown!r}: {problem}; write http://host:port or https://host:port"
+        ) from None
     if parts.scheme not in ("http", "https"):
-        raise UsageError(f"{what} {url!r}: the scheme must be http or https, as in http://host:port")
+        raise UsageError(f"{what} {shown!r}: the scheme must be http or https, as in http://host:port")
     if not host or any(character.isspace() for character in host):
-        raise UsageError(f"{what} {url!r}: there is no host, as in http://host:port")
+        raise UsageError(f"{what} {shown!r}: there is no host, as in http://host:port")
     if port is None:
-        raise UsageError(f"{what} {url!r}: there is no port, as in http://{format_host(host)}:2380")
-    if parts.path not in ("", "/") or parts.query or parts.fragment or "@" in parts.netloc:
-        raise UsageError(f"{what} {url!r}: only a host and a port are allowed, as in http://host:port")
+        raise UsageError(f"{what} {shown!r}: there is no port, as in http://{format_host(host)}:2380")
+    if parts.path not in ("", "/") or parts.query or parts.fragment:
+        raise UsageError(f"{what} {shown!r}: only a host and a port are allowed, as in http://host:port")
     return Address(host, port, parts.scheme == "https")
 
 

@@ -9,6 +9,7 @@ import unicodedata
 from pathlib import Path
 
 from oarlock.errors import UsageError
+from oarlock.host.redaction import without_passwords, without_secrets
 
 _BOMS = (
     (codecs.BOM_UTF8, "utf-8"),
@@ -41,7 +42,11 @@ def read_text(path: str | os.PathLike[str]) -> str:
     try:
         data = Path(path).read_bytes()
     except OSError as error:
-        raise UsageError(f"{os.fspath(path)}: {error.strerror}") from None
+        name = os.fspath(path)
+        if not os.path.lexists(name):  # It may be a token or a URL, in place of the name of a file.
+            directory, file = os.path.split(without_passwords(name))
+            name = os.path.join(directory, without_secrets(file))
+        raise UsageError(f"{name}: {error.strerror}") from None
     except ValueError:  # a NUL character
         raise UsageError(f"{os.fspath(path)!r} is not a valid file name") from None
     return decode_text(data, os.fspath(path))

@@ -16,6 +16,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.host import socket_path
+from oarlock.host.redaction import without_secrets
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.server.flag_syntax import parse_duration
 from oarlock.tls.ciphers import for_openssl
@@ -192,7 +193,7 @@ def members(flag: str, given: str) -> tuple[tuple[str, str], ...]:
     for part in items(flag, given):
         name, _, url = part.partition("=")
         if not url:
-            raise UsageError(f"--{flag}: {part!r} is not NAME=URL")
+            raise UsageError(f"--{flag}: {without_secrets(part)!r} is not NAME=URL")
         pairs.append((name, parse_url(flag, url).url))
     if (count := len(dict(pairs))) > MEMBERS_MAX:
         raise UsageError(f"--{flag}: has {count} members, but a cluster can have at most {MEMBERS_MAX}")
@@ -201,14 +202,17 @@ def members(flag: str, given: str) -> tuple[tuple[str, str], ...]:
 
 def parse_url(flag: str, url: str) -> Address:
     """Parse ``http://host:port`` or ``https://host:port``."""
+    shown = without_secrets(url)
+    if "@" in url:  # This comes first, because the parser's message may quote part of a password.
+        raise UsageError(f"--{flag}: cannot parse URL {shown!r}: it must be http://HOST:PORT")
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
         (host or "").encode("idna")  # fails for an invalid host name
     except ValueError as error:
-        raise UsageError(f"--{flag}: cannot parse URL {url!r}: {error}") from None
-    if parts.scheme not in {"http", "https"} or not host or port is None or parts.username is not None:
-        raise UsageError(f"--{flag}: cannot parse URL {url!r}: it must be http://HOST:PORT")
+        raise UsageError(f"--{flag}: cannot parse URL {shown!r}: {without_secrets(str(error))}") from None
+    if parts.scheme not in {"http", "https"} or not host or port is None:
+        raise UsageError(f"--{flag}: cannot parse URL {shown!r}: it must be http://HOST:PORT")
     if parts.path not in {"", "/"} or parts.query or parts.fragment:
-        raise UsageError(f"--{flag}: URL {url!r} must not have anything after the port")
+        raise UsageError(f"--{flag}: URL {shown!r} must not have anything after the port")
     return Address(url.rstrip("/"), host, port)

@@ -18,6 +18,7 @@ from oarlock.errors import UsageError
 from oarlock.host import read_text
 from oarlock.host.addresses import Address, advertised_urls, format_host, is_loopback, parse_peer_url
 from oarlock.host.durability import sync, sync_name
+from oarlock.host.redaction import without_secrets
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.identity import BootstrapArguments, initial_members
 from oarlock.library.ready.tokens import Tokens
@@ -54,7 +55,9 @@ def parse_hosts(words: Iterable[str], others: Iterable[str] = ()) -> dict[str, A
     for word in words:
         name, _, place = word.partition("=")
         if not (_NAME.fullmatch(name) and re.fullmatch(r"[\w.:\[\]-]+", place, re.ASCII)):
-            raise UsageError(f"{word!r}: write NAME=HOST or NAME=HOST:PORT, as in a=10.0.0.1")
+            raise UsageError(
+                f"{without_secrets(word)!r}: write NAME=HOST or NAME=HOST:PORT, as in a=10.0.0.1"
+            )
         if name.lower() in ("client", "admin", *map(str.lower, hosts)):  # file names may ignore case
             raise UsageError(f"{word!r}: another file is already called {name}.toml: choose another name")
         place = format_host(place) if is_ip(place) else place
