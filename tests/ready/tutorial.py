@@ -191,7 +191,8 @@ def recover_without_a_backup() -> None:
     run(step("oarlock member recover"), "a")
     start("a")
     add = step("oarlock replica add").replace(f"d={HOSTS['d']}", f"b={HOSTS['b']}")
-    assert "b.toml is the file of an earlier member: delete it" in run(add, ok=False)
+    earlier = add.replace(f"b={HOSTS['b']}", f"c={HOSTS['c']}")
+    assert "c.toml is the file of an earlier member: delete it" in run(earlier, ok=False)
     for name in "bcd":
         Path(f"cluster/{name}.toml").unlink()
     run(add)

@@ -45,7 +45,7 @@ def test_peer_urls_are_split_into_host_port_and_tls(url: str, address: Address) 
 def test_invalid_peer_urls_are_refused_with_one_line_that_names_them(url: str) -> None:
     with pytest.raises(UsageError) as caught:
         parse_peer_url(url)
-    assert repr(url) in str(caught.value)
+    assert repr(url.replace("user@", "***@").replace("?q", "?***")) in str(caught.value)
     assert "\n" not in str(caught.value)
 
 

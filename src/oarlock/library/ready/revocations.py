@@ -18,7 +18,8 @@ from oarlock.tls import Certificates
 
 _WAYS_OUT = (
     "Nothing was renewed. Copy client_tokens and admin_tokens from the hosts into the files here, and delete "
-    "the files of removed members. If the tokens here are the newer ones, pass --force"
+    "the files of removed members. If the tokens here are the newer ones, run "
+    "`oarlock replica renew DIRECTORY --force`"
 )
 
 
@@ -96,8 +97,8 @@ def check_hosts(path: Path, file: MemberFile, saved: Configuration) -> None:
     members = sorted((each for each in saved.members if each.name and each.peer_urls), key=lambda m: m.name)
     hosts = ",".join(f"{each.name}={each.peer_urls[0]}" for each in members)
     raise UsageError(
-        f"{problem}. Give every restore the same current hosts. At the time of the backup, that was "
-        f"--initial-cluster {hosts}"
+        f"{problem}. Give every restore the same current hosts. With those in the backup, that is "
+        f"`oarlock replica restore FILE --config {path} --initial-cluster {hosts}`"
     )
 
 
