@@ -19,8 +19,13 @@ from tests.test_docs import ROOT, blocks, check_command
 
 SOURCE = ROOT / "src/oarlock"
 PACKAGES = "batteries host library machine monitoring node raft runtime storage tls transport wire"
-ELSEWHERE = ("node/force_flag.py", "host/concurrency/background.py", "host/advice.py")
-"""A flag of the server, advice for uWSGI, and the wording of each product."""
+ELSEWHERE = (
+    "node/force_flag.py",
+    "host/concurrency/background.py",
+    "host/advice.py",
+    "library/ready/tie_breaker.py",
+)
+"""A flag of the server, advice for uWSGI, the wording of each product, and the flags of a tie-breaker."""
 ALARMS = ("oarlock alarm", "oarlock compaction")
 """Only the key-value store raises alarms."""
 COMMANDS = ("replica ", "inspect", "member recover", "member replace")
