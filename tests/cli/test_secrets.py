@@ -55,6 +55,8 @@ CALLS: dict[str, Callable[[str], object]] = {
     "etcd client": oarlock.client.Client,
     "etcd client with a list": lambda url: oarlock.client.Client([ADDRESS, url]),
     "initial_cluster": lambda url: replica(initial_cluster={"a": url}),
+    "initial_cluster without a name": lambda url: replica(initial_cluster=url),
+    "initial_cluster with a name twice": lambda url: replica(initial_cluster=f"a={url},a={url}"),
     "join": lambda url: replica(join=[url], peer_url=f"http://{ADDRESS}"),
     "serve": lambda url: replica(serve=url),
     "monitor": lambda url: replica(monitor=url),

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.host.redaction import without_secrets
 from oarlock.node.ports import Bootstrap
 from oarlock.node.self_adding import VOTERS_DEFAULT
 from oarlock.raft import Configuration, Member
@@ -120,7 +121,8 @@ def initial_members(initial_cluster: Mapping[str, str] | str, token: str) -> tup
         pairs = [part.strip().partition("=") for part in initial_cluster.split(",") if part.strip()]
         addresses = {name: url for name, _, url in pairs}
         if len(addresses) != len(pairs):
-            raise UsageError(f"initial_cluster {initial_cluster!r}: a name is listed twice")
+            shown = ",".join(map(without_secrets, initial_cluster.split(",")))
+            raise UsageError(f"initial_cluster {shown!r}: a name is listed twice")
     elif isinstance(initial_cluster, Mapping):
         addresses = dict(initial_cluster)
     else:
@@ -131,7 +133,8 @@ def initial_members(initial_cluster: Mapping[str, str] | str, token: str) -> tup
         raise UsageError(f"initial_cluster has {len(addresses)} members, but at most {MEMBERS_MAX} can exist")
     for name, url in addresses.items():
         if not (name and isinstance(name, str) and url and isinstance(url, str)):
-            raise UsageError(f"initial_cluster: {name or url!r}: write name=http://host:port")
+            shown = without_secrets(str(name or url))
+            raise UsageError(f"initial_cluster: {shown!r}: write name=http://host:port")
         parse_peer_url(url)
     if len(set(addresses.values())) != len(addresses):
         raise UsageError("initial_cluster: two members have the same URL")
