@@ -177,7 +177,7 @@ def _decode(decoder: msgspec.json.Decoder[Any], text: bytes, number: int) -> Any
     if b"\0" in text:
         raise HistoryError("not UTF-8, but possibly UTF-16: save the file as UTF-8", number)
     try:
-        return decoder.decode(text)
+        return decoder.decode(text.decode())  # how msgspec reports invalid UTF-8 depends on its version
     except msgspec.DecodeError as error:  # also raised for wrong types and missing fields
         raise HistoryError(f"invalid: {error}", number) from None
     except RecursionError:

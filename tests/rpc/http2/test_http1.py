@@ -104,7 +104,7 @@ def test_requests_are_the_same_however_their_bytes_are_split(
     made: tuple[bytes, list[Seen]], data: st.DataObject
 ) -> None:
     stream, expected = made
-    cuts = data.draw(st.lists(st.integers(0, len(stream)), max_size=10).map(sorted), "cuts")
+    cuts = data.draw(st.lists(st.integers(0, len(stream)), max_size=10).map(sorted), label="cuts")
     one = Client()
     answers = b""
     for begin, end in zip([0, *cuts], [*cuts, len(stream)], strict=True):
