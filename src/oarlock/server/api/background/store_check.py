@@ -94,6 +94,7 @@ class StoreCheck:
         self._timeout = handler.timeout
         self._checks = ConsistencyChecks(member, self._read, self._found)
         self._tasks: asyncio.TaskGroup
+        self._responding: asyncio.Task[None]
         self._place: Slice | None = _BEGINNING
         """The position in the store at which the leader's continuous check resumes."""
         self._undecided = self._unconfirmed = 0
@@ -111,7 +112,7 @@ class StoreCheck:
         Runs until cancelled.
         """
         async with asyncio.TaskGroup() as self._tasks:
-            self._tasks.create_task(self._checks.run())
+            self._responding = self._tasks.create_task(self._checks.run())
             self._tasks.create_task(self._ask())
 
     async def _ask(self) -> None:
@@ -208,6 +209,8 @@ class StoreCheck:
 
     def _found(self, encoded: bytes, values: Mapping[int, bytes]) -> None:
         """Compare this member's hash with those of all members that responded."""
+        if self._responding.cancelling():
+            return  # The task group is shutting down, and accepts no further task.
         request, own = _decode(encoded), self._replica.node_id
         asked = request.asker == own
         verdict = judge(self._replica.configuration, own, values)
