@@ -16,10 +16,10 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo lint quick test wine celery mutations coverage timings check package bench sim site site-check proto clean
+.PHONY: help setup compiled demo lint quick test test-faults test-peers wine celery mutations coverage timings check package bench sim site site-check proto clean
 
 help: ## Show the targets.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: $(READY) ## Create .venv with the pinned development environment.
 
@@ -42,12 +42,19 @@ lint: $(READY) ## Lint, complexity, spelling and types.
 	$(BIN)/codespell *.md benchmarks deploy docs examples scripts src tests
 	$(BIN)/mypy
 
-quick: lint ## Lint, types and the fast tests: about a minute.
-	$(PYTEST) -n 2 -m "not slow"
+quick: lint test ## Lint, types and the first tier of the tests: what to run before a commit.
 
-test: $(READY) ## Run the product's tests, with fixed seeds. TESTS=tests/raft runs a part.
+compiled: $(READY)
 	@$(BIN)/python -m compileall -q -j 0 src
-	$(PYTEST) -n $(JOBS) $(or $(TESTS),-m "not mutations and not types")
+
+test: compiled ## Run the first tier of the tests, offline. TESTS=tests/raft runs a part, of all tiers.
+	$(PYTEST) -n $(JOBS) $(or $(TESTS),--tier first)
+
+test-faults: compiled ## Run the slow tests, and those that kill, pause and damage real processes.
+	$(PYTEST) -n $(JOBS) --tier faults
+
+test-peers: compiled ## Run the tests with etcd, earlier releases, a browser, namespaces and downloads.
+	$(PYTEST) -n $(JOBS) --tier peers
 
 # Later versions of Python, cryptography and bcrypt use parts of Windows that Wine 8 lacks.
 $(WINDOWS)/.ready: $(READY)
@@ -65,7 +72,7 @@ celery: $(READY) ## Fetch Celery's and kombu's own tests, and run them on Redis 
 	$(BIN)/python scripts/celery_suites.py
 
 mutations: $(READY) ## Test the tests: the simulator and the random schedules must find each planted bug.
-	$(PYTEST) -n 2 -m mutations $$(grep -rl --include='test_*.py' 'mark.mutations' tests | sort)
+	$(PYTEST) -n 2 --tier mutations $$(grep -rl --include='test_*.py' 'mark.mutations' tests | sort)
 
 coverage: $(READY) ## Measure branch coverage, and write htmlcov/. TESTS=tests/raft runs a part.
 	$(PYTEST) -n $(JOBS) --timeout 1800 --cov --cov-report=term --cov-report=html $(TESTS)
@@ -76,7 +83,7 @@ timings: $(READY) ## Check the time limits that depend on the machine. It has to
 check: lint ## Lint, types (of the guides' programs, too), layering.
 	$(BIN)/python -m pytest -q tests/test_architecture.py tests/test_typing.py
 
-package: $(READY) ## Build the package, install it elsewhere, and try it.
+package: $(READY) ## Build the wheel, and test it with the newest and with the lowest dependencies.
 	$(BIN)/python scripts/check_package.py
 
 bench: $(READY) ## Compare with the newest available etcd, under etcd's own load generator, and with Redis.

@@ -15,7 +15,6 @@ import sys
 import tempfile
 import zlib
 from collections.abc import Generator, Iterator
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -41,20 +40,9 @@ if SEED is None:
     # tests that a worker has run before, and each worker would parse all those files.
     providers._get_local_constants = lambda: providers._local_constants
 
-SLOW = (
-    *("cli", "client", "compat", "deployments", "examples", "host", "integration", "lab", "library", "model"),
-    *("linearizability", "rpc/grpc", "server", "sim", "storage", "sync", "tls", "transport"),
-    "batteries/test_storm.py",
-    "raft/test_schedules.py",
-    "rpc/http2/test_hostile.py",
-    "runtime/test_small_disks.py",
-    "runtime/test_snapshots.py",
-    "runtime/test_storms.py",
-    *("test_deploy.py", "test_docs.py", "test_guides.py", "systems", "test_typing.py"),
-)
-"""Directories and files that `make quick` leaves out, in addition to the tests marked `processes`."""
+pytest_plugins = ["tests.tiers"]
+
 _TESTS = Path(__file__).parent
-_SLOW_PATHS = {_TESTS / each for each in SLOW}
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with Ctrl-C ignored, and processes that tests start would inherit it.
@@ -166,21 +154,6 @@ def fork_programs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def pytest_unconfigure() -> None:
     _FORK_SERVERS.close()
-
-
-@cache
-def _is_slow(path: Path) -> bool:
-    return not _SLOW_PATHS.isdisjoint((path, *path.parents))
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Save `make quick` the time to import tests that it would deselect."""
-    return True if config.option.markexpr == "not slow" and _is_slow(collection_path) else None
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.get_closest_marker("processes") or _is_slow(item.path):
-        item.add_marker(pytest.mark.slow)
 
 
 _LONGEST = (

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests import tiers
+
 RELEASE = "10075acc"
 """The previous release, 0.3, whose members work with today's."""
 RELEASE_0_2 = "550fb64b"
@@ -25,6 +27,7 @@ def extract(directory: Path, release: str = RELEASE) -> Path:
 
     Skips the test if this clone of the repository lacks the history.
     """
+    tiers.needs("peers")
     archive = subprocess.run(("git", "-C", str(_ROOT), "archive", release, "src"), capture_output=True)
     if archive.returncode:
         pytest.skip(
@@ -42,6 +45,7 @@ def environment_of(release: str, directories: pytest.TempPathFactory) -> dict[st
 
     All workers of a test run share the release's source, so that it is compiled only once.
     """
+    tiers.needs("peers")
     root = directories.getbasetemp()
     directory = (root.parent if "PYTEST_XDIST_WORKER" in os.environ else root) / f"release-{release}"
     with directory.with_suffix(".lock").open("w") as lock:

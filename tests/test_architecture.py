@@ -181,6 +181,7 @@ def holds_for_each(paths: Iterable[Path]) -> Callable[[Callable[[Path], None]], 
     return as_test
 
 
+@pytest.mark.slow
 @holds_for_each(modules())
 def test_imports_point_down(path: Path) -> None:
     package = package_of(path)
@@ -197,12 +198,14 @@ def test_imports_point_down(path: Path) -> None:
         assert target in may, f"{label(path)}:{line} imports {name}; {package or 'the top'} may not"
 
 
+@pytest.mark.slow
 @holds_for_each(modules())
 def test_nothing_that_can_run_code_from_bytes_is_imported(path: Path) -> None:
     for line, name in imports(path):
         assert name.split(".")[0] not in NEVER, f"{label(path)}:{line} imports {name}"
 
 
+@pytest.mark.slow
 @holds_for_each([path for path in modules() if package_of(path) != "testing"])
 def test_no_assert_statement_guards_production_code(path: Path) -> None:
     for node in nodes(path):
@@ -214,6 +217,7 @@ def test_no_assert_statement_guards_production_code(path: Path) -> None:
 PURE_PATHS = [path for path in modules() if is_pure(path)]
 
 
+@pytest.mark.slow
 @holds_for_each(PURE_PATHS)
 def test_pure_modules_import_no_impure_module(path: Path) -> None:
     for line, name in imports(path):
@@ -226,6 +230,7 @@ def test_pure_modules_import_no_impure_module(path: Path) -> None:
             assert label(path) == "errors.py", f"{label(path)}:{line} imports pathlib; it is to be pure"
 
 
+@pytest.mark.slow
 @holds_for_each(PURE_PATHS)
 def test_pure_modules_take_randomness_as_an_argument(path: Path) -> None:
     """`random.Random` is allowed as a type, but not creating a generator or using the global one."""
@@ -268,6 +273,7 @@ def test_pure_modules_never_iterate_over_a_set_expression(path: Path) -> None:
             assert not made_here, f"{label(path)}:{iterable.lineno} iterates over a set"
 
 
+@pytest.mark.slow
 def test_http2_uses_asyncio_in_one_file_only() -> None:
     users = {
         label(path) for path in modules() if any(name.startswith("asyncio") for _, name in imports(path))
@@ -275,6 +281,7 @@ def test_http2_uses_asyncio_in_one_file_only() -> None:
     assert {name for name in users if name.startswith("rpc/http2/")} <= {"rpc/http2/aio.py"}
 
 
+@pytest.mark.slow
 def test_every_module_has_a_docstring() -> None:
     for path in modules():
         text = ast.get_docstring(parsed(path))
@@ -294,6 +301,7 @@ def test_the_library_has_no_import_cycle_even_in_its_types() -> None:
     assert len(order) == len(paths)
 
 
+@pytest.mark.processes
 def test_a_client_loads_nothing_of_a_member() -> None:
     script = "import sys, oarlock.sync; oarlock.sync.connect, oarlock.connect; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60).split()

@@ -16,6 +16,7 @@ def check(directory: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, SCRIPT, directory], capture_output=True, text=True, timeout=60)
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     "outer",
     [(), ("class A:",), ("def outer():",), ("class A:", "class B:"), ("def outer():", "class A:")],
@@ -36,5 +37,6 @@ def test_a_function_above_the_limit_fails_wherever_it_is(outer: tuple[str, ...],
     assert f"module.py:{len(outer) + 1}: decide has a complexity of 21" in failed.stderr
 
 
+@pytest.mark.processes
 def test_a_directory_that_was_moved_fails(tmp_path: Path) -> None:
     assert "has no Python files" in check(tmp_path / "moved").stderr

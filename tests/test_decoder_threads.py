@@ -43,6 +43,7 @@ assert answers == [Outer(Inner(5))] * 2
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("name", ["json", "msgpack"])
 def test_two_threads_use_a_type_for_the_first_time(name: str) -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM, name], capture_output=True, text=True, check=False)

@@ -108,6 +108,7 @@ def test_the_members_in_the_guide_to_kubernetes_accept_only_certificates(tmp_pat
     assert list(settings.advertise_client_urls) == external["endpoints"][:1]
 
 
+@pytest.mark.peers
 @pytest.mark.skipif(shutil.which("kubeadm") is None, reason="kubeadm is not in the PATH: CI installs it")
 def test_kubeadm_accepts_the_files_in_the_guide_and_starts_a_member(tmp_path: Path) -> None:
     def kubeadm(*arguments: str) -> None:
@@ -152,6 +153,7 @@ def metrics_in(expressions: list[str]) -> set[str]:
     return set(re.findall(r"\b(?:etcd|oarlock|grpc|process)_\w+(?={)", " ".join(expressions)))
 
 
+@pytest.mark.peers
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not in the PATH: CI installs it")
 def test_promtool_accepts_all_queries_and_sees_the_alerts_fire(tmp_path: Path) -> None:
     expressions = [*queries(for_ready_members=False), *queries(for_ready_members=True)]
@@ -168,6 +170,7 @@ def test_promtool_accepts_all_queries_and_sees_the_alerts_fire(tmp_path: Path) -
         assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.peers
 @pytest.mark.skipif(
     shutil.which("docker-compose") is None, reason="docker-compose is not in the PATH: CI installs it"
 )

@@ -146,6 +146,7 @@ def test_the_reference_names_everything_that_the_library_provides() -> None:
         assert re.search(rf"\b{word}\b", text), f"not in docs/reference: {word}"
 
 
+@pytest.mark.promise
 def test_the_first_program_in_the_readme_works(oarlock_member: Any, capsys: Any) -> None:
     exec(blocks(ROOT / "README.md", "python")[0], {})
     assert capsys.readouterr().out == "1\nsending to ann@example.org\n"
@@ -159,6 +160,8 @@ def save_counter(directory: Path) -> str:
     return program
 
 
+@pytest.mark.processes
+@pytest.mark.promise
 def test_the_program_in_the_readme_works(tmp_path: Path) -> None:
     program = save_counter(tmp_path)
     with contextlib.closing(PortReservation()) as ports:
@@ -201,6 +204,8 @@ def test_the_shell_example_in_the_tls_guide_works(tmp_path: Path) -> None:
     assert stdout == "OK\ngreeting\nhello\n", stderr
 
 
+@pytest.mark.processes
+@pytest.mark.promise
 def test_the_example_tests_in_the_readme_and_the_guide_pass(tmp_path: Path) -> None:
     save_counter(tmp_path)
     *_, readme = blocks(ROOT / "README.md", "python")
@@ -217,6 +222,7 @@ def test_the_example_tests_in_the_readme_and_the_guide_pass(tmp_path: Path) -> N
     assert "2 passed" in done.stdout
 
 
+@pytest.mark.processes
 def test_the_example_of_checking_a_history_works(tmp_path: Path) -> None:
     program = blocks(ROOT / "docs/guide/check-a-history.md", "python")[0]
     (tmp_path / "history.py").write_text(program)
@@ -226,6 +232,7 @@ def test_the_example_of_checking_a_history_works(tmp_path: Path) -> None:
     assert done.stdout
 
 
+@pytest.mark.processes
 async def test_the_job_in_the_guide_to_elections_continues_after_an_outage(tmp_path: Path) -> None:
     _, program = blocks(ROOT / "docs/guide/server/leases-and-locks.md", "python")
 
@@ -253,6 +260,7 @@ async def test_the_job_in_the_guide_to_elections_continues_after_an_outage(tmp_p
             await running.wait()
 
 
+@pytest.mark.processes
 def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> None:
     code = blocks(ROOT / "docs/guide/library/embed.md", "python")
     [trial] = [block for block in code if "AsyncExitStack" in block]
@@ -267,6 +275,7 @@ def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> 
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.processes
 def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
     shop, visitors = blocks(ROOT / "docs/guide/library/batteries.md", "python")
     with contextlib.closing(PortReservation()) as ports:
@@ -284,6 +293,7 @@ def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
     assert seen == [True, False, True]
 
 
+@pytest.mark.processes
 async def test_the_programs_in_the_guide_without_asyncio_work(tmp_path: Path) -> None:
     client = blocks(ROOT / "docs/guide/server/python-client.md", "python")[-2]
     [replica] = blocks(ROOT / "docs/guide/library/sync.md", "python")
@@ -302,6 +312,7 @@ async def test_the_programs_in_the_guide_without_asyncio_work(tmp_path: Path) ->
                 assert re.fullmatch(expected, done.stdout), done.stdout
 
 
+@pytest.mark.processes
 def test_the_client_in_the_specification_of_the_protocol_works(oarlock_member: Any) -> None:
     page = (ROOT / "docs/internals/client-protocol.md").read_text()
     [program] = re.findall(r"```python\n(.*?)```", page, re.DOTALL)

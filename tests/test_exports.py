@@ -63,6 +63,7 @@ def test_type_checkers_see_all_exported_names() -> None:
         assert name == "__version__" or name in block.replace(",", " ").split()
 
 
+@pytest.mark.processes
 def test_importing_oarlock_is_fast_because_it_loads_no_other_module() -> None:
     """Names are imported when they are first used."""
     heavy = {"asyncio", "msgspec", "ssl", "lmdb", "google.protobuf", "celery", "django"}

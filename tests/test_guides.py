@@ -23,6 +23,7 @@ GUIDE = ROOT / "docs/guide"
 KILL_ALL = runpy.run_path(str(ROOT / "benchmarks/kill_all.py"))
 
 
+@pytest.mark.promise
 @pytest.mark.processes
 @pytest.mark.parametrize("name", KILL_ALL["LINES"])
 @pytest.mark.usefixtures("fork_programs")

@@ -133,6 +133,7 @@ def errors_in_a_forked_child(
     os._exit(0)
 
 
+@pytest.mark.processes
 async def test_a_replica_cannot_be_used_in_a_forked_child() -> None:
     async with alone() as replica, await replica.session() as session:
         await replica.submit(Counter.add, 1)

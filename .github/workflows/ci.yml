@@ -30,7 +30,8 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           python: ${{ matrix.python }}
-      - run: .ci/run
+      # The other tiers take long, and depend little on the version of Python.
+      - run: .ci/run ${{ matrix.python != '3.11' && 'check test package' || '' }}
 
   macos:
     name: macOS

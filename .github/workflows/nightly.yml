@@ -19,7 +19,7 @@ jobs:
       matrix:
         include:
           - name: tests with new seeds
-            command: NIGHTLY=1 PYTEST_TIMEOUT=3600 make -k test mutations
+            command: NIGHTLY=1 PYTEST_TIMEOUT=3600 make -k test test-faults test-peers mutations
           - name: simulation
             command: oarlock sim run --seconds 7200 --keep-going
           - name: simulation of the recipes, with restores and rolling restarts

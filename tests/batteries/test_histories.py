@@ -9,12 +9,15 @@ from random import Random
 from typing import Any
 
 import msgspec
+import pytest
 
 import oarlock
 from oarlock.batteries import Counter, Locks, Parts, Queue
 from oarlock.linearizability import LOCK, UNKNOWN, Model, Operation, check
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, eventually, until_started
+
+pytestmark = pytest.mark.slow
 
 CLIENTS = 5
 QUEUE_CLIENTS = 3
@@ -171,6 +174,7 @@ async def history(
         return [operation for client in clients for operation in client.operations]
 
 
+@pytest.mark.slow
 async def test_a_part_can_be_read_on_every_member() -> None:
     async with members() as found:
         shop, replica = found[0]
@@ -181,6 +185,7 @@ async def test_a_part_can_be_read_on_every_member() -> None:
             assert await replica.within(PATIENCE).part(shop.visits).query(Counter.size) == 1
 
 
+@pytest.mark.slow
 async def test_counters_are_linearizable() -> None:
     operations = await history(count)
     assert len(operations) == CLIENTS * CALLS
@@ -189,11 +194,13 @@ async def test_counters_are_linearizable() -> None:
     assert not check(operations, Numbers()).passed
 
 
+@pytest.mark.slow
 async def test_queues_are_linearizable() -> None:
     result = check(await history(deliver, QUEUE_CLIENTS), Deliveries())
     assert result.passed, result.explain()
 
 
+@pytest.mark.slow
 async def test_locks_are_linearizable() -> None:
     result = check(await history(lock), LOCK)
     assert result.passed, result.explain()

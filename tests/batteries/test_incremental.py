@@ -77,6 +77,7 @@ def test_neither_a_capture_nor_the_commands_notice_each_other(seed: int) -> None
     assert depot.snapshot() == undisturbed.snapshot()
 
 
+@pytest.mark.slow
 def test_a_large_battery_is_never_encoded_at_once() -> None:
     adapter = MachineAdapter(texts := Dict[int, str]())
     texts.update({number: f"{number:1000}" for number in range(70_000)})

@@ -5,6 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+import pytest
+
 from oarlock.sim import storm
 from tests.batteries.everything import Everything
 from tests.settings import scaled, seed_or
@@ -70,6 +72,7 @@ def draw(random: Random) -> tuple[Any, ...]:
     return (getattr(USUAL, method), *arguments)
 
 
+@pytest.mark.slow
 def test_the_batteries_survive_the_storm() -> None:
     storm(
         Everything,

@@ -24,8 +24,6 @@ from oarlock.machine.built_in.sessions import FAILED, Outcome
 from tests.celery.conftest import Shop
 from tests.polling import PATIENCE
 
-pytestmark = pytest.mark.slow
-
 
 class Chord:
     """A chord whose parts the test finishes."""
@@ -44,6 +42,7 @@ class Chord:
         return [each.item["body"].partition("]]")[0] for each in self._queue.jobs("waiting")]
 
 
+@pytest.mark.slow
 def test_a_part_that_runs_twice_counts_once(shop: Shop, oarlock_member: Any) -> None:
     chord = Chord(shop, oarlock_member, 3)
     for position in (2, 2, 0, 2):
@@ -69,6 +68,7 @@ def test_a_worker_that_dies_while_it_sends_the_body_is_continued(
     assert oarlock_member.client.dict(f"{shop.prefix}-chords").size() == 0
 
 
+@pytest.mark.slow
 def test_a_chord_that_makes_progress_outlives_its_ttl(shop: Shop, oarlock_member: Any) -> None:
     shop.app.conf.result_chord_expires = 10
     chord = Chord(shop, oarlock_member, 6)
@@ -88,6 +88,7 @@ def test_a_success_is_final_and_expires(shop: Shop, oarlock_member: Any) -> None
     assert shop.app.AsyncResult("id").state == "PENDING"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_overtaken", [True, False])
 def test_a_large_failure_replaces_a_large_state_but_not_a_success(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, is_overtaken: bool
@@ -106,6 +107,7 @@ def test_a_large_failure_replaces_a_large_state_but_not_a_success(
     assert shop.app.AsyncResult("id").state == ("SUCCESS" if is_overtaken else "FAILURE")
 
 
+@pytest.mark.slow
 def test_a_success_replaces_a_larger_state_when_the_results_are_over_budget(shop, oarlock_member):
     backend = shop.app.backend
     backend.store_result("id", "x" * 1_200_000, "PROGRESS")
@@ -200,6 +202,7 @@ def test_a_worker_that_stalls_beyond_its_lock_does_not_send_the_body_again(
     assert len(chord.sent()) == 1
 
 
+@pytest.mark.slow
 def test_a_chord_without_room_fails_once_and_frees_its_room(shop: Shop, oarlock_member: Any) -> None:
     parts = oarlock_member.client.dict(f"{shop.prefix}-chords")
     parts.budget(1000)

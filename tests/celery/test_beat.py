@@ -24,8 +24,6 @@ from oarlock.celery import Scheduler
 from oarlock.sync import connect
 from tests.polling import PATIENCE, insist
 
-pytestmark = pytest.mark.slow
-
 
 class App(Celery):
     """An app with a simulated clock, which records what it sends."""
@@ -59,6 +57,7 @@ def app(oarlock_member: Any) -> Iterator[App]:
         signals.before_task_publish.disconnect(app.note)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("day", ["2026-04-03", "2026-10-02"])
 def test_takeovers_around_a_clock_change_do_not_alter_the_schedule(
     app: App, tmp_path: Path, day: str
@@ -115,6 +114,7 @@ def test_a_run_is_sent_once_although_the_response_to_its_claim_is_lost(app: App,
         assert [at.hour for at, *_ in app.sent] == [7, 12]
 
 
+@pytest.mark.slow
 def test_a_standby_that_is_stopped_by_a_signal_delays_nobody(app: App, caplog: Any) -> None:
     def stop(*_: object) -> None:  # as in `celery beat`, which closes the scheduler again on its way out
         standby.close()
@@ -175,6 +175,7 @@ def test_a_task_that_returns_after_a_day_starts_afresh(app: App) -> None:
     assert "poll" not in [task for _, task, _ in app.sent]
 
 
+@pytest.mark.slow
 def test_an_overdue_task_is_sent_once_after_a_long_outage(app: App) -> None:
     def down(*_: Any) -> None:
         raise OutcomeUnknown("the connection was lost")

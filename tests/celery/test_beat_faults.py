@@ -75,6 +75,7 @@ def test_a_standby_sends_the_run_of_a_scheduler_that_cannot_reach_the_broker(
     assert hours(app) == [7]
 
 
+@pytest.mark.slow
 def test_a_send_that_hangs_does_not_keep_the_lock(app: App, oarlock_member: Any) -> None:
     app.conf.oarlock_beat_ttl = 1
     is_free = []
@@ -89,6 +90,7 @@ def test_a_send_that_hangs_does_not_keep_the_lock(app: App, oarlock_member: Any)
     assert is_free
 
 
+@pytest.mark.slow
 def test_a_task_that_never_reaches_the_broker_does_not_starve_the_others(
     app: App, oarlock_member: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -113,6 +115,7 @@ def test_a_faulty_task_does_not_hold_up_the_others(app: App, ours: Any, caplog: 
     assert (hours(app), caplog.text.count("Message Error")) == ([7], 5)
 
 
+@pytest.mark.slow
 def test_a_full_cluster_stops_no_task_that_has_a_record(app: App, oarlock_member: Any) -> None:
     app.conf.beat_schedule["poll"]["schedule"] = timedelta(hours=1)
     with closing(Scheduler(app)) as scheduler:
@@ -143,6 +146,7 @@ def test_a_run_for_which_its_queue_has_no_room_is_sent_later(
     assert caplog.text.count("poll is sent once the cluster has room") == 1
 
 
+@pytest.mark.slow
 def test_a_restore_does_not_repeat_a_daily_task(app: App, tmp_path: Path) -> None:
     def member(name: str) -> Replica[Structures]:
         return Replica(Structures(), name="a", data_dir=tmp_path / name, initial_cluster=peers, serve=url)

@@ -17,8 +17,6 @@ from oarlock.sync import Consumer
 from tests.celery.conftest import Shop
 from tests.polling import PATIENCE, insist
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def connection(oarlock_member: Any) -> Iterator[Any]:
@@ -87,6 +85,7 @@ def test_other_processes_route_by_the_stored_bindings(connection: Any, oarlock_m
     }
 
 
+@pytest.mark.slow
 def test_a_task_that_no_queue_gets_is_refused_unless_it_is_a_broadcast(shop: Shop) -> None:
     for route in (
         {"exchange": "unknown", "routing_key": "mail.eu"},
@@ -133,6 +132,7 @@ def test_a_message_that_is_requeued_is_marked_and_one_that_is_rejected_is_kept(
     assert "rejected" in dead.error
 
 
+@pytest.mark.slow
 def test_a_new_binding_does_not_keep_a_consumer_from_draining_a_full_cluster(
     connection: Any, oarlock_member: Any
 ) -> None:

@@ -156,6 +156,7 @@ def test_a_worker_ends_with_an_error_if_its_file_is_missing(tmp_path: Any) -> No
         shop.close()
 
 
+@pytest.mark.promise
 def test_the_example_project_works(oarlock_member: Any) -> None:
     demo = Path(__file__).parents[2] / "examples/celery_shop/demo.py"
     output = subprocess.check_output([sys.executable, demo], text=True, timeout=2 * PATIENCE)

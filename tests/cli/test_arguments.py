@@ -68,12 +68,14 @@ def check(*arguments: str) -> None:
     assert err.getvalue().count("\n") == 1, arguments
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS)
 def test_an_odd_argument_is_refused_in_one_line(command: str) -> None:
     for text in ODD:
         check(*command.split(), text)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from(OPTIONS), TEXTS, min_size=1, max_size=3), st.booleans())
 def test_odd_options_are_refused_in_one_line(options: dict[str, str], joined: bool) -> None:
     words = [

@@ -37,6 +37,7 @@ HELP_SECONDS = 0.2
 """CPU time allowed for `oarlock --help`."""
 
 
+@pytest.mark.processes
 async def test_help_is_printed_by_a_new_process() -> None:
     async def seconds() -> float:
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -50,6 +51,7 @@ async def test_help_is_printed_by_a_new_process() -> None:
     await comes_below(HELP_SECONDS, seconds, attempts=20)
 
 
+@pytest.mark.processes
 def test_help_does_not_import_what_the_commands_need() -> None:
     code = (
         "import sys, oarlock.cli; oarlock.cli.run(['--help']); "
@@ -140,6 +142,7 @@ def test_options_can_be_set_in_the_environment(oarlock: Oarlock, monkeypatch: py
     assert nowhere in err
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_shells_complete_commands(oarlock: Oarlock, shell: str) -> None:
     code, out, _ = oarlock("completion", shell)
@@ -147,6 +150,7 @@ def test_shells_complete_commands(oarlock: Oarlock, shell: str) -> None:
     assert "_OARLOCK_COMPLETE" in out
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(("words", "found"), [("oarlock mo", "move-leader"), ("oarlock lease gr", "grant")])
 def test_a_partial_word_is_completed(words: str, found: str) -> None:
     asked = {"_OARLOCK_COMPLETE": "bash_complete", "COMP_WORDS": words, "COMP_CWORD": str(words.count(" "))}

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.processes
 PROGRAM = [sys.executable, "-m", "oarlock.cli", "demo"]
 
 
+@pytest.mark.promise
 @pytest.mark.timeout(900)
 async def test_the_check_loses_no_write(tmp_path: Path) -> None:
     async def seconds() -> float:

@@ -31,6 +31,7 @@ def step(name, *arguments):
     return json.dumps([[base64.b64encode(encoded).decode()]])
 
 
+@pytest.mark.slow
 def test_a_text_is_not_taken_for_a_stored_value(oarlock_member, call):
     cluster = oarlock_member.client
     texts = cluster.dict("texts", str)

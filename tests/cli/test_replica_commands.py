@@ -115,6 +115,7 @@ def test_what_get_prints_can_be_set(cluster, cli, kind, value):
     assert values.copy() == {"old": value, "new": value}
 
 
+@pytest.mark.slow
 def test_values_are_plain_json(cluster, cli):
     accounts = cluster.dict("accounts", Account)
     accounts.set("ann", Account("ann", Plan.FREE), ttl=1000)
@@ -135,6 +136,7 @@ def test_values_are_plain_json(cluster, cli):
     assert "did you mean 'texts'?" in cli("get text banner", 1)
 
 
+@pytest.mark.slow
 def test_a_value_that_the_application_could_not_read_is_refused(cluster, cli):
     accounts, texts = cluster.dict("accounts", Account), cluster.dict("texts", str)
     accounts.set("ann", Account("ann", Plan.FREE))
@@ -170,6 +172,7 @@ def test_a_destroyed_value_is_shown_and_repaired(cluster, cli):
     assert cluster.dict("texts", str).copy() == {"banner": "sale"}
 
 
+@pytest.mark.slow
 def test_counters_and_sets_have_values_too(cluster, cli):
     hits, banned = cluster.counter("hits"), cluster.set("banned")
     hits.add("ann", 7, ttl=1000)
@@ -194,6 +197,7 @@ def test_a_member_with_its_own_class_has_no_structures(cli):
 # ---- Jobs
 
 
+@pytest.mark.slow
 def test_jobs_are_listed_by_state_with_their_errors(cluster, cli):
     mail = cluster.queue("mail", dict[str, str])
     dead = fail(mail, {"to": "ann"}, "\x1b[2J")
@@ -212,6 +216,7 @@ def test_jobs_are_listed_by_state_with_their_errors(cluster, cli):
     assert "--waiting --limit 0 lists all" in cli("jobs mail --waiting --limit 2")
 
 
+@pytest.mark.slow
 def test_jobs_says_why_a_queue_is_stuck(oarlock_member, cluster, cli):
     mail = cluster.queue("mail", int)
     mail.put(1, delay=600)
@@ -262,6 +267,7 @@ def test_jobs_are_retried(cluster, cli):
 # ---- Deleting
 
 
+@pytest.mark.slow
 def test_delete_says_how_much_and_asks(cluster, cli):
     mail, texts = cluster.queue("mail", int), cluster.dict("texts", str)
     dead = [fail(mail, number) for number in range(3)]
@@ -311,6 +317,7 @@ def test_nothing_is_deleted_that_has_changed_since_the_question(cluster, cli, mo
 # ---- Locks
 
 
+@pytest.mark.slow
 def test_unlock_tells_a_blocking_holder_long_before_its_renewal(cluster, cli):
     told = threading.Event()
 
@@ -371,6 +378,7 @@ def test_a_short_block_does_not_watch_its_lock(oarlock_member, cluster, monkeypa
 # ---- Limits
 
 
+@pytest.mark.slow
 def test_limits_are_shown_and_set(cluster, cli):
     texts = cluster.dict("texts", str)
     texts.set("a", "x")

@@ -20,6 +20,8 @@ from tests.cli.conftest import Oarlock
 from tests.polling import insist
 from tests.sim.sample_plans import HOPELESS, QUIET
 
+pytestmark = pytest.mark.slow
+
 SHORT = next(seed for seed in range(1000) if draw(seed).parameters.safety_seconds <= 4)
 """A seed whose run is short."""
 
@@ -40,6 +42,7 @@ def drawn(monkeypatch: pytest.MonkeyPatch) -> dict[int, Plan]:
     return plans
 
 
+@pytest.mark.slow
 def test_passing_seeds_are_counted_and_leave_no_files(
     oarlock: Oarlock, drawn: dict[int, Plan], tmp_path: Path
 ) -> None:
@@ -51,6 +54,7 @@ def test_passing_seeds_are_counted_and_leave_no_files(
     assert not directory.exists()
 
 
+@pytest.mark.slow
 def test_a_failure_is_stored_and_its_replay_command_printed(
     oarlock: Oarlock, drawn: dict[int, Plan], tmp_path: Path
 ) -> None:
@@ -68,6 +72,7 @@ def test_a_failure_is_stored_and_its_replay_command_printed(
     assert "3 of 5 seeds: 2 passed, 1 failed" in out
 
 
+@pytest.mark.slow
 def test_a_single_seed_is_described_before_it_runs(oarlock: Oarlock) -> None:
     code, out, _ = oarlock("sim", "run", "--seeds", str(SHORT))
     assert code == 0
@@ -98,6 +103,7 @@ def test_wrong_usage_is_one_line(oarlock: Oarlock, arguments: list[str], problem
     assert err.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_campaign_and_prints_its_progress(tmp_path: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "oarlock.cli", "sim", "run", "--seeds", "1:100000", "--jobs", "2"],
@@ -123,6 +129,7 @@ def test_ctrl_c_ends_a_campaign_and_prints_its_progress(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_a_stored_failure_is_replayed_exactly(oarlock: Oarlock, failure: Path) -> None:
     code, out, _ = oarlock("sim", "replay", str(failure))
     assert code == 1
@@ -130,6 +137,7 @@ def test_a_stored_failure_is_replayed_exactly(oarlock: Oarlock, failure: Path) -
     assert "\nfails: liveness phase, " in out
 
 
+@pytest.mark.slow
 def test_a_replay_that_differs_from_the_stored_run_is_reported(
     oarlock: Oarlock, failure: Path, tmp_path: Path
 ) -> None:
@@ -141,6 +149,7 @@ def test_a_replay_that_differs_from_the_stored_run_is_reported(
     assert f"digest {digest} (not as stored: {'0' * 32})" in out
 
 
+@pytest.mark.slow
 def test_the_log_can_be_filtered_by_time_and_member(oarlock: Oarlock, failure: Path) -> None:
     code, out, _ = oarlock("sim", "replay", str(failure), "--log")
     assert code == 1
@@ -156,12 +165,14 @@ def test_the_log_can_be_filtered_by_time_and_member(oarlock: Oarlock, failure: P
     assert "as stored" in out, "chatty lines are not part of the digest"
 
 
+@pytest.mark.slow
 def test_the_legend_explains_the_log(oarlock: Oarlock, failure: Path) -> None:
     _, out, _ = oarlock("sim", "replay", str(failure), "--legend", "--until", "0.1")
     for kind in LEGEND:
         assert re.search(rf"^{kind} ", out, re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_a_shrunk_failure_is_smaller_and_still_fails(oarlock: Oarlock, failure: Path) -> None:
     code, out, err = oarlock("sim", "shrink", str(failure), "--jobs", "2", "--seconds", "200s")
     assert code == 0
@@ -174,6 +185,7 @@ def test_a_shrunk_failure_is_smaller_and_still_fails(oarlock: Oarlock, failure: 
     assert (code, "(as stored)" in out) == (1, True)
 
 
+@pytest.mark.slow
 def test_a_passing_run_cannot_be_shrunk(oarlock: Oarlock, tmp_path: Path) -> None:
     path = tmp_path / "a.json"
     save(run_plan(QUIET), path)

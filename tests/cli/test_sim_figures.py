@@ -15,6 +15,7 @@ from tests.cli.conftest import Oarlock
 SMALL = ("sim", "figures", "--figure", "9.9", "--runs", "20", "--jobs", "1")
 
 
+@pytest.mark.slow
 def test_the_table_shows_the_published_numbers(oarlock: Oarlock) -> None:
     code, out, err = oarlock(*SMALL)
     assert (code, err) == (0, "")
@@ -23,6 +24,7 @@ def test_the_table_shows_the_published_numbers(oarlock: Oarlock) -> None:
     assert lines[2].split()[:4] == ["0", "down", "published", "430.0"]
 
 
+@pytest.mark.slow
 def test_json(oarlock: Oarlock) -> None:
     code, out, _ = oarlock(*SMALL, "-w", "json", "--seed", "3")
     assert code == 0
@@ -32,6 +34,7 @@ def test_json(oarlock: Oarlock) -> None:
     assert [series["like_for_like"]["runs"] for series in found["figures"][0]["series"]] == [20, 20, 20]
 
 
+@pytest.mark.processes
 def test_equal_seeds_give_equal_output_whatever_the_hash_seed(tmp_path: Path) -> None:
     seen = set()
     for hash_seed in ("1", "2"):
@@ -42,6 +45,7 @@ def test_equal_seeds_give_equal_output_whatever_the_hash_seed(tmp_path: Path) ->
     assert len(seen) == 1
 
 
+@pytest.mark.slow
 def test_the_directory_for_plots_is_created(oarlock: Oarlock, tmp_path: Path) -> None:
     code, _, _ = oarlock(*SMALL, "--figure", "9.8b", "--plots", str(tmp_path / "a" / "b"))
     assert code == 0

@@ -86,6 +86,7 @@ def test_characters_that_the_encoding_lacks_become_question_marks(
     os.close(reading)
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     "arguments", [["--help"], ["get", "-h"], ["completion", "bash"], ["sim", "replay", "7"]]
 )
@@ -103,6 +104,7 @@ def test_a_full_disk_is_reported_in_one_line_and_fails_the_command(
     assert (end.value.code, messages.getvalue()) == (1, "oarlock: standard output: No space left on device\n")
 
 
+@pytest.mark.processes
 def test_head_ends_a_command_quietly_with_etcdctls_code() -> None:
     command = [sys.executable, "-m", "oarlock.cli", "completion", "bash"]
     reading, writing = os.pipe()
@@ -112,6 +114,7 @@ def test_head_ends_a_command_quietly_with_etcdctls_code() -> None:
     assert (done.returncode, done.stderr) == (141, b"")
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-"])
 def test_a_command_works_without_one_of_its_standard_streams(closed: str) -> None:
     arguments = ["put", "k", "v", f"--endpoints={unused_address()}", "--command-timeout=50ms"]

@@ -107,6 +107,7 @@ LINES = st.lists(PIECES | st.text(max_size=5), max_size=30).map(
 )
 
 
+@pytest.mark.slow
 @given(LINES | st.binary(max_size=40))
 def test_any_input_is_executed_whole_or_refused_in_one_line(typed: Typed, data: bytes) -> None:
     code, sent, err = typed(data + b"\n\n\n")

@@ -255,6 +255,7 @@ async def test_calls_that_wait_for_a_connection_fail_when_the_client_is_closed()
         assert not caught.value.outcome_unknown
 
 
+@pytest.mark.slow
 async def test_a_thousand_calls_share_one_connection(client: Client) -> None:
     await asyncio.gather(*(client.put(f"k{number}", "v") for number in range(1000)))
     assert (await client.get("k", prefix=True, count_only=True)).count == 1000

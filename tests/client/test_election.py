@@ -36,6 +36,7 @@ class Job:
             self.ended.put_nowait(leadership.token)
 
 
+@pytest.mark.slow
 async def test_a_client_leads_again_after_an_outage_without_waiting_for_its_old_lease(
     member: SingleMember,
 ) -> None:

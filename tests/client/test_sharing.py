@@ -153,6 +153,7 @@ async def test_tasks_and_generators_release_their_locks_when_their_loop_ends(mem
         assert await client.leases() == []
 
 
+@pytest.mark.slow
 async def test_a_lease_serves_one_block_at_a_time_and_reports_each_loss(member: SingleMember) -> None:
     async def lose() -> None:
         async with lease:
@@ -200,6 +201,7 @@ async def output_of(*arguments: str) -> str:
     return (await process.communicate())[0].decode()
 
 
+@pytest.mark.processes
 async def test_forked_workers_spread_over_the_endpoints(tmp_path: Path) -> None:
     program = """
 import os, sys
@@ -218,6 +220,7 @@ for _ in range(30):
         assert other.replica.proposed
 
 
+@pytest.mark.processes
 async def test_threads_loops_and_forks_share_a_client_under_stress(member: SingleMember) -> None:
     async with member.client() as client:
         await client.user_add("root", "secret")

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+import pytest
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
 from oarlock.rpc.etcd_pb import auth_pb2, kv_pb2, rpc_pb2
@@ -38,6 +39,7 @@ def _all_messages(messages: Iterable[DescriptorProto]) -> Iterator[DescriptorPro
         yield from _all_messages(message.nested_type)
 
 
+@pytest.mark.processes
 def test_the_script_writes_the_committed_files(tmp_path: Path) -> None:
     run = subprocess.run(
         [sys.executable, ROOT / "scripts" / "generate_protobuf.py", "--into", tmp_path],
@@ -51,6 +53,7 @@ def test_the_script_writes_the_committed_files(tmp_path: Path) -> None:
         assert path.read_text() == committed.read_text(), committed
 
 
+@pytest.mark.processes
 def test_a_program_can_also_import_another_etcd_client() -> None:
     """The client aetcd registers the same full names in protobuf's process-wide pool."""
     code = (

@@ -23,6 +23,7 @@ PASSING = re.compile("UNAVAILABLE|no leader|leader changed|timed out")
 ATTEMPTS = 3
 
 pytestmark = [
+    pytest.mark.peers,
     pytest.mark.processes,
     pytest.mark.timeout(1200),
     pytest.mark.skipif(shutil.which("npm") is None, reason="needs Node and npm; CI has them"),

@@ -18,6 +18,7 @@ from tests.polling import PATIENCE
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.peers
 def test_orders_in_the_snapshot_and_in_the_log_survive_and_the_setting_stays_state(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

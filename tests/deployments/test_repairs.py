@@ -126,6 +126,7 @@ async def until(condition: Callable[[], object], seconds: float = 15.0) -> None:
     raise TimeoutError
 
 
+@pytest.mark.slow
 def test_a_suspect_member_provides_no_snapshot() -> None:
     async def script(scene: Scene) -> None:
         await scene.dispute()
@@ -142,6 +143,7 @@ def test_a_suspect_member_provides_no_snapshot() -> None:
     Scene(script).play()
 
 
+@pytest.mark.slow
 def test_a_suspect_member_is_no_source() -> None:
     async def script(scene: Scene) -> None:
         await scene.dispute()
@@ -154,6 +156,7 @@ def test_a_suspect_member_is_no_source() -> None:
     Scene(script).play()
 
 
+@pytest.mark.slow
 def test_members_that_are_all_suspect_do_not_wait_for_each_other() -> None:
     async def script(scene: Scene) -> None:
         await scene.dispute()
@@ -166,6 +169,7 @@ def test_members_that_are_all_suspect_do_not_wait_for_each_other() -> None:
     Scene(script).play()
 
 
+@pytest.mark.slow
 def test_a_member_is_repaired_after_its_sources_were_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     async def refuse(self: Repair) -> None:
         raise OarlockError("no space")
@@ -193,6 +197,7 @@ def test_a_member_is_repaired_after_its_sources_were_replaced(monkeypatch: pytes
     Scene(script).play()
 
 
+@pytest.mark.slow
 def test_a_member_that_halts_before_snapshots_were_enabled_takes_a_peers_state() -> None:
     async def script(scene: Scene) -> None:
         # As in the log of a cluster that began on an earlier release, the level is too low at this index.
@@ -204,6 +209,7 @@ def test_a_member_that_halts_before_snapshots_were_enabled_takes_a_peers_state()
     Scene(script, Derived).play()
 
 
+@pytest.mark.slow
 def test_equal_bytes_do_not_hide_a_difference_from_a_renumbered_member() -> None:
     def make() -> Any:
         Status = enum.Enum("Status", "NEW CANCELLED DONE" if running_host() == "n3" else "NEW DONE")

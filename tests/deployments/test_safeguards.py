@@ -74,6 +74,7 @@ class QuietWithFee(Accounts):
         self._add(who, amount - 1)
 
 
+@pytest.mark.slow
 async def test_a_replay_that_only_changes_the_state_is_refused(
     member: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -113,6 +114,7 @@ def test_no_snapshot_is_taken_before_the_replay_is_verified(kind: str) -> None:
     replayed.capture().close()
 
 
+@pytest.mark.slow
 def test_new_code_can_be_tried_on_a_copy(member: Make, tmp_path: Path) -> None:
     async def use() -> None:
         async with member(Bank()) as replica:

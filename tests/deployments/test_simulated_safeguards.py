@@ -31,6 +31,7 @@ def simulate(seed: int, *, calm: bool = False) -> tuple[Report, int]:
     return Simulation(plan, workload=(workload := SafeguardsWorkload())).run(), workload.repairs
 
 
+@pytest.mark.slow
 def test_a_drifting_canary_is_repaired_under_faults() -> None:
     runs = [simulate(seed_or(0) + number) for number in range(scaled(2, nightly=100))]
     assert [report.failure for report, _ in runs if report.failure] == []
@@ -74,6 +75,7 @@ PLANTED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutation", PLANTED, ids=lambda mutation: mutation.name)
 def test_a_planted_bug_is_found(mutation: Mutation) -> None:
     with broken(mutation):

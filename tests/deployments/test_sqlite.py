@@ -35,6 +35,7 @@ def operation(dice: random.Random) -> Any:
     return transaction(CREATE, *[(CHANGE, dice.choice("abc"), dice.randint(-5, 5)) for _ in range(2)])
 
 
+@pytest.mark.slow
 def test_the_example_survives_a_storm() -> None:
     assert storm(Database, operations=operation, seeds=[1], seconds=1.5, fresh_processes=False).commands
 

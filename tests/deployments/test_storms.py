@@ -18,6 +18,8 @@ from oarlock.sim import StormFailed, storm
 from tests.deployments import banks
 from tests.raft.mutation import Mutation, broken
 
+pytestmark = pytest.mark.slow
+
 
 class Everything(banks.Accounts, version=2):
     """The second version of `Bank`, with a new command, a new parameter, new logic and a migration."""
@@ -136,12 +138,14 @@ class Rebuilding(Indexed):
         super().add(name)
 
 
+@pytest.mark.slow
 def test_a_cache_that_commands_depend_on_is_found() -> None:
     with pytest.raises(StormFailed, match="names"):
         storm(Indexed, seeds=3, seconds=2.0)
     storm(Rebuilding, seeds=1, seconds=2.0)
 
 
+@pytest.mark.slow
 def test_a_command_that_raises_after_a_change_is_found() -> None:
     options: dict[str, Any] = {
         "seeds": [1],

@@ -24,6 +24,7 @@ def cli(*words: object, code: int = 0) -> str:
     return done.stdout + done.stderr
 
 
+@pytest.mark.promise
 def test_a_backup_begins_a_new_cluster(tmp_path: Path) -> None:
     first, second = tmp_path / "first.backup", tmp_path / "second.backup"
     with Deployment(tmp_path / "old", kill=False) as old:

@@ -144,6 +144,7 @@ class Erratic(Parts):
         getattr(self, self.own).add("oar")
 
 
+@pytest.mark.slow
 async def test_members_that_are_all_contradicted_continue(
     urls: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

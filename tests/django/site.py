@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from tests import tiers
 from tests.polling import PATIENCE, insist
 from tests.settings import download_failed
 
@@ -36,6 +37,7 @@ BACKPORT = Framework("django_tasks")
 
 def django_6() -> Framework:
     """Install Django 6 below the virtual environment, once, with a Python that is new enough."""
+    tiers.needs("peers")
     home, pins = Path(sys.prefix) / "django6", ROOT / "requirements/django6.txt"
     python = sys.executable if sys.version_info >= (3, 12) else str(home / "python/bin/python")
     stamp, packages = home / "installed.txt", home / "packages"

@@ -30,6 +30,7 @@ print(status(send_again_tomorrow(18)))
 """
 
 
+@pytest.mark.promise
 def test_the_guide(framework: Framework, oarlock_member: Any, tmp_path: Path, capsys: Any) -> None:
     settings, *modules, inspection = programs("django-tasks")
     settings = settings.replace('"store"', '"store", "django_tasks"')
@@ -53,6 +54,7 @@ def test_the_guide(framework: Framework, oarlock_member: Any, tmp_path: Path, ca
             assert stop(worker) == 0
 
 
+@pytest.mark.peers
 @pytest.mark.parametrize("framework", ["Django 6"], indirect=True)
 def test_the_example(framework: Framework, oarlock_member: Any) -> None:
     command = [framework.python, ROOT / "examples/django_tasks/demo.py"]

@@ -15,13 +15,16 @@ from tests.django.site import Raised, Site, is_running, stop
 from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.processes
-on_both = pytest.mark.parametrize("framework", ["backport", "Django 6"], indirect=True)
-on_django_6 = pytest.mark.parametrize("framework", ["Django 6"], indirect=True)
+DJANGO_6, BACKPORT_ON_6 = (
+    pytest.param(each, marks=pytest.mark.peers) for each in ("Django 6", "backport on Django 6")
+)
+on_both = pytest.mark.parametrize("framework", ["backport", DJANGO_6], indirect=True)
+on_django_6 = pytest.mark.parametrize("framework", [DJANGO_6], indirect=True)
 
 QUEUE, RESULTS = "django/default/queue/default", "django/default/results"
 
 
-@pytest.mark.parametrize("framework", ["backport", "Django 6", "backport on Django 6"], indirect=True)
+@pytest.mark.parametrize("framework", ["backport", DJANGO_6, BACKPORT_ON_6], indirect=True)
 def test_a_task_goes_through_its_states_and_signals(site: Site, oarlock_member: Any) -> None:
     assert site("type(note).__module__") == f"{site.framework.package}.base"
     with site.gate_closed():

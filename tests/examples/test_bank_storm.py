@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.settings import scaled, seed_or
 
 BANK = Path(__file__).resolve().parent.parent.parent / "examples" / "test_bank_storm.py"
@@ -19,6 +21,7 @@ def run(file: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.processes
 def test_the_bank_keeps_its_money(tmp_path: Path) -> None:
     file = tmp_path / BANK.name
     file.write_text(
@@ -28,6 +31,7 @@ def test_the_bank_keeps_its_money(tmp_path: Path) -> None:
     assert "1 passed" in done.stdout, done.stdout + done.stderr
 
 
+@pytest.mark.processes
 def test_a_bank_that_creates_money_fails_with_the_command(tmp_path: Path) -> None:
     file = tmp_path / BANK.name
     broken = BANK.read_text().replace("self.accounts[giver] -= amount", "self.accounts[giver] -= amount // 2")

@@ -89,6 +89,7 @@ async def test_the_families_of_addresses_take_turns():
     assert connecting._alternating([new, new, new, old]) == [new, old, new, new]
 
 
+@pytest.mark.slow
 async def test_the_library_tries_the_second_address(members, name, monkeypatch):
     await members.start()
     url = f"http://{name}:{parse_peer_url(members.urls['a']).port}"

@@ -88,6 +88,7 @@ async def test_a_killed_member_restarts_at_once_while_a_forked_child_is_alive(
             await process.communicate()  # reads all output, which closes the pipe
 
 
+@pytest.mark.processes
 def test_a_child_keeps_a_file_that_reuses_the_number_of_a_members_file(tmp_path: Path) -> None:
     """The child closes the member's file, writes to the files that it still has, and exits."""
     names = ("members", "closed", "users")

@@ -31,6 +31,7 @@ def new_pages(setting: str) -> int:
     return int(subprocess.run(command, env=environment, capture_output=True, check=True, text=True).stdout)
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has these options")
 def test_large_objects_reuse_the_pages_of_earlier_ones() -> None:
     assert new_pages("keep") < new_pages("usual") / 10

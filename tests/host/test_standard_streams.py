@@ -3,6 +3,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 SCRIPT = """
 import os, sys
 from oarlock.host import fill_standard_streams
@@ -16,6 +18,7 @@ assert all(os.get_inheritable(number) for number in range(3))
 """
 
 
+@pytest.mark.processes
 def test_no_other_file_takes_the_number_of_a_missing_standard_stream():
     for closed in ("<&-", ">&-", "2>&-", "<&- >&- 2>&-"):
         done = subprocess.run(

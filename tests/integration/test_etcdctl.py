@@ -18,6 +18,7 @@ from tests.integration.conftest import run_program
 from tests.polling import eventually
 
 pytestmark = [
+    pytest.mark.peers,
     pytest.mark.processes,
     # tests/compat/test_command_line.py compares all commands of version 3.5.
     pytest.mark.parametrize("etcdctl", ["debian"], indirect=True, scope="module"),

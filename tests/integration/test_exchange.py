@@ -48,6 +48,7 @@ async def check(client: Client, lease: int, expected: int) -> None:
     assert (await client.put("new", "v")).header.revision == before + 1
 
 
+@pytest.mark.promise
 async def test_data_moves_from_oarlock_to_etcd_and_back(tmp_path: Path, etcd_binary: str) -> None:
     etcdutl = (str(Path(etcd_binary).with_name("etcdutl")),)
     oarlock = OARLOCK[: OARLOCK.index("serve")]

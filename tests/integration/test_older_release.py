@@ -24,6 +24,7 @@ from tests.slow_writes import outweigh_slow_writes
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.peers
 async def test_a_cluster_with_a_member_of_0_2_loses_nothing(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

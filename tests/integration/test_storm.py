@@ -47,6 +47,7 @@ async def disturb(cluster: ProcessCluster, traffic: Traffic, chance: random.Rand
         await member.wait_ready()
 
 
+@pytest.mark.promise
 @pytest.mark.timeout(600)
 async def test_nothing_acknowledged_is_lost_and_reads_are_linearizable(tmp_path: Path) -> None:
     seed = seed_or(1)

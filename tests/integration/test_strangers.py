@@ -119,6 +119,7 @@ async def test_a_founder_that_starts_empty_at_a_new_address_returns(make: Make) 
     await cluster.serves(keys)
 
 
+@pytest.mark.peers
 @pytest.mark.parametrize("how", ["with a new token", "by 0.1"])
 async def test_wiped_members_return_to_a_restored_cluster(
     make: Make, how: str, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch

@@ -91,6 +91,7 @@ def test_grpcio_works_with_tls(secure: ProcessCluster, certificates: DemoCertifi
         assert put(rpc_pb2.PutRequest(key=b"grpcio", value=b"1"), timeout=PATIENCE).header.revision > 1
 
 
+@pytest.mark.peers
 def test_the_command_line_and_curl_accept_the_same_certificates(
     secure: ProcessCluster, certificates: DemoCertificates
 ) -> None:

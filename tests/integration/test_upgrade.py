@@ -75,6 +75,7 @@ async def test_a_cluster_is_upgraded_under_load_and_goes_back(
             assert (status["id"], status["conflicts"], status["quarantined"]) == (earlier["id"], [], [])
 
 
+@pytest.mark.peers
 @pytest.mark.parametrize("release", BUILDS_OF_0_1)
 async def test_a_peer_of_0_1_is_rejected_but_its_data_opens(
     release: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory

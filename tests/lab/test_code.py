@@ -27,6 +27,7 @@ def executed(run: Run, words: str) -> tuple[str, str]:
     return decision["rule"][0], "\n".join(lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "words", "heading"),
     [
@@ -46,6 +47,7 @@ def test_an_event_shows_the_line_that_implements_its_rule(rule: str, words: str,
     assert RULES[rule].old in lines
 
 
+@pytest.mark.slow
 def test_every_decision_has_code_that_matches_the_source_files() -> None:
     run = advance(storm(5, 8), 8, 5, code_since=0)
     assert run["digest"] == advance(storm(5, 8), 8, 5)["digest"], "tracing must not change a run"
@@ -72,6 +74,7 @@ def test_tracing_one_moment_gives_the_same_code_as_tracing_the_whole_run() -> No
     assert sys.gettrace() is tracer
 
 
+@pytest.mark.processes
 def test_a_rule_can_be_disabled_without_a_subprocess_and_is_restored() -> None:
     """This is how the browser does it. The listing then shows the patched code."""
     example, rule = EXAMPLES["vote_granted_twice"], RULES["vote_granted_twice"]

@@ -43,6 +43,7 @@ SEEDS = scaled((0, 2, 3, 4, 13, 19), nightly=range(20))
 """The default seeds include every cluster size and option."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_state_read_from_a_run_equals_that_of_the_cores(seed: int) -> None:
     commands = storm(seed)
@@ -62,6 +63,7 @@ def test_the_state_read_from_a_run_equals_that_of_the_cores(seed: int) -> None:
         assert sorted(state.in_flight) == sorted(engine.network.in_flight)
 
 
+@pytest.mark.slow
 def test_no_property_is_violated_with_all_rules_enabled() -> None:
     done, seeds = 0, range(100, scaled(105, nightly=120))
     for seed in seeds:
@@ -71,12 +73,14 @@ def test_no_property_is_violated_with_all_rules_enabled() -> None:
     assert done > len(seeds), "the faults leave the clients nothing"
 
 
+@pytest.mark.slow
 def test_the_same_commands_and_seed_give_the_same_run() -> None:
     one, other = (advance(storm(3), 20, 7) for _ in range(2))
     assert json.dumps(one) == json.dumps(other)
     assert advance(storm(3), 20, 8)["digest"] != one["digest"]
 
 
+@pytest.mark.slow
 def test_a_longer_run_begins_with_the_shorter_one() -> None:
     short, long = (advance(storm(4), until, 1)["events"] for until in (10, 20))
     assert long[: len(short)] == short

@@ -44,6 +44,7 @@ def transcript(scene: Scene, run: Run) -> Iterator[str]:
         yield f"n{member} {fields['role']}, term {fields['term']}, committed {fields['commit']}: {log}"
 
 
+@pytest.mark.processes
 @each_lesson
 def test_the_lesson_goes_as_written(lesson: Lesson, rewrite: bool) -> None:
     happened = ""
@@ -65,6 +66,7 @@ def test_the_lesson_goes_as_written(lesson: Lesson, rewrite: bool) -> None:
     assert happened == path.read_text()
 
 
+@pytest.mark.slow
 def test_a_replacement_ends_with_the_old_or_the_new_members_whenever_the_leader_stops() -> None:
     """The claim in the summary of the lesson on joint consensus."""
     commands = [(0, "cluster 3"), (0.05, "time_out 1"), (1, "learn 4 5 6"), (2, "replace 4 5 6 | 1 2 3")]

@@ -38,6 +38,7 @@ def recorded() -> Run:
     return record(SEED)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [SEED, 239])
 def test_a_recording_ends_as_the_simulation_and_does_not_change_it(seed: int) -> None:
     run, digest, committed = record(seed)
@@ -101,6 +102,7 @@ def test_a_run_without_its_beginning_leads_to_the_same_state(recorded: Run) -> N
         assert rest.links == whole.links
 
 
+@pytest.mark.slow
 def test_the_command_line_writes_a_page_of_the_wanted_seconds(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

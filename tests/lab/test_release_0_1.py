@@ -29,6 +29,7 @@ def ring(state: State) -> list[str]:
     return names
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("fragment", RELEASED["links"], ids=lambda fragment: fragment[:20])
 def test_a_link_leads_to_the_same_state(fragment: str) -> None:
     words = parse_qs(fragment[1:])

@@ -43,6 +43,7 @@ async def ask(site: Site, method: str, path: str, body: str = "", **headers: str
     return await asyncio.to_thread(request)
 
 
+@pytest.mark.promise
 async def test_the_page_and_its_runs_are_served(site: Site) -> None:
     status, page = await ask(site, "GET", "/")
     assert status == 200
@@ -128,6 +129,7 @@ async def test_invalid_requests_are_rejected_with_the_reason(site: Site, body: s
     assert reason in answer
 
 
+@pytest.mark.processes
 def test_a_run_without_a_rule_ends_with_the_lab() -> None:
     """It has a process of its own, which must neither go on alone nor write to the terminal."""
     program = [sys.executable, "-u", "-m", "oarlock.cli", "lab", "--no-browser", "--port", "0"]
@@ -149,6 +151,7 @@ def test_a_run_without_a_rule_ends_with_the_lab() -> None:
     assert (lab.returncode, errors) == (0, "")
 
 
+@pytest.mark.processes
 def test_a_page_is_saved_on_a_system_without_utf_8() -> None:
     program = "from oarlock.lab.export import render_page; print(len(render_page({})))"
     ascii_only = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}

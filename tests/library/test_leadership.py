@@ -61,6 +61,7 @@ async def test_one_member_works_at_a_time_and_each_has_a_higher_token(team: Team
     assert work.by == ""
 
 
+@pytest.mark.slow
 async def test_the_job_rests_without_a_majority_and_continues_afterwards(team: Team) -> None:
     await team.start("a", "b", "c")
     survivor = await team.leader()
@@ -147,6 +148,7 @@ async def test_a_job_ends_with_its_result_or_error_but_not_with_signs_of_an_outa
             await replica.leadership().run(job)
 
 
+@pytest.mark.slow
 async def test_a_job_that_ignores_its_cancellation_is_called_again(team: Team) -> None:
     await team.start("a", "b", "c")
     replica = await team.leader()
@@ -172,6 +174,7 @@ async def test_a_job_that_ignores_its_cancellation_is_called_again(team: Team) -
     assert tokens[0] < tokens[1]
 
 
+@pytest.mark.slow
 async def test_a_removed_member_does_not_wait_for_ever(team: Team) -> None:
     await team.start("a", "b", "c")
     leader, follower = await team.leader(), await team.follower()

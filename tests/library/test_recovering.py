@@ -17,6 +17,7 @@ from oarlock.batteries import Dict
 from oarlock.server.processes import PortReservation
 
 
+@pytest.mark.slow
 async def test_a_replica_continues_alone_and_gets_new_members(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -59,6 +60,7 @@ async def test_a_replica_continues_alone_and_gets_new_members(
             await comes_true(all_vote)
 
 
+@pytest.mark.slow
 async def test_tokens_do_not_repeat_after_the_recovery_of_an_older_copy_of_a_sole_member(
     tmp_path: Path,
 ) -> None:

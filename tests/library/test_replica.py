@@ -155,6 +155,7 @@ async def test_members_agree_on_the_leader(team: Team) -> None:
     await comes_true(agreed, ValueError)
 
 
+@pytest.mark.slow
 async def test_a_restarted_cluster_keeps_its_state_even_with_new_addresses(team: Team) -> None:
     await (await team.start("a", "b", "c")).submit(Counter.add, 7)
     await team.stop()
@@ -165,6 +166,7 @@ async def test_a_restarted_cluster_keeps_its_state_even_with_new_addresses(team:
     assert await member.query(Counter.read) == 7
 
 
+@pytest.mark.slow
 async def test_a_member_that_was_down_catches_up(team: Team) -> None:
     await team.start("a", "b", "c")
     leader = await team.leader()
@@ -175,6 +177,7 @@ async def test_a_member_that_was_down_catches_up(team: Team) -> None:
     assert await (await team.start(away.name)).query(Counter.read) == 2
 
 
+@pytest.mark.slow
 async def test_without_a_majority_requests_time_out_and_peek_still_works(team: Team) -> None:
     member = await team.start("a", "b", "c")
     await member.submit(Counter.add, 3)
@@ -319,6 +322,7 @@ def test_request_errors_say_whether_the_command_may_still_be_applied() -> None:
     assert not oarlock.Busy("later").outcome_unknown
 
 
+@pytest.mark.slow
 async def test_with_certificates_members_connect_and_others_are_refused(
     team: Team, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -479,6 +483,7 @@ async def test_a_cluster_grows_from_one_member_to_three(team: Team) -> None:
     assert {info.peer_urls for info in first.members} == {(url,) for url in team.peers.values()}
 
 
+@pytest.mark.slow
 async def test_a_restarted_member_takes_its_identity_from_its_data_directory(team: Team) -> None:
     team.peers = {"a": team.peers["a"]}
     first = await team.start("a")
@@ -497,6 +502,7 @@ async def test_a_restarted_member_takes_its_identity_from_its_data_directory(tea
         assert await member.query(Counter.read) == 3
 
 
+@pytest.mark.slow
 async def test_a_new_member_receives_a_snapshot_if_the_log_was_compacted(team: Team) -> None:
     team.machine = Ledger
     team.peers = {"a": team.peers["a"]}
@@ -517,6 +523,7 @@ async def test_a_new_member_receives_a_snapshot_if_the_log_was_compacted(team: T
     assert await team.members["b"].query(Counter.read) == 200
 
 
+@pytest.mark.slow
 async def test_a_removed_member_stops_and_its_name_can_be_used_again(team: Team) -> None:
     first = await team.start("a", "b", "c")
     gone = team.members.pop("b")
@@ -531,6 +538,7 @@ async def test_a_removed_member_stops_and_its_name_can_be_used_again(team: Team)
     assert names(back) == {"a", "b", "c"}
 
 
+@pytest.mark.slow
 async def test_a_learner_is_promoted_on_request(team: Team) -> None:
     first = await team.start("a", "b", "c")
     url = team.peers["d"] = f"http://127.0.0.1:{team.ports.take()}"
@@ -546,6 +554,7 @@ async def test_a_learner_is_promoted_on_request(team: Team) -> None:
     assert all(info.voter for info in learner.members)
 
 
+@pytest.mark.slow
 async def test_two_members_are_replaced_in_one_step(team: Team) -> None:
     first = await team.start("c", "b", "a")
     await first.submit(Counter.add, 1)
@@ -565,6 +574,7 @@ async def test_two_members_are_replaced_in_one_step(team: Team) -> None:
     assert await team.members["d"].query(Counter.read) == 1
 
 
+@pytest.mark.slow
 async def test_a_member_returns_after_all_others_were_replaced(team: Team) -> None:
     founders = dict(team.peers)
     first = await team.start("c", "b", "a")
@@ -595,6 +605,7 @@ async def test_invalid_membership_changes_are_refused_with_the_reason(team: Team
     assert refusal.value.reason is oarlock.ChangeReason.ALREADY_THERE
 
 
+@pytest.mark.slow
 async def test_a_member_that_was_not_added_is_refused_with_instructions(team: Team) -> None:
     await team.start("a", "b", "c")
     stranger = team.make(
@@ -622,6 +633,7 @@ async def test_only_the_leader_can_transfer_leadership(team: Team) -> None:
     await comes_true(handed_over, oarlock.ChangeRefused, oarlock.NotLeader)
 
 
+@pytest.mark.slow
 async def test_a_leader_that_is_closed_hands_over_without_an_election_timeout(team: Team) -> None:
     await team.start("a", "b", "c", election_timeout=2.0)
     clock = asyncio.get_running_loop().time
@@ -662,6 +674,7 @@ async def test_the_member_with_the_highest_priority_becomes_leader(team: Team) -
     await until(lambda: preferred.is_leader and [info.priority for info in preferred.members].count(5) == 1)
 
 
+@pytest.mark.slow
 async def test_lease_reads_are_answered(team: Team) -> None:
     member = await team.start("a", "b", "c", lease_reads=True)
     for total in range(1, 20):
@@ -686,6 +699,7 @@ async def test_a_stale_query_needs_no_majority_soon_after_a_confirmed_query(team
         member.stale(0)
 
 
+@pytest.mark.slow
 async def test_a_session_executes_commands_once_and_can_be_resumed_by_another_member(team: Team) -> None:
     member = await team.start("a", "b", "c")
     other = next(one for one in team.members.values() if one is not member)
@@ -771,6 +785,7 @@ async def test_a_session_keeps_itself_alive_until_it_is_left(team: Team) -> None
         member.resume_session(0, 1)
 
 
+@pytest.mark.slow
 async def test_a_timeout_in_a_session_says_whether_the_command_may_still_be_applied(team: Team) -> None:
     member = await team.start("a", "b", "c")
     session = await member.session()
@@ -808,6 +823,7 @@ async def test_the_status_reports_the_leader_and_the_progress_of_its_peers(team:
     assert msgspec.json.decode(msgspec.json.encode(status), type=oarlock.Status) == status
 
 
+@pytest.mark.slow
 async def test_a_member_that_lost_its_data_returns_and_no_acknowledged_command_is_lost(team: Team) -> None:
     await team.start("a", "b", "c")
     leader = await team.leader()

@@ -70,6 +70,7 @@ async def raffles(*places: str) -> AsyncIterator[list[oarlock.Replica[Raffle]]]:
             yield replicas
 
 
+@pytest.mark.slow
 async def test_the_first_command_with_different_results_is_named(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -97,6 +98,7 @@ async def test_the_first_command_with_different_results_is_named(
         assert replicas[2].status().snapshot.index == 0
 
 
+@pytest.mark.slow
 async def test_a_settled_difference_gives_way_to_the_next() -> None:
     async with raffles("a", "a", "c") as replicas:
 
@@ -151,6 +153,7 @@ async def test_without_a_majority_no_replica_is_blamed() -> None:
         assert all(replica.health() for replica in replicas)
 
 
+@pytest.mark.slow
 async def test_a_state_that_differs_is_found_although_the_results_are_equal() -> None:
     async with raffles("a", "b", "c") as replicas:
         await replicas[0].submit(Raffle.draw, "1")
@@ -170,6 +173,7 @@ async def test_a_state_that_differs_is_found_although_the_results_are_equal() ->
         assert all(replica.health() for replica in replicas[:2])
 
 
+@pytest.mark.slow
 async def test_a_large_state_is_compared_too() -> None:
     async with raffles("a", "a", "c") as replicas:
         for number in range(5):

@@ -104,6 +104,7 @@ def test_a_member_that_is_wrong_elsewhere_is_no_source() -> None:
     assert judge({"|a": 9, "|b": 1}, {"|a": 1, "|b": 9}, {"|a": 1, "|b": 1}).sources == [3]
 
 
+@pytest.mark.slow
 def test_no_member_waits_for_one_that_is_wrong_itself() -> None:
     for values in product((0, 1), repeat=9):
         states = [dict(zip(("|a", "|b", "|c"), values[start::3], strict=True)) for start in range(3)]

@@ -134,6 +134,7 @@ async def machine(tmp_path: Path) -> AsyncIterator[Machine]:
         await eventually(machine.has_ended)
 
 
+@pytest.mark.slow
 async def test_workers_share_a_member_and_get_its_answers_with_their_types(machine: Machine) -> None:
     async with machine.replica() as one, machine.replica() as other:
         await one.wait_for_leader()
@@ -204,6 +205,7 @@ def _filled() -> Shop:
     return shop
 
 
+@pytest.mark.slow
 async def test_commands_run_once_and_are_reported_although_the_member_is_killed(
     machine: Machine,
 ) -> None:
@@ -244,6 +246,7 @@ async def _until_told(changes: StateChanges, command: str) -> None:
             return
 
 
+@pytest.mark.slow
 async def test_a_member_that_cannot_start_says_why(machine: Machine) -> None:
     async with oarlock.Replica(
         Log(), name="a", data_dir=machine.directory, initial_cluster=machine.peers
@@ -255,6 +258,7 @@ async def test_a_member_that_cannot_start_says_why(machine: Machine) -> None:
         assert await alone.submit(Log.write, "x") is None
 
 
+@pytest.mark.slow
 async def test_successive_event_loops_of_a_process_use_one_session(machine: Machine) -> None:
     replica = machine.replica()
 
@@ -272,6 +276,7 @@ async def test_successive_event_loops_of_a_process_use_one_session(machine: Mach
     assert others == [first + 1, first + 2]
 
 
+@pytest.mark.slow
 async def test_commands_can_print_after_the_output_of_the_first_worker_was_closed(machine: Machine) -> None:
     reading, writing = os.pipe()
     own = os.dup(2)
@@ -414,6 +419,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.processes
 async def test_a_program_and_its_forked_child_use_the_member_without_more_ado(
     machine: Machine, tmp_path: Path
 ) -> None:

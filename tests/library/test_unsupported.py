@@ -40,6 +40,8 @@ def test_a_field_whose_type_only_type_checkers_import_is_explained() -> None:
         SnapshotMethods.derive(Till())
 
 
+@pytest.mark.slow
+@pytest.mark.slow
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the `type` statement")
 def test_a_recursive_alias_is_explained_and_works_in_a_model() -> None:
     names: dict[str, Any] = {}

@@ -66,6 +66,7 @@ def scrape(port: int) -> dict[str, Metric]:
         return {family.name: family for family in text_string_to_metric_families(page.read().decode())}
 
 
+@pytest.mark.slow
 def test_the_metrics_have_the_names_and_labels_of_a_servers(team: Team) -> None:
     insist(lambda: all_are_healthy(team))
     replica, port = team["m1"]
@@ -104,6 +105,7 @@ def test_the_metrics_have_the_names_and_labels_of_a_servers(team: Team) -> None:
     assert generate_latest(registry).count(b"\netcd_server_has_leader 0.0\n") == 1
 
 
+@pytest.mark.slow
 def test_doctor_finds_all_members_from_one_and_the_one_that_is_down(
     team: Team, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -152,6 +154,7 @@ def test_a_name_with_a_line_break_stays_on_one_line_in_the_log_and_in_doctor(
     assert r"m1\nCRITICAL  m1 (" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_the_lab_shows_the_members_and_their_turning_points(team: Team) -> None:
     async def look() -> None:
         async with Live([f"{HOST}:{team['m2'][1]}"]) as live:
@@ -267,6 +270,7 @@ def test_an_unusable_address_is_refused_before_anything_starts(monitor: int | st
         page_address(monitor)
 
 
+@pytest.mark.slow
 async def test_a_shared_member_is_watched_from_its_workers_and_over_http(
     tmp_path: Path, ports: PortReservation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -9,6 +9,8 @@ import pytest
 from oarlock.linearizability import KV, KV_WHOLE, MODELS, Verdict, check
 from tests.linearizability import brute
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("kind", "keys"), [("register", 1), ("register", 2), ("lock", 1), ("kv", 1)])
 def test_the_checker_agrees_with_a_search_of_every_order(kind: str, keys: int) -> None:
@@ -24,6 +26,7 @@ def test_the_checker_agrees_with_a_search_of_every_order(kind: str, keys: int) -
     assert min(counts.values()) > 100, counts
 
 
+@pytest.mark.slow
 def test_judging_keys_separately_agrees_with_the_whole_store_if_all_was_answered() -> None:
     chance = random.Random("answered")
     counts = [0, 0]
@@ -39,6 +42,7 @@ def test_judging_keys_separately_agrees_with_the_whole_store_if_all_was_answered
     assert min(counts) > 100, counts
 
 
+@pytest.mark.slow
 def test_judging_keys_separately_raises_no_false_alarm() -> None:
     chance = random.Random("unanswered")
     good = caught = missed = 0

@@ -87,6 +87,7 @@ def test_a_write_that_changes_nothing_now_may_be_needed_later() -> None:
     assert check(history, REGISTER).passed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", ["kv", "register"])
 @pytest.mark.parametrize("unanswered", [0.05, 0.3])
 def test_ten_thousand_operations_take_few_steps(model: str, unanswered: float) -> None:
@@ -104,6 +105,7 @@ def test_ten_thousand_operations_take_few_steps(model: str, unanswered: float) -
     assert result.steps < 120_000
 
 
+@pytest.mark.slow
 def test_one_hot_key_with_revisions_takes_few_steps() -> None:
     history = long_history(2, operations=3_000, clients=50, keys=1, unanswered=0.1, model="kv")
     result = check(history, KV)

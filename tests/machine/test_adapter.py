@@ -100,6 +100,7 @@ def test_only_marked_methods_can_be_called(name: str) -> None:
         apply(Account(), Command(1, 1, msgspec.msgpack.encode([name, []])))
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=40) | st.builds(lambda tail: msgspec.msgpack.encode("pay_in") + tail, st.binary()))
 def test_arbitrary_bytes_are_neither_logged_nor_applied(data: bytes) -> None:
     account = Account()
@@ -110,6 +111,7 @@ def test_arbitrary_bytes_are_neither_logged_nor_applied(data: bytes) -> None:
     assert account.balance == 0
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=20))
 def test_arguments_are_checked_again_when_a_command_is_applied(raw: bytes) -> None:
     """The log may come from a version of the class with other annotations."""

@@ -100,6 +100,7 @@ def test_keyword_arguments_reach_their_parameters(
     assert shop.calls == [expected]
 
 
+@pytest.mark.slow
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text() | st.binary(),

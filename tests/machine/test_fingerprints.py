@@ -13,6 +13,7 @@ from oarlock.machine.values.unordered_checksum import unordered
 from tests.settings import scaled
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 5), min_size=1), st.data())
 def test_the_first_different_result_is_found(gaps: list[int], data: st.DataObject) -> None:
     """Some entries between the commands execute none."""
@@ -68,6 +69,7 @@ PLAIN = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(PLAIN)
 def test_a_large_state_has_the_same_checksum_if_it_is_decoded_in_slices(value: object) -> None:
     whole = unordered(encode(value))

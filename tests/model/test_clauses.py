@@ -11,6 +11,7 @@ from tests.model.scenarios import SCENARIOS
 from tests.raft.mutation import broken
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clause", NEEDED, ids=lambda clause: clause.name)
 def test_there_is_a_counterexample_without_the_clause(clause: Clause) -> None:
     scenario, violated = NEEDED[clause]

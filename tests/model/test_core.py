@@ -9,6 +9,7 @@ from tests.model.explorer import explore
 from tests.raft.mutation import broken, shared
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_no_order_of_steps_violates_a_property(name: str) -> None:
     model = Core(SCENARIOS[name])

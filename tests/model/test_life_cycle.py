@@ -25,6 +25,7 @@ from tests.model.release_0_2 import PreviousMembers
 from tests.model.scenarios import SCENARIOS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_no_order_of_steps_violates_a_property(name: str) -> None:
     result = explore(LifeCycle(SCENARIOS[name]))
@@ -34,6 +35,7 @@ def test_no_order_of_steps_violates_a_property(name: str) -> None:
         assert any(expected in step for step in result.taken), f"the bounds do not allow {expected!r}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "waived"), [(name, each) for name, scenario in SCENARIOS.items() for each in scenario.waived]
 )
@@ -81,6 +83,7 @@ _FAULTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", _FAULTS)
 def test_the_faults_of_release_0_1_are_found(fault: str) -> None:
     scenario, violated, story = _FAULTS[fault]
@@ -117,6 +120,7 @@ def test_the_faults_of_release_0_2_are_found(name: str, violated: str) -> None:
     assert result.violation == violated
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("terms", "violation"), [(2, ""), (3, ONE_LOG)])
 def test_bounds_below_three_terms_miss_the_copy_with_a_longer_tail(terms: int, violation: str) -> None:
     scenario = Scenario(

@@ -45,6 +45,7 @@ class Founder:
             self.begin()
 
 
+@pytest.mark.slow
 def test_no_member_takes_part_with_two_data_directories_while_a_quorum_has_its_data() -> None:
     """At most a minority loses its disks."""
     for seed in range(2000):
@@ -64,6 +65,7 @@ def test_no_member_takes_part_with_two_data_directories_while_a_quorum_has_its_d
         assert max(founder.lives for founder in founders) <= 1, f"seed {seed}"
 
 
+@pytest.mark.slow
 @given(size=st.integers(2, 7), order=st.randoms(use_true_random=False))
 def test_a_first_start_succeeds_in_any_order_and_with_crashes(size: int, order: random.Random) -> None:
     founders = [Founder(number + 1, size) for number in range(size)]

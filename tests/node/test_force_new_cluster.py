@@ -108,6 +108,7 @@ async def test_a_repeated_recovery_takes_the_new_address_and_remembers_the_origi
     assert read_source(RealFiles(), tmp_path, second.cluster_id) == 99
 
 
+@pytest.mark.slow
 async def test_a_killed_recovery_leaves_the_old_data_or_is_completed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

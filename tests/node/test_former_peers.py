@@ -20,6 +20,8 @@ from tests.remote.conftest import members as members
 from tests.remote.office import Office
 from tests.remote.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def no_delays(monkeypatch):
@@ -35,6 +37,7 @@ async def stopped_cluster(members, names):
     return history_id
 
 
+@pytest.mark.slow
 async def test_members_that_were_both_recovered_report_each_other(members, caplog, monkeypatch):
     parent = await stopped_cluster(members, "ab")
     for name in "ab":
@@ -62,6 +65,7 @@ async def test_members_that_were_both_recovered_report_each_other(members, caplo
     await until(lambda: not first.status().conflicts)
 
 
+@pytest.mark.slow
 async def test_a_member_is_not_recovered_beside_one_that_was_and_runs(members):
     await stopped_cluster(members, "ab")
     oarlock.recover(members.directory / "a")
@@ -82,6 +86,7 @@ async def start_elsewhere(members, name, *, force):
     return members.running[name]
 
 
+@pytest.mark.slow
 async def test_a_recovered_member_that_has_moved_reports_the_old_cluster(members):
     await stopped_cluster(members, "abc")
     moved = await start_elsewhere(members, "c", force=False)
@@ -91,6 +96,7 @@ async def test_a_recovered_member_that_has_moved_reports_the_old_cluster(members
         await each.submit(Office.spend, "a", 0)
 
 
+@pytest.mark.slow
 async def test_a_copy_has_no_former_peers(members):
     await stopped_cluster(members, "ab")
     copy = await start_elsewhere(members, "b", force=True)
@@ -100,6 +106,7 @@ async def test_a_copy_has_no_former_peers(members):
     )
 
 
+@pytest.mark.slow
 async def test_an_unrelated_cluster_at_a_former_address_is_no_conflict(members, monkeypatch):
     await stopped_cluster(members, "ab")
     oarlock.recover(members.directory / "a")

@@ -6,6 +6,8 @@ import asyncio
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 import oarlock
 from oarlock.batteries import Dict
 from oarlock.runtime.replacement import add_replacement
@@ -29,6 +31,7 @@ async def test_a_member_without_a_log_serves_although_its_join_address_is_gone(t
                 assert await second.query(Dict.get, "x") == 1
 
 
+@pytest.mark.slow
 async def test_a_learner_rejoins_if_its_replacement_commits_after_its_volume_is_back(tmp_path: Path) -> None:
     with closing(PortReservation()) as ports:
         a, b = (f"http://{HOST}:{ports.take()}" for _ in range(2))

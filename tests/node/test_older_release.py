@@ -38,6 +38,7 @@ write_file(files, directory, "PEERS", read_file(files, directory / "PEERS", Peer
 """
 
 
+@pytest.mark.peers
 def test_release_0_2_ignores_settled_addresses_and_its_own_file_has_none(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -48,6 +49,7 @@ def test_release_0_2_ignores_settled_addresses_and_its_own_file_has_none(
     assert stored_peers(tmp_path, files) == PeersFileContent(urls, "a", settled=None)
 
 
+@pytest.mark.peers
 def test_an_older_release_refuses_data_that_must_not_be_used(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(extract(tmp_path, BUILDS_OF_0_1[0]))}
     directory = tmp_path / "data"

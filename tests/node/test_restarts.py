@@ -15,6 +15,8 @@ from oarlock.batteries import Dict
 from oarlock.server.processes import PortReservation, http_get
 from tests.polling import PATIENCE, comes_true
 
+pytestmark = pytest.mark.slow
+
 
 class Site:
     """Starts replicas on reserved ports."""
@@ -58,6 +60,7 @@ def addresses(replica: Replica) -> dict[str, str]:
     return {member.name: ",".join(member.peer_urls) for member in replica.members}
 
 
+@pytest.mark.slow
 async def test_a_member_that_joined_keeps_its_address_when_the_founders_change_theirs(site: Site) -> None:
     def joined() -> Replica:
         return site.replica("d", join=site.ip["a"], peer_url=site.ip["d"])
@@ -101,6 +104,7 @@ async def test_an_unchanged_restart_is_no_move_although_the_log_spells_the_addre
     assert addresses(a) == before
 
 
+@pytest.mark.slow
 async def test_the_old_address_of_a_name_is_not_dialed(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "oarlock")
     a, _, c = await site.found()
@@ -118,6 +122,7 @@ async def test_the_old_address_of_a_name_is_not_dialed(site: Site, caplog: pytes
     await other.submit(Dict.set, "oar", 2)
 
 
+@pytest.mark.slow
 async def test_a_start_waits_until_the_recovered_member_has_added_it(site: Site) -> None:
     a, b, c = await site.found()
     await asyncio.gather(b.close(), c.close())

@@ -45,6 +45,7 @@ def test_the_time_before_a_member_takes_part_does_not_count() -> None:
     assert raft.clock.read(70.5) == 500
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(
     st.lists(
@@ -200,6 +201,7 @@ def test_a_voter_that_lacks_the_last_entry_does_not_set_the_clock() -> None:
     assert stage[2].clock.time == granted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("idle", "loss", "entries"), [(50, 1, 50), (600, 6, 290)])
 def test_a_restart_of_all_members_loses_little_time_for_few_entries(
     idle: int, loss: int, entries: int
@@ -214,6 +216,7 @@ def test_a_restart_of_all_members_loses_little_time_for_few_entries(
     assert before - 1000 * loss - 210 <= stage[2].clock.time <= before
 
 
+@pytest.mark.slow
 def test_a_command_makes_an_idle_leader_log_the_time_often_again() -> None:
     stage = idle_stage(300, clock_interval=1.0)
     stage.propose(1, "a")

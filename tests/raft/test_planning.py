@@ -66,6 +66,7 @@ def overlap(one: Configuration, other: Configuration) -> bool:
     return all(a & b for a in quorums(one) for b in quorums(other))
 
 
+@pytest.mark.slow
 @settings(max_examples=scaled(50, nightly=150), deadline=None)
 @given(st.lists(CHANGES, max_size=12))
 def test_any_sequence_of_changes_is_valid_and_safe_at_every_step(changes: list[Change]) -> None:

@@ -40,6 +40,7 @@ def dumb_vote(voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult:
     return VoteResult.LOST
 
 
+@pytest.mark.slow
 @settings(max_examples=scaled(100, nightly=300), deadline=None)
 @given(CONFIGURATIONS, st.dictionaries(st.integers(1, 9), st.integers(0, 20)))
 def test_agreed_is_the_highest_value_that_some_quorum_has_reached(
@@ -51,6 +52,7 @@ def test_agreed_is_the_highest_value_that_some_quorum_has_reached(
     assert agreed(configuration, values, 0) == expected
 
 
+@pytest.mark.slow
 @settings(max_examples=scaled(100, nightly=300), deadline=None)
 @given(CONFIGURATIONS, st.dictionaries(st.integers(1, 9), st.booleans()))
 def test_vote_result_follows_from_the_quorums(configuration: Configuration, votes: dict[int, bool]) -> None:

@@ -73,6 +73,7 @@ NOTICED_BY = {
 """Broken rule → a seed that notices it. This seed is tried first, which only saves time."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, SCHEDULES, CHUNK))
 def test_random_schedules_violate_no_property(first: int) -> None:
     outcomes: list[Outcome] = []
@@ -92,6 +93,7 @@ def test_random_schedules_violate_no_property(first: int) -> None:
     assert sum(outcome.executed for outcome in outcomes) > CHUNK // 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 4, 7])
 def test_clusters_of_other_sizes_violate_no_property(size: int) -> None:
     for seed in range(14):
@@ -101,6 +103,7 @@ def test_clusters_of_other_sizes_violate_no_property(size: int) -> None:
             pytest.fail(f"seed {seed}, {size} members: {type(error).__name__}: {error}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 2])
 def test_clusters_that_start_small_violate_no_property(size: int) -> None:
     for name in [name for name, profile in PROFILES.items() if profile.trials]:
@@ -140,6 +143,7 @@ def test_harmless_mutations_violate_no_property(mutation: Mutation) -> None:
             run_schedule(seed)
 
 
+@pytest.mark.slow
 def test_each_mutation_has_one_name_and_can_be_undone() -> None:
     assert len({mutation.name for mutation in MUTATIONS}) == len(MUTATIONS)
     before = run_schedule(3)
@@ -163,6 +167,7 @@ print(digest.hexdigest())
 """
 
 
+@pytest.mark.processes
 def test_equal_seeds_give_equal_runs_whatever_the_hash_seed() -> None:
     """Two processes with different hash seeds produce the same messages, transitions and crashes."""
     root = Path(__file__).resolve().parents[2]

@@ -298,6 +298,7 @@ def name(state: Callable[[], Raft], message: str, relation: str) -> str:
     return f"{state.__name__:14} {message:32} {relation}".rstrip()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", STATES, ids=lambda state: state.__name__)
 @pytest.mark.parametrize("message", MESSAGES)
 def test_each_message_in_each_role_does_what_the_table_says(
@@ -369,6 +370,7 @@ def test_a_leader_stays_the_only_one_of_its_term(message: str) -> None:
         assert (raft.role, raft.term) == (Role.LEADER, TERM)
 
 
+@pytest.mark.slow
 def test_only_the_transitions_of_the_table_happen() -> None:
     """Each role change in the cases above is in `TRANSITIONS`, possibly through the role of a follower."""
     for state, message, relation in CASES:

@@ -14,6 +14,7 @@ from tests.integration.test_bad_network import NAMESPACES
 from tests.test_docs import ROOT
 
 
+@pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("engine", ["compose", "kubernetes"])

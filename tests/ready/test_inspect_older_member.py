@@ -19,6 +19,7 @@ from tests.ready.test_upgrade import serving
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.peers
 def test_all_but_the_ids_of_jobs_work_before_an_upgrade(host, tmp_path_factory):  # noqa: F811
     def cli(line, code=0):
         return host.cli(f"replica {line} --config {ADMIN} --timeout {PATIENCE}", code)

@@ -17,6 +17,7 @@ from tests.transport.test_ack_timeout import NAMESPACES
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.peers
 @pytest.mark.parametrize(
     ("sizes", "said"),
     [

@@ -36,6 +36,7 @@ def install_wheel(directory: Path) -> Path:
     return python.parent
 
 
+@pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.timeout(900)
 def test_the_tutorial_loses_nothing_on_separate_hosts(tmp_path: Path) -> None:

@@ -37,6 +37,7 @@ def serving(environment: dict[str, str]) -> Iterator[oarlock.sync.Cluster]:
             member.terminate()
 
 
+@pytest.mark.peers
 def test_new_commands_wait_for_the_upgrade_that_their_error_names(
     host: Host,  # noqa: F811
     tmp_path_factory: pytest.TempPathFactory,

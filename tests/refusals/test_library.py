@@ -441,6 +441,7 @@ async def timeouts_and_cancellations(cluster: Cluster) -> Provoke:
     return provoke
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prepare", TABLE.cases)
 async def test_a_refusal_leaves_nothing_behind(
     prepare: Callable[[Cluster], Awaitable[Provoke]], members: Members, monkeypatch: pytest.MonkeyPatch

@@ -337,6 +337,7 @@ async def other_services(cluster: Cluster) -> Provoke:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prepare", TABLE.cases)
 async def test_a_refusal_leaves_nothing_behind(
     prepare: Callable[[Cluster], Awaitable[Provoke]], place: Place, monkeypatch: pytest.MonkeyPatch

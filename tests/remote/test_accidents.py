@@ -61,6 +61,7 @@ async def start(members, names="a"):
 # ---- Different clusters
 
 
+@pytest.mark.slow
 async def test_members_that_were_all_recovered_are_refused_until_only_one_runs(members, driver):
     await start(members, "abc")
     for name in "abc":
@@ -88,6 +89,7 @@ async def test_members_that_were_all_recovered_are_refused_until_only_one_runs(m
     await eventually(is_served)
 
 
+@pytest.mark.slow
 async def test_an_unrelated_cluster_is_noticed_although_a_majority_has_answered_before_it(
     members, driver, monkeypatch
 ):
@@ -113,6 +115,7 @@ async def test_an_unrelated_cluster_is_noticed_although_a_majority_has_answered_
         await other.close()
 
 
+@pytest.mark.slow
 async def test_a_new_client_uses_the_successor_of_a_cluster_that_still_runs(members, driver, caplog):
     await start(members, "abc")
     await members.stop("c")
@@ -131,6 +134,7 @@ async def test_a_new_client_uses_the_successor_of_a_cluster_that_still_runs(memb
 # ---- Rollbacks
 
 
+@pytest.mark.slow
 async def test_a_client_never_uses_a_data_directory_that_was_put_back(members, driver):
     await start(members)
     client = driver.connect(members.urls["a"])
@@ -197,6 +201,7 @@ class Proxy:
                 writer.write(data)
 
 
+@pytest.mark.slow
 async def test_a_large_item_crosses_a_link_that_needs_longer_than_one_attempt(members, driver):
     member, item = await members.start(), "x" * 1_400_000
     await member.submit(member.machine.jobs.put, item)

@@ -33,6 +33,7 @@ async def forgets_await(job):
     return coroutine(job)
 
 
+@pytest.mark.slow
 async def test_blocking_recipes_refuse_functions_that_do_not_run_when_called(members):
     await members.start()
 

@@ -32,6 +32,7 @@ def write(path: Path, text: str) -> Path:
     return path
 
 
+@pytest.mark.slow
 async def test_a_client_has_the_calls_of_a_replica(members: Members) -> None:
     replica = await members.start()
     async with members.connect() as client:
@@ -52,6 +53,7 @@ async def test_a_client_has_the_calls_of_a_replica(members: Members) -> None:
         await client.query(Office.total)
 
 
+@pytest.mark.slow
 async def test_commands_run_once_while_the_client_fails_over_to_members_that_it_has_learned(
     members: Members,
 ) -> None:
@@ -131,6 +133,7 @@ async def test_a_client_does_not_follow_an_endpoint_into_another_cluster(members
         await client.query(Office.total)
 
 
+@pytest.mark.slow
 async def test_with_a_token_file_only_its_tokens_are_accepted(members: Members, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     tokens, admin = write(tmp_path / "tokens", f"\ufeff{TOKEN}\r\n"), write(tmp_path / "admin", ADMIN_TOKEN)
@@ -166,6 +169,7 @@ async def test_with_a_token_file_only_its_tokens_are_accepted(members: Members, 
     assert await members.connect(tls=tls, token_file=wrong).query(Office.total) == 0
 
 
+@pytest.mark.slow
 async def test_mutual_tls_rejects_clients_without_a_trusted_certificate(
     members: Members, tmp_path: Path
 ) -> None:
@@ -179,6 +183,7 @@ async def test_mutual_tls_rejects_clients_without_a_trusted_certificate(
     assert await members.connect(tls=authority.issue("client")).query(Office.total) == 0
 
 
+@pytest.mark.slow
 def test_unprotected_settings_are_rejected_before_anything_listens_or_connects(tmp_path: Path) -> None:
     token, short = write(tmp_path / "token", TOKEN), write(tmp_path / "short", "secret")
     own = oarlock.Certificates(cert_file="cert", key_file="key")
@@ -234,6 +239,7 @@ async def test_requests_that_would_bypass_the_log_or_stop_the_members_are_reject
     assert await replica.query(Dict.size) == 0
 
 
+@pytest.mark.slow
 async def test_connections_sessions_waits_and_versions_are_bounded(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -264,6 +270,7 @@ async def test_connections_sessions_waits_and_versions_are_bounded(
         await members.connect()
 
 
+@pytest.mark.slow
 async def test_the_command_line_calls_methods_with_json(members: Members, capsys: Any) -> None:
     await members.start()
 
@@ -296,6 +303,7 @@ async def test_the_command_line_calls_methods_with_json(members: Members, capsys
         assert message in output
 
 
+@pytest.mark.slow
 async def test_a_client_does_not_use_its_session_in_a_cluster_that_was_bootstrapped_again(
     members: Members,
 ) -> None:
@@ -317,6 +325,7 @@ async def test_a_client_does_not_use_its_session_in_a_cluster_that_was_bootstrap
         await old.part(old.machine.hits).submit(Counter.add, "a")
 
 
+@pytest.mark.slow
 async def test_a_comment_in_a_token_file_is_not_a_token(
     members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -291,6 +291,7 @@ def test_a_take_without_a_response_loses_nothing_and_costs_no_attempt(cluster, m
     assert [(each.item, each.attempt) for each in consumer.take()] == [("message", 1), ("job", 1)]
 
 
+@pytest.mark.slow
 async def test_takes_that_are_cancelled_at_any_moment_lose_nothing(client):
     queue, taken = client.queue("q", int), []
     await queue.put_many(range(40))
@@ -397,6 +398,7 @@ def test_the_attempts_count_if_an_error_closes_the_consumer(cluster):
     assert (queue.job(id_).state, queue.job(id_).attempts) == ("waiting", 1)
 
 
+@pytest.mark.slow
 async def test_a_consumer_that_the_program_has_dropped_expires(client):
     queue = client.queue("q", str)
     await queue.put("job")
@@ -462,6 +464,7 @@ def test_a_forked_child_leaves_the_consumer_alone_and_an_exit_returns_its_jobs(c
     assert [(each.item, each.attempts) for each in queue.jobs("waiting")] == [("b", 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_wherever_a_signal_interrupts_a_take_no_job_loses_an_attempt(cluster):
     queue = cluster.queue("q", str)
@@ -484,6 +487,7 @@ def test_wherever_a_signal_interrupts_a_take_no_job_loses_an_attempt(cluster):
     assert len(at_return) <= 2
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_wherever_a_signal_interrupts_an_ack_it_can_be_repeated(cluster):
     queue = cluster.queue("q", str)

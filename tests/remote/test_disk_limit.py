@@ -52,6 +52,7 @@ async def start(members):
     return member, limit, members.connect(kind=Structures)
 
 
+@pytest.mark.slow
 async def test_deleting_makes_room_although_the_old_snapshot_has_taken_it(members, disk):
     member, limit, client = await start(members)
     backlog = client.queue("backlog", bytes)
@@ -86,6 +87,7 @@ async def test_small_commands_that_are_pending_do_not_keep_a_large_one_out(membe
     await asyncio.gather(*pending)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_transaction", [False, True])
 async def test_unread_messages_cannot_take_the_room_for_a_snapshot(members, disk, in_transaction):
     _, limit, client = await start(members)

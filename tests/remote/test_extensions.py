@@ -42,6 +42,7 @@ async def test_a_new_cluster_has_all_features_from_its_first_command(members, au
         assert await replica.query(Cache.total) == 1
 
 
+@pytest.mark.slow
 async def test_the_first_lock_and_the_first_part_of_a_part_need_only_a_majority(members):
     replica = await members.start("abc", Shop, serve=None)
     await members.stop("a")
@@ -49,6 +50,7 @@ async def test_the_first_lock_and_the_first_part_of_a_part_need_only_a_majority(
         await replica.part(replica.machine.branch.stock).submit(Dict.set, "k", 1, ttl=3600)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["token", "ttl", "enabled"])
 async def test_a_member_with_other_locks_or_ttls_is_repaired(
     members: Members, damage: str, monkeypatch: pytest.MonkeyPatch

@@ -36,6 +36,7 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("quiet")
 def test_simulated_seeds_pass_and_are_reproducible() -> None:
     outcomes = [run_plan(plan_of(seed)) for seed in (7, 8, 11, 7)]
@@ -43,6 +44,7 @@ def test_simulated_seeds_pass_and_are_reproducible() -> None:
     assert outcomes[0].report.digest == outcomes[-1].report.digest
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("quiet")
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "symptom", "first"),
@@ -95,6 +97,7 @@ def test_a_refunded_grant_counts_for_the_order_of_a_queue(token: int, found: lis
     assert [each for each in problems(history) if each.startswith("queue")] == found
 
 
+@pytest.mark.promise
 @pytest.mark.processes
 @pytest.mark.usefixtures("fork_programs")
 async def test_real_processes_survive_the_loss_of_the_leader(tmp_path: Path) -> None:

@@ -104,6 +104,7 @@ async def exchange(url: str, data: bytes, last: int) -> list[Any]:
     return responses
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(3600)
 async def test_no_request_stops_a_member_or_runs_code_and_none_works_without_the_token(
     members: Members, tmp_path: Path

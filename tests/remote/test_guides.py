@@ -39,6 +39,7 @@ async def output_of(code: str) -> str:
     return "|".join(lines)
 
 
+@pytest.mark.slow
 async def test_the_recipes(oarlock_member: Any) -> None:
     assert [await output_of(each) for each in programs("recipes")] == [
         "writing the report with token 1",
@@ -65,6 +66,7 @@ async def test_the_programs_for_users_of_kazoo_and_redis(oarlock_member: Any) ->
     assert len(list(filter(None, ours.splitlines()))) <= len(list(filter(None, theirs.splitlines())))
 
 
+@pytest.mark.promise
 @pytest.mark.processes
 async def test_the_member_the_client_and_the_command_line(members: Members, tmp_path: Path) -> None:
     assert await asyncio.to_thread(run, ["replica", "init", str(tmp_path), f"a={HOST}"]) == 0

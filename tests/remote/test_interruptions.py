@@ -15,7 +15,7 @@ from oarlock.sync.background import wait
 from tests.polling import insist, until
 
 # An exception between the creation of a coroutine and its start drops the coroutine.
-pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")]
 
 
 class SoftTimeLimit(TimeoutError):
@@ -78,6 +78,7 @@ def client(request, oarlock_member, monkeypatch):
     insist(all_lanes_are_free)
 
 
+@pytest.mark.slow
 def test_an_interrupted_command_runs_at_most_once_and_before_the_next(client):
     hits = client.counter("hits")
 
@@ -88,6 +89,7 @@ def test_an_interrupted_command_runs_at_most_once_and_before_the_next(client):
     at_every_step(lambda: (hits.add("a"), hits.pop("a")), check)
 
 
+@pytest.mark.slow
 def test_a_lock_is_released(client):
     def hold():
         with client.lock("door", ttl=3600):
@@ -100,6 +102,7 @@ def test_a_lock_is_released(client):
     at_every_step(hold, is_free)
 
 
+@pytest.mark.slow
 def test_an_item_is_acknowledged_or_available_again(client):
     queue, began = client.queue("jobs", str), []
 

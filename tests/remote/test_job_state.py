@@ -164,6 +164,7 @@ def check_indexes(member):
         assert sorted(keys) == sorted(member.machine._structures["q"].battery.keys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_members_agree_and_every_index_matches_the_entries(seed, small):
     calls, members = Calls(seed), [Member(2, step) for step in (1000, 0, 0)]

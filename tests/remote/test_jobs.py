@@ -233,6 +233,7 @@ def test_a_full_queue_still_records_bounded_errors_and_drains(cluster, caplog):
     assert queue.size() == 0
 
 
+@pytest.mark.slow
 def test_a_page_is_bounded_in_jobs_and_in_bytes(cluster, monkeypatch):
     small, large = cluster.queue("small", int), cluster.queue("large", bytes)
     small.put_many(range(1000))
@@ -275,6 +276,7 @@ def test_a_job_whose_transaction_has_failed_is_not_acknowledged_late(cluster, oa
     assert states(queue)["running"] == ["transfer"]
 
 
+@pytest.mark.slow
 async def test_concurrent_puts_keep_their_order_while_the_client_asks_for_the_level(client):
     queue, puts = client.queue("q", int), []
     for number in range(200):

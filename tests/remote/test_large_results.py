@@ -76,6 +76,7 @@ class Exporter(Office):
         return bytes(70 << 20)
 
 
+@pytest.mark.slow
 async def test_the_error_says_that_the_command_was_applied(members: Members) -> None:
     await members.start(kind=Exporter)
     client = members.connect(kind=Exporter)
@@ -116,6 +117,7 @@ async def test_a_result_that_is_too_large_is_encoded_only_up_to_the_limit(
     raised.match("the limit is 67,108,864 bytes, so read the data in parts")
 
 
+@pytest.mark.slow
 async def test_a_watch_fails_when_its_result_becomes_too_large(members: Members) -> None:
     member = await members.start(kind=Archive)
     remote, local = members.connect(kind=Archive).watch(Archive.report), member.watch(Archive.report)
@@ -128,6 +130,7 @@ async def test_a_watch_fails_when_its_result_becomes_too_large(members: Members)
     assert len((await working).pages) == len((await member.query(Archive.report)).pages) == 65
 
 
+@pytest.mark.slow
 async def test_a_result_just_below_the_limit_is_encoded_once(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -176,6 +179,7 @@ def between_slices(monkeypatch: pytest.MonkeyPatch, action: Callable[[], Any]) -
     monkeypatch.setattr(results.LongResult, "encode", interrupted)
 
 
+@pytest.mark.slow
 async def test_a_command_runs_while_a_long_result_is_encoded_and_does_not_change_it(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -188,6 +192,7 @@ async def test_a_command_runs_while_a_long_result_is_encoded_and_does_not_change
     assert [table[LONG - 1] for table in tables] == [7, 7, 7]
 
 
+@pytest.mark.slow
 async def test_a_long_result_with_a_mutable_item_is_read_again_in_one_step(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -199,6 +204,7 @@ async def test_a_long_result_with_a_mutable_item_is_read_again_in_one_step(
     assert (table[0], table[LONG]) == (7, [1])
 
 
+@pytest.mark.slow
 async def test_a_watch_of_a_long_result_misses_no_change_between_slices(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -216,6 +222,7 @@ async def test_a_watch_of_a_long_result_misses_no_change_between_slices(
     assert (await asyncio.wait_for(waiting, PATIENCE / 2))[0] == 2
 
 
+@pytest.mark.slow
 async def test_watchers_hold_no_copy_of_a_long_result_while_they_wait_for_their_turn(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -254,6 +261,7 @@ class People(oarlock.StateMachine):
         return count, {"all": [person(0)] * count, "by number": dict.fromkeys(range(count), person(1))}
 
 
+@pytest.mark.slow
 def test_encoding_takes_no_python_calls_for_each_item() -> None:
     methods = Methods(MachineAdapter(people := People()))
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 import oarlock
 from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.replay_check import state_sums
@@ -21,6 +23,7 @@ class Cache(Parts):
             self.pages.set(key, 1, ttl)
 
 
+@pytest.mark.slow
 async def test_watchers_see_the_expiry_and_an_idle_cluster_frees_the_keys(members):
     await members.start("abc", kind=Cache)
     client = members.connect("abc", kind=Cache)

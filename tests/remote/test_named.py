@@ -278,6 +278,7 @@ def expected_size(machine, name, level):
     return whole if level < 3 else whole + sum(map(len, {*schemas})) - sum(len(each) - 21 for each in schemas)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_sizes_are_exact_and_a_snapshot_is_unaffected_by_later_commands(seed):
     random, adapter = Random(seed), MachineAdapter(Structures())
@@ -300,6 +301,7 @@ def test_sizes_are_exact_and_a_snapshot_is_unaffected_by_later_commands(seed):
         assert all(each.deadlines.earliest > adapter.time for each in adapter.machine._structures.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_overlapping_snapshots_are_unaffected_by_commands_between_their_rows(seed):
     random, adapter, readers = Random(seed), MachineAdapter(Structures()), []

@@ -77,6 +77,7 @@ def test_after_reading_a_newer_value_a_process_still_writes_other_keys_and_struc
     assert (new.get("ann"), new.size()) == (ANN, 6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_key_is_protected_for_as_long_as_its_value_has_the_field(oarlock_member, kind):
     new, old, bob = cluster.dict("users", NewUser), cluster.dict("users", kind), kind(name="bob")
@@ -118,6 +119,7 @@ def test_a_stale_handle_checks_the_current_value(oarlock_member):
         old.set("bob", User("bob"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_value_that_the_program_holds_is_never_forgotten(oarlock_member, kind):
     new, old = cluster.dict("users", NewUser), cluster.dict("users", kind)
@@ -135,6 +137,7 @@ def test_a_value_that_the_program_holds_is_never_forgotten(oarlock_member, kind)
             cluster.queue("teams to do", list[kind]).put([value])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_values_that_the_program_has_dropped_take_no_memory(oarlock_member, kind):
     stored, old = Values(list[NewUser]).encode([NewUser("x" * 10_000, "gold")], "teams"), Values(list[kind])

@@ -112,6 +112,7 @@ def test_a_scan_has_each_lasting_key_once_whatever_changes_meanwhile(oarlock_mem
     assert found == sorted(keys)
 
 
+@pytest.mark.slow
 async def test_a_scan_of_large_values_has_small_pages(members):
     await members.start(kind=Structures)
     client = members.connect(kind=Structures)
@@ -123,6 +124,7 @@ async def test_a_scan_of_large_values_has_small_pages(members):
     assert [each async for each in blobs.scan()] == [(key, value) for key in "abcde"]
 
 
+@pytest.mark.slow
 def test_ordered_keys_are_a_sorted_set(monkeypatch):
     monkeypatch.setattr(ordered_keys, "_RUN_MAX", 16)
     random = Random(1)
@@ -154,6 +156,7 @@ def lines_run_by(function):
     return count
 
 
+@pytest.mark.slow
 def test_a_page_does_the_same_work_in_a_large_structure_even_after_a_mass_expiry():
     def work(count):
         adapter = MachineAdapter(Structures())

@@ -44,6 +44,7 @@ def sizes(member):
     return [each.bytes for each in member.machine.structures()]
 
 
+@pytest.mark.slow
 def test_an_item_does_not_count_its_schema(oarlock_member):
     flights, boarding = cluster.dict("flights", Flight), cluster.queue("boarding", Flight)
     for number in range(50):
@@ -77,6 +78,7 @@ def test_existing_items_shrink_when_the_level_rises_and_not_before():
     assert twin.machine.dict_copy("flights") == dict.fromkeys([*KEYS[:1000], "more"], VALUE)
 
 
+@pytest.mark.slow
 def test_a_schema_is_freed_in_one_short_step_when_its_items_go_together():
     member = Member(Structures())
     keys = KEYS[:4000]
@@ -108,6 +110,7 @@ def test_a_result_is_refused_before_its_schemas_fill_the_memory(oarlock_member, 
 PIECES = [b"\xc1", b"\xc4\x09\x91\x81\xa4kind", b"\xc6\xff\xff\xff\xff\x91\x81\xa4kind", b"\xa4kind", VALUE]
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(PIECES) | st.binary(max_size=30)).map(b"".join))
 def test_any_bytes_come_back_exactly_even_if_they_look_stripped(value):
     found = {}

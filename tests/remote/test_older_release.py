@@ -63,6 +63,7 @@ class Depot(Parts):
         self.branch = Branch()
 
 
+@pytest.mark.peers
 @pytest.mark.processes
 async def test_a_rolling_upgrade_under_load_from_clients_of_both_releases(members, tmp_path_factory):
     old, new, running = environment_of("550fb64b", tmp_path_factory), {}, {}
@@ -144,6 +145,7 @@ class Account:
     note: str = ""
 
 
+@pytest.mark.peers
 @pytest.mark.processes
 async def test_a_client_of_the_older_release_that_could_erase_a_field_is_named(members, tmp_path_factory):
     peer, url = (f"http://{HOST}:{members.ports.take()}" for _ in range(2))

@@ -59,6 +59,7 @@ def background_blocked():
         may_end.set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["http", "https"])
 async def test_calls_locks_and_jobs_need_no_background_thread(
     members, connect, tmp_path, monkeypatch, scheme
@@ -87,6 +88,7 @@ async def test_calls_locks_and_jobs_need_no_background_thread(
     assert await asyncio.to_thread(work) == 0
 
 
+@pytest.mark.slow
 async def test_many_threads_share_a_few_sessions_which_end_with_the_client(members, connect):
     member, client = await members.start(), connect()
 
@@ -101,6 +103,7 @@ async def test_many_threads_share_a_few_sessions_which_end_with_the_client(membe
     assert len(member._adapter._sessions) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["CONNECTIONS_PER_HOST_MAX", "SESSIONS_PER_HOST_MAX"])
 async def test_a_call_goes_through_the_link_if_the_member_has_no_room_for_a_lane(
     members, connect, monkeypatch, limit
@@ -120,6 +123,7 @@ async def test_a_call_goes_through_the_link_if_the_member_has_no_room_for_a_lane
     assert (len(pool_of(first).sessions()), pool_of(second).sessions()) == (2, [])
 
 
+@pytest.mark.slow
 async def test_the_lanes_follow_the_link_to_the_leader_and_through_a_failover(members, connect):
     leader = (await members.start("abc")).leader
     client, results = connect(next(name for name in "abc" if name != leader)), []
@@ -142,6 +146,7 @@ async def test_the_lanes_follow_the_link_to_the_leader_and_through_a_failover(me
     assert results == list(range(1, len(results) + 1))
 
 
+@pytest.mark.slow
 async def test_a_lost_response_is_fetched_on_another_socket(members, connect, monkeypatch):
     await members.start()
     client, exchange = connect(), lane.BlockingChannel.exchange_now
@@ -156,6 +161,7 @@ async def test_a_lost_response_is_fetched_on_another_socket(members, connect, mo
     assert await asyncio.to_thread(lambda: (add(client), add(client))) == (2, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["a lane", "the link"])
 async def test_a_command_that_has_timed_out_is_not_applied_after_the_next(
     members, connect, monkeypatch, first
@@ -194,6 +200,7 @@ async def test_a_command_that_has_timed_out_is_not_applied_after_the_next(
     assert await asyncio.to_thread(settings.query, Dict.get, "key") == 2
 
 
+@pytest.mark.slow
 async def test_a_timeout_beside_a_transfer_causes_no_failover(members, connect, monkeypatch):
     member, client = await members.start(), connect()
     await asyncio.to_thread(add, client)
@@ -230,6 +237,7 @@ async def test_the_first_attempt_on_an_open_socket_follows_the_rules_of_any_othe
     assert await member.query(Office.total) == 2
 
 
+@pytest.mark.slow
 async def test_idle_lanes_are_closed_but_the_first_stays_ready(members, connect, monkeypatch):
     monkeypatch.setattr(pool, "_SWEEP_SECONDS", 0.02)
     member, client = await members.start(), connect()
@@ -248,6 +256,7 @@ async def test_idle_lanes_are_closed_but_the_first_stays_ready(members, connect,
     await until(lambda: lanes._lanes[0] is not first)
 
 
+@pytest.mark.slow
 async def test_closing_the_client_ends_a_call_that_is_waiting(members, connect):
     member, client = await members.start(), connect()
     await asyncio.to_thread(add, client)

@@ -206,6 +206,7 @@ class ReadyCluster(Cluster):
         return warnings.decode()
 
 
+@pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", [LibraryCluster, ReadyCluster])
 async def test_a_rolling_upgrade_from_0_3_under_load_from_clients_of_both_releases(

@@ -16,6 +16,8 @@ from oarlock.machine.built_in.lock_table import LockTable
 from tests.polling import PATIENCE, until
 from tests.remote.office import Members
 
+pytestmark = pytest.mark.slow
+
 LONG = 3600.0
 STABLE = {"election_timeout": 10.0}
 """A busy machine must not cause an election, during which clients move to other members."""
@@ -38,6 +40,7 @@ async def take(client: Any) -> str:
         return job.item
 
 
+@pytest.mark.slow
 async def test_an_item_is_put_and_claimed_in_one_batch_by_one_worker(members: Members) -> None:
     await members.start("abc", **STABLE)
     workers = [asyncio.create_task(take(members.connect(name))) for name in "aabbcc"]
@@ -53,6 +56,7 @@ async def test_an_item_is_put_and_claimed_in_one_batch_by_one_worker(members: Me
     await asyncio.wait(pending)
 
 
+@pytest.mark.slow
 async def test_a_worker_of_another_member_is_woken_before_the_item_is_committed(members: Members) -> None:
     await members.start("abc", **STABLE)
     worker = asyncio.create_task(take(members.connect("a")))
@@ -63,6 +67,7 @@ async def test_a_worker_of_another_member_is_woken_before_the_item_is_committed(
     assert await asyncio.wait_for(worker, PATIENCE) == "x"
 
 
+@pytest.mark.slow
 async def test_a_put_does_not_wait_long_for_a_worker_that_is_stuck(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -79,6 +84,7 @@ async def test_a_put_does_not_wait_long_for_a_worker_that_is_stuck(
     assert stuck.done()
 
 
+@pytest.mark.slow
 async def test_deferred_commands_precede_the_next_command(members: Members) -> None:
     member, client = await members.start(), members.connect()
     table, session = client._built_in_locks(), await client.session()
@@ -96,6 +102,7 @@ async def test_deferred_commands_precede_the_next_command(members: Members) -> N
     assert await second == 3  # the response has waited for the grant
 
 
+@pytest.mark.slow
 async def test_a_request_for_a_lock_is_not_deferred_when_it_is_next_in_line(members: Members) -> None:
     member, client = await members.start("bca", **STABLE), members.connect()
     table, elsewhere = member._built_in_locks(), members.running["b"]._built_in_locks()
@@ -110,6 +117,7 @@ async def test_a_request_for_a_lock_is_not_deferred_when_it_is_next_in_line(memb
     assert await second == 3
 
 
+@pytest.mark.slow
 async def test_the_get_of_a_local_worker_follows_the_deferred_put(members: Members) -> None:
     member, client = await members.start(), members.connect()
     worker = asyncio.create_task(take(member))

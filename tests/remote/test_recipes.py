@@ -183,6 +183,7 @@ async def test_a_command_only_reevaluates_the_watches_of_its_key(
     assert await asyncio.gather(*tasks[8:], *tasks[:7]) == [2] * 49
 
 
+@pytest.mark.slow
 async def test_the_leader_does_not_delay_commits_for_a_follower_with_waiters(members: Members) -> None:
     await members.start("abc")
     watches = [each.watch(Office.total) for each in members.running.values()]
@@ -253,6 +254,7 @@ async def test_wrong_arguments_of_recipes_name_the_mistake(members: Members) -> 
             call()
 
 
+@pytest.mark.slow
 async def test_locks_and_ttls_survive_a_restart(members: Members) -> None:
     replica = await members.start()
     changes = replica.changes()
@@ -308,6 +310,7 @@ def use_without_asyncio(handle: Any) -> None:
     assert jobs.query(Queue.size) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["replica", "shared", "remote"])
 async def test_the_recipes_work_without_asyncio(members: Members, kind: str) -> None:
     directory = members.directory / "own"
@@ -411,6 +414,7 @@ def assert_lost(held: Any) -> None:
     assert held._lost is not None
 
 
+@pytest.mark.slow
 async def test_a_lost_lock_is_reported_immediately_and_released_after_the_block(members: Members) -> None:
     await members.start()
     lost = threading.Event()
@@ -555,6 +559,7 @@ async def test_a_subclass_keeps_its_topics_unless_it_overrides_a_method(
     assert await waiting is None
 
 
+@pytest.mark.slow
 async def test_repeated_cancellation_strands_no_lock_and_no_item(handle: Any) -> None:
     jobs = handle.part(handle.machine.jobs)
     await jobs.submit(Queue.put, "x")

@@ -17,6 +17,8 @@ from oarlock.server.processes import HOST
 from tests.polling import PATIENCE, eventually
 from tests.remote.office import Office
 
+pytestmark = pytest.mark.slow
+
 LONG = 3600.0
 
 
@@ -59,6 +61,7 @@ async def tokens(client, replica):
         return [each.token for each in (lock, battery, job, leading)]
 
 
+@pytest.mark.slow
 async def test_tokens_rise_with_each_restore_of_one_backup(members):
     replica, client = await start(members), members.connect()
     await client.part(client.machine.locks).submit(Locks.acquire, "held", "ann", LONG)
@@ -80,6 +83,7 @@ async def test_tokens_rise_with_each_restore_of_one_backup(members):
         assert (await tokens(client, replica))[0] == held.token + 1
 
 
+@pytest.mark.slow
 async def test_what_was_held_is_lost_and_watches_continue(members):
     replica = await start(members)
     members.urls["d"] = f"http://{HOST}:{members.ports.take()}"  # a dead URL
@@ -119,6 +123,7 @@ async def test_what_was_held_is_lost_and_watches_continue(members):
         assert job.item == "x"
 
 
+@pytest.mark.slow
 async def test_a_command_in_flight_has_an_unknown_outcome_and_is_not_repeated(members):
     replica, client = await start(members), members.connect()
     hits, sent = client.part(client.machine.hits), asyncio.Event()
@@ -133,6 +138,7 @@ async def test_a_command_in_flight_has_an_unknown_outcome_and_is_not_repeated(me
     assert await hits.submit(Counter.add, "a") == 2
 
 
+@pytest.mark.slow
 async def test_a_client_follows_a_forced_recovery_of_a_member_that_was_behind(members):
     await start(members, "abc")
     client = members.connect("abc")
@@ -145,6 +151,7 @@ async def test_a_client_follows_a_forced_recovery_of_a_member_that_was_behind(me
     assert min(await tokens(client, await members.start())) > old.token
 
 
+@pytest.mark.slow
 async def test_a_client_follows_a_recovered_member_only_once_its_own_cluster_is_gone(members):
     await start(members, "abc")
     client = members.connect("abc")
@@ -165,6 +172,7 @@ async def test_a_client_follows_a_recovered_member_only_once_its_own_cluster_is_
     assert client.epoch
 
 
+@pytest.mark.slow
 async def test_waiters_report_the_restore_of_an_unrelated_backup_although_one_url_is_dead(members):
     await (await start(members)).backup(members.directory / "backup")
     await members.stop("a")
@@ -183,6 +191,7 @@ async def test_waiters_report_the_restore_of_an_unrelated_backup_although_one_ur
         assert "another cluster" in str(error)
 
 
+@pytest.mark.slow
 def test_tokens_that_are_ahead_of_the_clock_still_rise_in_any_order_of_restores():
     def restored(backup, microseconds):
         copy = deepcopy(backup)

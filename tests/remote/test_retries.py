@@ -13,6 +13,8 @@ from oarlock.raft.backlog import overtake
 from tests.polling import PATIENCE, until
 from tests.remote.office import Members
 
+pytestmark = pytest.mark.slow
+
 
 class SlowLinks:
     """Holds back the entries of a leader, and lets the other messages overtake them."""
@@ -74,6 +76,7 @@ async def test_a_retry_waits_for_the_first_attempt_and_gets_its_outcome(
     assert sum(b"spend" in entry.data for entry in later) == 1
 
 
+@pytest.mark.slow
 async def test_a_read_does_not_wait_for_an_expiry_to_be_logged_behind_a_backlog(members: Members) -> None:
     runtime, links, _ = await first_attempt(members, 0, expiring=True)
     [leader] = [each for each in members.running.values() if each.is_leader]
@@ -82,6 +85,7 @@ async def test_a_read_does_not_wait_for_an_expiry_to_be_logged_behind_a_backlog(
     links.release()
 
 
+@pytest.mark.slow
 async def test_clients_leave_a_follower_whose_commands_keep_waiting_for_its_link(members: Members) -> None:
     await members.start("abc", election_timeout=2.0)
     name, slow = next(each for each in members.running.items() if not each[1].is_leader)

@@ -51,6 +51,7 @@ def is_busy(response):
     return isinstance(response, Failure) and response.name == "Busy"
 
 
+@pytest.mark.slow
 async def test_a_member_whose_data_was_put_back_refuses_a_client_that_has_seen_more(members, connect, caplog):
     await members.start()
     await (await connect()).ask(Submit(ADD, PATIENCE))
@@ -91,6 +92,7 @@ async def lagging_follower(members):
     return leader, name, release
 
 
+@pytest.mark.slow
 async def test_a_member_that_lags_catches_up_with_any_kind_of_entry(members, connect):
     leader, follower, release = await lagging_follower(members)
     await (await connect(leader)).ask(Submit(ADD, PATIENCE))
@@ -107,6 +109,7 @@ async def test_a_member_that_lags_catches_up_with_any_kind_of_entry(members, con
         assert response.index >= seen
 
 
+@pytest.mark.slow
 async def test_a_command_that_waits_for_the_member_to_catch_up_is_not_overtaken(members, connect):
     leader, follower, release = await lagging_follower(members)
     [result] = await (await connect(leader)).ask(Submit(ADD, PATIENCE))
@@ -120,6 +123,7 @@ async def test_a_command_that_waits_for_the_member_to_catch_up_is_not_overtaken(
     assert [decode((await client.receive(each)).value) for each in numbers] == [2, 3, 4]
 
 
+@pytest.mark.slow
 async def test_a_command_that_a_lagging_member_gives_up_on_was_not_executed(members, connect):
     leader, follower, release = await lagging_follower(members)
     [result] = await (await connect(leader)).ask(Submit(ADD, PATIENCE))
@@ -170,6 +174,7 @@ async def test_optional_connections_leave_most_sessions_to_ordinary_ones(members
     assert not is_busy(*await (await connect()).ask(OPEN))
 
 
+@pytest.mark.slow
 async def test_a_host_with_64_processes_fits(members, connect):
     await members.start()
     clients = [await connect(optional=bool(number % 9)) for number in range(64 * 9)]

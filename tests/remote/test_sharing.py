@@ -28,6 +28,7 @@ def test_shared_clients_are_right_under_stress():
     assert "returned" in python("-m", "tests.remote.stress", "--seconds", "4")
 
 
+@pytest.mark.slow
 async def test_overlapping_loops_share_one_connection_and_session(members):
     replica, client = await members.start(), members.connect()
     session = await client.session()
@@ -122,6 +123,7 @@ def test_a_client_works_in_an_exit_handler(oarlock_member):
     assert python("-c", AT_EXIT, oarlock_member.url) == "2\n"
 
 
+@pytest.mark.slow
 async def test_a_lock_is_released_although_its_loop_ends_right_after_the_cancellation(members):
     await members.start()
     client = members.connect()

@@ -22,6 +22,7 @@ from tests.remote.office import Office
 LONG = 3600.0
 
 
+@pytest.mark.slow
 async def test_a_busy_client_moves_to_the_leader_and_keeps_its_order_and_its_watches(members, monkeypatch):
     monkeypatch.setattr(failover, "CALLS_PER_CONNECTION", 2)
     leader = (await members.start("abc", election_timeout=10.0)).leader
@@ -38,6 +39,7 @@ async def test_a_busy_client_moves_to_the_leader_and_keeps_its_order_and_its_wat
     assert results == list(range(1, len(results) + 1))
 
 
+@pytest.mark.slow
 async def test_later_commands_do_not_overtake_those_that_wait_for_the_session(members):
     await members.start()
     client = await members.connect()
@@ -52,6 +54,7 @@ async def test_later_commands_do_not_overtake_those_that_wait_for_the_session(me
     assert await asyncio.gather(*calls, add_once_the_session_is_open()) == list(range(1, 102))
 
 
+@pytest.mark.slow
 async def test_the_connection_to_the_leader_outlasts_heartbeats_until_no_call_is_pending(
     members, monkeypatch
 ):
@@ -136,6 +139,7 @@ async def test_a_cached_read_includes_an_own_write_whose_result_was_unreadable(m
     assert await client.stale(LONG).query(older.total) == 1
 
 
+@pytest.mark.slow
 async def test_a_member_confirms_its_state_again_after_a_suspend(members, monkeypatch):
     replica = await members.start("ab")
     await members.stop("a")

@@ -157,6 +157,7 @@ def test_a_block_that_raises_sends_nothing_and_steps_need_a_block(oarlock_member
     assert cluster.structures() == []
 
 
+@pytest.mark.slow
 def test_the_limits_are_refused_before_anything_is_applied(oarlock_member, monkeypatch):
     with cluster.transaction() as tx:
         for _ in range(steps.STEPS_MAX):
@@ -212,6 +213,7 @@ def test_a_transaction_is_one_entry_and_one_that_only_reads_is_none(oarlock_memb
     assert entries(oarlock_member) == before + 1
 
 
+@pytest.mark.slow
 def test_concurrent_transfers_keep_the_total_in_every_read(oarlock_member):
     savings = cluster.dict("savings", int)
     accounts.set("ann", 100)

@@ -28,6 +28,7 @@ def configurations(draw: st.DrawFn) -> Configuration:
 VALUES = st.dictionaries(st.sampled_from(IDS), st.sampled_from([b"a", b"b", b"c"]), min_size=1)
 
 
+@pytest.mark.slow
 @given(configurations(), VALUES)
 def test_the_members_that_contradict_a_wrong_one_are_a_quorum_without_it(
     configuration: Configuration, values: dict[int, bytes]
@@ -41,6 +42,7 @@ def test_the_members_that_contradict_a_wrong_one_are_a_quorum_without_it(
                 assert len(others.intersection(half)) >= majority(len(half))
 
 
+@pytest.mark.slow
 @given(configurations(), VALUES, st.data())
 def test_members_that_have_heard_different_parts_never_contradict_each_other(
     configuration: Configuration, values: dict[int, bytes], data: st.DataObject

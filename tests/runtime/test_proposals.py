@@ -221,6 +221,7 @@ def act(world: World, action: str, number: int) -> float:
     return 0
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(ACTIONS), st.integers(0, 8)), max_size=80), st.booleans())
 async def test_in_any_schedule_each_command_is_applied_at_most_once_and_its_caller_gets_the_right_answer(

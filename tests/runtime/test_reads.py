@@ -107,6 +107,7 @@ ACTIONS = (
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(ACTIONS), st.integers(0, 5)), max_size=80), st.booleans())
 async def test_in_any_schedule_each_read_is_answered_once_and_none_is_stale(

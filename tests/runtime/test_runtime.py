@@ -389,6 +389,7 @@ async def test_a_callback_that_finds_a_violated_invariant_stops_the_member() -> 
         assert isinstance(await leader.runtime.failed, InvariantViolated)
 
 
+@pytest.mark.slow
 async def test_an_idle_cluster_keeps_its_leader_and_an_idle_follower_stores_nothing() -> None:
     async with Cluster() as cluster:
         leader = await cluster.leader()

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgspec
+import pytest
 
 from oarlock.machine import Command
 from tests.runtime.cluster import DIRECTORY, Cluster, Journal
@@ -90,6 +91,7 @@ def files_of_log(files: Any) -> Iterator[Any]:
             yield files._disk.inode(path).current
 
 
+@pytest.mark.slow
 async def test_five_members_can_write_ten_times_what_their_small_disks_hold() -> None:
     await write_ten_times_its_size(scaled(12_000_000, nightly=20_000_000))
 

@@ -306,6 +306,7 @@ async def test_a_leader_replaces_a_damaged_snapshot_that_a_follower_needs() -> N
         assert len(await settle(cluster)) == 201
 
 
+@pytest.mark.slow
 async def test_a_transfer_from_a_leader_that_dies_is_taken_over_by_the_next_leader() -> None:
     async with Cluster(policy=SOON) as cluster:
         follower, leader = await without_a_follower(cluster)
@@ -404,6 +405,7 @@ async def test_a_snapshot_comes_from_another_follower_and_the_leader_writes_and_
         assert leader.machine.captures == captures
 
 
+@pytest.mark.slow
 async def test_if_the_source_dies_the_follower_gets_the_leaders_snapshot() -> None:
     async with Cluster(size=5, policy=SOON) as cluster:
         follower, leader = await without_a_follower(cluster)
@@ -419,6 +421,7 @@ async def test_if_the_source_dies_the_follower_gets_the_leaders_snapshot() -> No
         assert len(await settle(cluster)) == 200
 
 
+@pytest.mark.slow
 async def test_if_the_source_has_deleted_its_snapshot_the_follower_gets_the_leaders() -> None:
     async with Cluster(policy=SOON) as cluster:
         follower, leader = await without_a_follower(cluster)
@@ -431,6 +434,7 @@ async def test_if_the_source_has_deleted_its_snapshot_the_follower_gets_the_lead
         assert sources == [other.id, leader.id]
 
 
+@pytest.mark.slow
 async def test_if_the_source_finds_its_snapshot_damaged_the_follower_gets_the_leaders() -> None:
     async with Cluster(policy=SOON) as cluster:
         follower, leader = await without_a_follower(cluster)
@@ -466,6 +470,7 @@ def watch_sources(node: Node) -> list[int]:
     return sources
 
 
+@pytest.mark.slow
 class TestTrouble:
     async def test_a_snapshot_that_cannot_be_captured_is_tried_again_while_the_member_continues(
         self, caplog: pytest.LogCaptureFixture
@@ -639,6 +644,7 @@ async def test_a_command_that_a_snapshot_may_include_is_not_sent_again() -> None
         assert (await settle(cluster)).count(b"mine") == 1
 
 
+@pytest.mark.slow
 async def test_a_majority_never_writes_snapshots_at_the_same_time() -> None:
     slow = asyncio.Event()
     async with Cluster(policy=SOON) as cluster:

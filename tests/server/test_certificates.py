@@ -25,6 +25,7 @@ def ports() -> Iterator[PortReservation]:
     reservation.close()
 
 
+@pytest.mark.slow
 async def test_self_signed_certificates_are_created_once_and_kept(
     place: Place, ports: PortReservation
 ) -> None:
@@ -61,6 +62,7 @@ async def test_an_unusable_certificate_prevents_the_start(place: Place, tmp_path
         await place.start(place.settings("a", *flags, "--cert-file", str(tmp_path / "empty")))
 
 
+@pytest.mark.slow
 async def test_a_member_can_open_connections_with_another_certificate(
     place: Place, ports: PortReservation, tmp_path: Path
 ) -> None:

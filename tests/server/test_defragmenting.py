@@ -12,6 +12,7 @@ from oarlock.server.kv.file import lmdb_env, shrinking
 from tests.server.place import Place, client_of
 
 
+@pytest.mark.slow
 async def test_no_write_is_lost_while_the_store_is_rewritten(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -31,6 +31,7 @@ def test_certificates_have_to_be_for_the_domain_unless_the_authority_is_known() 
     assert (name_of(), name_of("--peer-trusted-ca-file=ca.pem")) == (DOMAIN, "")
 
 
+@pytest.mark.slow
 async def test_members_found_and_join_a_cluster_with_discovery_and_restart_without(place: Place) -> None:
     flags = ("--discovery-srv", DOMAIN, "--discovery-srv-name", "x")
     founders = [place.settings(name, *flags) for name in "ab"]

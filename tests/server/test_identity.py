@@ -38,6 +38,7 @@ async def test_a_joining_member_that_was_killed_before_it_had_a_log_finds_the_ot
         await until_voter(client, "b")
 
 
+@pytest.mark.slow
 async def test_a_member_joins_with_one_address_and_receives_the_data(place: Place) -> None:
     first = await place.start(place.settings("a"))
     joiner = place.settings("b", "--join", first.settings.advertise_peer_urls[0])
@@ -209,6 +210,7 @@ async def test_a_duplicate_name_is_logged_once(place: Place, caplog: pytest.LogC
         assert len(left.members) == 1
 
 
+@pytest.mark.slow
 async def test_concurrent_updates_through_different_members_are_both_kept(place: Place) -> None:
     """Each update contains the whole member as one server saw it, and must not undo the other's change."""
     first = await place.start(place.settings("a"))
@@ -293,6 +295,7 @@ async def test_a_member_that_founded_alone_and_lost_its_data_returns_when_the_ot
         await forgetful.close()
 
 
+@pytest.mark.slow
 async def test_the_first_list_of_members_has_the_client_addresses_of_all(place: Place) -> None:
     settings = [place.settings(name, "--election-timeout", "1000") for name in "abc"]
     founders = tuple((each.name, each.advertise_peer_urls) for each in settings)

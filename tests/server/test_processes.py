@@ -45,6 +45,7 @@ async def test_a_member_can_be_killed_and_started_again(tmp_path: Path, etcd_bin
         assert member.terminate() in (0, -15)
 
 
+@pytest.mark.peers
 @pytest.mark.skipif(shutil.which("setpriv") is None, reason="needs setpriv, of util-linux")
 @pytest.mark.parametrize("late", [False, True])
 def test_members_end_with_the_process_that_started_them(tmp_path: Path, late: bool) -> None:

@@ -9,7 +9,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from oarlock.server.processes import HOST, PortReservation
+
+pytestmark = pytest.mark.processes
 
 PROGRAM = """
 import asyncio, threading, types
@@ -24,11 +28,13 @@ module.run(types.SimpleNamespace(log_level="INFO", warnings=[]))
 """
 
 
+@pytest.mark.processes
 def test_a_failed_member_exits_although_a_thread_is_stuck() -> None:
     ended = subprocess.run([sys.executable, "-c", PROGRAM], timeout=120, capture_output=True)
     assert (ended.returncode, ended.stderr) == (1, b"")
 
 
+@pytest.mark.processes
 def test_a_server_that_is_still_trying_to_join_can_be_stopped(tmp_path: Path) -> None:
     ports = PortReservation()
     unreachable, client, peer = (f"http://{HOST}:{ports.take()}" for _ in range(3))
@@ -54,6 +60,7 @@ def test_a_server_that_is_still_trying_to_join_can_be_stopped(tmp_path: Path) ->
         ports.close()
 
 
+@pytest.mark.processes
 def test_systemd_is_notified_when_a_member_is_ready_and_when_it_stops(tmp_path: Path) -> None:
     """The member has no standard streams, because some supervisors start services like that."""
     ports = PortReservation()

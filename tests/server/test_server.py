@@ -175,6 +175,7 @@ async def test_addresses_that_the_machine_lacks_are_skipped(
         await server.close()
 
 
+@pytest.mark.slow
 async def test_a_fatal_error_other_than_a_full_disk_causes_a_rebuild_of_the_store(
     settings: Settings, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -234,6 +235,7 @@ async def test_an_address_of_another_machine_is_refused(settings: Settings) -> N
         await Server(replace(settings, listen_client=(foreign,))).start()
 
 
+@pytest.mark.slow
 async def test_after_a_power_failure_the_store_is_rebuilt_from_the_log(settings: Settings) -> None:
     server = Server(settings)
     await server.start()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from oarlock.client import Client, GetResponse
 from oarlock.server.server import Server
 from tests.polling import eventually
@@ -27,6 +29,7 @@ async def until_snapshot(server: Server) -> None:
     await eventually(there)
 
 
+@pytest.mark.slow
 async def test_after_a_power_failure_the_store_is_rebuilt_from_snapshot_and_log(place: Place) -> None:
     settings = place.settings("a", *SOON)
     server = await place.start(settings)
@@ -46,6 +49,7 @@ async def test_after_a_power_failure_the_store_is_rebuilt_from_snapshot_and_log(
     assert after.header.revision == before.header.revision
 
 
+@pytest.mark.slow
 async def test_a_new_member_receives_the_snapshot_and_the_later_entries(place: Place) -> None:
     first = await place.start(place.settings("a", *SOON))
     async with client_of(first) as client:

@@ -57,6 +57,7 @@ async def test_a_member_serves_on_sockets_and_removes_them_at_the_end(place: Pla
         assert not {"plain.sock", "secure.sock"} & set(os.listdir(tmp_path))
 
 
+@pytest.mark.promise
 async def test_etcdctl_uses_the_same_addresses(place: Place, tmp_path: Path, etcdctl_binary: str) -> None:
     certificates = Authority(tmp_path).issue("member", ("secure.sock",))
     plain, secure = f"unix://{tmp_path}/plain.sock", f"unixs://{tmp_path}/secure.sock"

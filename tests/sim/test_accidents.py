@@ -14,6 +14,7 @@ from tests.sim.planting import quiet
 from tests.sim.sample_plans import QUIET
 
 
+@pytest.mark.slow
 def test_each_accident_follows_more_than_one_in_eight_seeds_without_procedures() -> None:
     counts = Counter(plan.accident for plan in plans_of(range(3_000), short=True) if not plan.procedures)
     assert set(counts) == set(ACCIDENTS)
@@ -24,6 +25,7 @@ def test_a_users_state_machine_meets_no_accident() -> None:
     assert draw(1, workload="machine").accident is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("accident", ACCIDENTS)
 def test_a_cluster_survives_an_accident_which_is_counted(accident: Accident) -> None:
     with quiet():
@@ -34,6 +36,7 @@ def test_a_cluster_survives_an_accident_which_is_counted(accident: Accident) -> 
     assert tally.accidents == {accident: 1}
 
 
+@pytest.mark.slow
 def test_voters_elect_a_leader_although_a_learner_has_the_newest_disk_snapshot() -> None:
     with quiet():
         outcome = run_plan(draw(26_102_697))

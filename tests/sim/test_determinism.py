@@ -9,6 +9,7 @@ from itertools import count, islice
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from oarlock.sim.engine.event_log import LEGEND, EventLine, EventLog
 from oarlock.sim.plan import Plan, draw
@@ -73,6 +74,7 @@ def first_difference(one: Path, other: Path) -> str:
     )
 
 
+@pytest.mark.processes
 def test_a_seed_gives_the_same_bytes_in_processes_with_different_hash_seeds(tmp_path: Path) -> None:
     seeds = list(SEEDS)
     assert {plan_of(seed).parameters.workload for seed in seeds} == set(WORKLOADS)
@@ -86,6 +88,7 @@ def test_a_seed_gives_the_same_bytes_in_processes_with_different_hash_seeds(tmp_
     assert one == other
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_bytes_twice_in_one_process() -> None:
     """What one run leaves in the process does not affect the next."""
     small = (plan for plan in map(plan_of, count(32)) if plan.parameters.members == 3)

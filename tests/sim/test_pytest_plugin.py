@@ -10,6 +10,8 @@ import pytest
 
 import oarlock
 
+pytestmark = pytest.mark.processes
+
 pytest_plugins = ["pytester"]
 
 MACHINE = """
@@ -45,6 +47,7 @@ class Sets(Counter):
 QUIET = ("-q", "-p", "no:cacheprovider")
 
 
+@pytest.mark.processes
 def test_a_users_tests_pass_and_fail_with_an_explanation(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         test_mine=MACHINE
@@ -77,6 +80,7 @@ def test_misuse(storm):
         assert ours not in text, "Oarlock's own frames are of no use to a user"
 
 
+@pytest.mark.processes
 def test_the_fixture_needs_no_other_plugin(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -88,6 +92,7 @@ def test_the_fixture_needs_no_other_plugin(
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.processes
 def test_the_plugin_imports_nothing_until_it_is_used(tmp_path: Path) -> None:
     script = "import sys, oarlock.sim.pytest_plugin; print(*sys.modules)"
     command = [sys.executable, "-c", script]

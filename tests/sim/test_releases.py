@@ -24,6 +24,8 @@ from tests.sim.releases.package import before, install, uninstall
 from tests.sim.releases.translation import View, equal
 from tests.sim.test_seeds import SAFETY_SECONDS
 
+pytestmark = pytest.mark.peers
+
 FIRST_SEED = 1_000_000
 SEEDS = scaled(1, nightly=20)
 """Number of seeds for each state machine."""
@@ -78,6 +80,7 @@ def test_a_member_is_replaced_in_a_mixed_cluster(mixed: None, seed: int) -> None
     assert any("with the previous release" in line for line in log.lines())
 
 
+@pytest.mark.peers
 def test_a_seed_gives_the_same_run_with_both_releases(mixed: None) -> None:
     plan = next(plans("kv"))
     first, second = run_plan(plan).report, run_plan(plan).report
@@ -85,6 +88,7 @@ def test_a_seed_gives_the_same_run_with_both_releases(mixed: None) -> None:
     assert first == second
 
 
+@pytest.mark.peers
 def test_a_logged_command_does_the_same_in_both_releases(earlier: None, tmp_path: Path) -> None:
     """The commands are those of today's clients and members, with transactions, leases, users and alarms."""
     simulation = Simulation(next(plans("etcd")))

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from oarlock.runtime import Runtime
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.plan import Parameters, Plan
@@ -75,18 +77,21 @@ class Careless(KvWorkload):
         raise KeyError("no such thing")
 
 
+@pytest.mark.slow
 def test_answers_that_need_no_other_member_do_not_count_as_progress() -> None:
     report = Simulation(PLAN, workload=Deaf()).run()
     assert report.failure is not None
     assert report.failure.startswith("only 0 of 9 requests were answered;")
 
 
+@pytest.mark.slow
 def test_a_run_fails_if_the_last_reads_are_not_answered() -> None:
     report = Simulation(PLAN, workload=SilentAtTheEnd()).run()
     assert report.failure is not None
     assert report.failure.startswith("the last reads were not answered")
 
 
+@pytest.mark.slow
 def test_a_drain_that_makes_progress_may_take_longer() -> None:
     assert Simulation(PLAN, workload=SlowDrain()).run().failure is None
 
@@ -97,6 +102,7 @@ def test_a_bug_in_a_client_ends_the_run() -> None:
     assert report.phase == "safety"
 
 
+@pytest.mark.slow
 def test_a_failed_task_is_noticed_even_if_its_owner_keeps_it() -> None:
     report = Simulation(PLAN, workload=Careless()).run()
     assert report.phase == "verdict"

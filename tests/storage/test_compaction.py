@@ -136,6 +136,7 @@ def test_the_sample_deletes_segments_several_times() -> None:
     assert 60 < found.base.index <= 63
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [None, *range(scaled(2, nightly=6))])
 def test_a_power_cut_at_any_operation_loses_nothing_that_is_needed(seed: int | None) -> None:
     fuse = Fuse(0)
@@ -154,6 +155,7 @@ def test_a_power_cut_at_any_operation_loses_nothing_that_is_needed(seed: int | N
         assert list(load(files).entries) == [*found.entries, *(step.entries[0] for step in more)]
 
 
+@pytest.mark.slow
 def test_data_of_a_killed_process_is_durable_after_the_next_one_has_loaded_it() -> None:
     fuse = Fuse(0)
     run(MemoryFiles(fuse), SAMPLE)
@@ -199,6 +201,7 @@ def steps_strategy() -> st.SearchStrategy[list[Step]]:
     return st.lists(step, max_size=15).map(build)
 
 
+@pytest.mark.slow
 @settings(max_examples=scaled(60, nightly=200), deadline=None)
 @given(steps_strategy(), st.integers(0, 150), st.integers(0, 2**32))
 def test_any_log_agrees_with_the_model_after_power_cuts(steps: list[Step], blows_at: int, seed: int) -> None:
@@ -209,6 +212,7 @@ def test_any_log_agrees_with_the_model_after_power_cuts(steps: list[Step], blows
     assert fits(load(files), steps, acknowledged)
 
 
+@pytest.mark.slow
 @settings(max_examples=scaled(50, nightly=100), deadline=None)
 @given(steps_strategy(), st.integers(0, 15))
 def test_a_log_can_be_continued_after_restarts(steps: list[Step], middle: int) -> None:
@@ -291,6 +295,7 @@ def test_a_torn_reset_does_not_change_the_log() -> None:
     assert models(steps)[3].fits(storage.load())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("close", [False, True], ids=["killed", "closed"])
 def test_any_flipped_byte_of_a_compacted_log_is_repaired_or_reported(close: bool) -> None:
     """It is never misread, even if the byte is in the record that allows the first segment to be missing."""

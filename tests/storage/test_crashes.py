@@ -115,6 +115,7 @@ def test_data_of_a_killed_process_is_durable_after_the_next_one_has_loaded_it(se
         assert loaded(open_storage(files, segment_bytes)) == found, f"killed before operation {blows_at}"
 
 
+@pytest.mark.slow
 def test_data_stored_after_a_kill_survives_a_power_cut() -> None:
     fuse = Fuse(0)
     run_until_power_cut(MemoryFiles(fuse), SAMPLE)
@@ -174,6 +175,7 @@ def batches_strategy() -> st.SearchStrategy[list[Batch]]:
     return st.lists(step, max_size=12).map(build)
 
 
+@pytest.mark.slow
 @settings(max_examples=scaled(50, nightly=150), deadline=None)
 @given(batches_strategy(), st.integers(0, 80), st.integers(0, 2**32))
 def test_any_log_agrees_with_a_simple_model_after_power_cuts(
@@ -186,6 +188,7 @@ def test_any_log_agrees_with_a_simple_model_after_power_cuts(
     assert fits(loaded(open_storage(files)), batches, acknowledged)
 
 
+@pytest.mark.slow
 @settings(max_examples=scaled(50, nightly=100), deadline=None)
 @given(batches_strategy(), st.data())
 def test_any_damage_to_any_log_is_repaired_or_reported(batches: list[Batch], data: st.DataObject) -> None:

@@ -63,6 +63,7 @@ def test_a_start_on_a_full_disk_can_be_repeated(tmp_path: Path) -> None:
     open_dir(tmp_path, files=files).close(clean=True)
 
 
+@pytest.mark.processes
 def test_the_refusal_of_a_directory_in_use_names_the_process(tmp_path: Path) -> None:
     program = (
         "import sys; from oarlock.storage import DataDir\n"

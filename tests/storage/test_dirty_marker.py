@@ -142,6 +142,7 @@ def test_a_bad_store_is_deleted_even_if_that_start_is_killed(
     assert not trusted(data)
 
 
+@pytest.mark.processes
 def test_the_store_of_a_crashed_process_is_deleted_and_the_reason_is_logged(
     data: Path, memory: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -13,7 +13,10 @@ from oarlock.storage import DiskSnapshots
 from oarlock.storage.snapshot_file import PIECE_BYTES, SYNC_BYTES, checksum_of
 from oarlock.testing.snapshot_suite import make_snapshot
 
-pytestmark = pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="the system lacks posix_fadvise")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="the system lacks posix_fadvise"),
+]
 
 SIZE = 6 * SYNC_BYTES
 

@@ -167,6 +167,7 @@ def test_the_previous_snapshot_is_kept_until_the_next_is_durable() -> None:
         assert open_snapshots(files).load() is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mask", [0x01, 0x80, 0xFF])
 def test_any_flipped_byte_is_noticed_when_loading_and_when_reading(mask: int) -> None:
     files = MemoryFiles()
@@ -278,6 +279,7 @@ def test_a_renamed_snapshot_does_not_count_as_a_newer_one() -> None:
         open_snapshots(files).load()
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(
     st.lists(st.tuples(st.integers(0, 1500), st.integers(1, 400), st.booleans()), max_size=6),

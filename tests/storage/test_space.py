@@ -62,6 +62,7 @@ def test_a_large_disk_with_little_free_space_has_room_for_a_small_state(
     assert least <= DiskSpace(files, SNAPSHOTS).make_room(0, 0, 64 * MIB) <= most
 
 
+@pytest.mark.slow
 async def test_the_log_never_takes_more_than_half_of_the_disk_and_continues_after_compaction() -> None:
     files = disk(40 * MIB)
     storage = DiskStorage(DATA / "wal", files=files, worker=LoopWorker(), space=DiskSpace(files, SNAPSHOTS))
@@ -86,6 +87,7 @@ async def test_the_log_never_takes_more_than_half_of_the_disk_and_continues_afte
     await storage.close()
 
 
+@pytest.mark.slow
 async def test_appends_that_wait_for_space_may_exceed_the_logs_limit() -> None:
     files = disk(40 * MIB)
     storage = DiskStorage(DATA / "wal", files=files, worker=LoopWorker(), space=DiskSpace(files, SNAPSHOTS))

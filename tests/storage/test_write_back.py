@@ -19,6 +19,8 @@ from oarlock.storage import write_back
 from oarlock.storage.write_back import WriteBack, WritebackError, changed_bytes, write_range
 from tests.polling import PATIENCE
 
+pytestmark = pytest.mark.slow
+
 SIZE = 4 << 20
 ENTRIES = SIZE // write_back.ENTRY_BYTES_MAX
 """So many entries may change the whole file."""

@@ -183,6 +183,7 @@ def test_a_watch_reports_every_event_once(client: Client) -> None:
         assert event.kv.value == b"6"
 
 
+@pytest.mark.processes
 def test_a_forked_child_opens_its_own_connection_and_cannot_use_its_parents_lock(
     member: SingleMember,
 ) -> None:
@@ -234,6 +235,7 @@ client.get('k')
 }
 
 
+@pytest.mark.processes
 def test_threads_can_connect_after_the_main_thread_has_ended(member: SingleMember) -> None:
     program = """
 import sys, threading
@@ -251,6 +253,7 @@ threading.Thread(target=work).start()
     assert (done.returncode, done.stdout, done.stderr) == (0, "2\n", "")
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("use", PROGRAMS.values(), ids=PROGRAMS)
 def test_a_program_ends_silently_and_releases_its_locks(
     use: str, member: SingleMember, client: Client

@@ -44,6 +44,7 @@ def test_every_member_has_a_synchronous_form_with_the_same_arguments(ours: type,
             assert defaults[0][: len(defaults[1])] == defaults[1], name
 
 
+@pytest.mark.slow
 def test_threads_use_three_members_in_one_process(peers: dict[str, str]) -> None:
     with ExitStack() as stack:
         # Started at the same time: a founding member waits for the others.
@@ -94,6 +95,7 @@ async def test_a_call_on_a_running_event_loop_names_the_asynchronous_replica(pee
             use()
 
 
+@pytest.mark.processes
 def test_a_program_that_forgets_to_close_its_replica_ends_cleanly(
     tmp_path: Path, peers: dict[str, str]
 ) -> None:

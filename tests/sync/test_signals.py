@@ -8,6 +8,8 @@ import sys
 from types import FrameType
 from typing import Any
 
+import pytest
+
 from oarlock.sync import Client
 from tests.polling import insist
 from tests.server.api.single import SingleMember
@@ -41,6 +43,7 @@ def interrupt(client: Client, step: int) -> SoftTimeLimit | None:
     return None
 
 
+@pytest.mark.slow
 def test_a_lock_is_released_wherever_its_block_is_interrupted(member: SingleMember) -> None:
     def is_free() -> None:
         assert client.get("l/", prefix=True).kvs == []

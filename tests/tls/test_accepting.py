@@ -151,6 +151,7 @@ async def test_many_idle_connections_do_not_lock_out_an_honest_client(
             writer.close()
 
 
+@pytest.mark.peers
 async def test_a_client_cannot_renegotiate(certificates: Certificates) -> None:
     """TLS 1.2 allows it, and it costs the server ten times as much as the client (CVE-2011-1473)."""
     async with listening(server_context(certificates)) as port:

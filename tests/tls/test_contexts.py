@@ -177,6 +177,7 @@ def test_the_ciphers_can_be_chosen(authority: Authority) -> None:
         server_context(msgspec.structs.replace(server, ciphers=("TLS_RSA_WITH_RC4_128_SHA",)))
 
 
+@pytest.mark.peers
 def test_errors_name_unusable_files(authority: Authority, tmp_path: Path) -> None:
     one, two = authority.issue("one"), authority.issue("two")
     encrypted = tmp_path / "encrypted.key"
@@ -225,6 +226,7 @@ def test_a_certificate_is_valid_for_the_hosts_in_it(host: str, fits: bool) -> No
     assert matches_host({"subjectAltName": names}, host) is fits
 
 
+@pytest.mark.peers
 def test_openssl_accepts_our_certificates(authority: Authority) -> None:
     made = authority.issue("checked")
     command = ["openssl", "verify", "-x509_strict", "-CAfile", str(authority.file), made.cert_file]

@@ -13,6 +13,7 @@ from tests.settings import TIMED
 NAMESPACES = ("unshare", "--map-root-user", "--net")
 
 
+@pytest.mark.peers
 def test_a_repaired_link_carries_messages_long_before_tcp_would_retry() -> None:
     if not shutil.which("ip") or subprocess.run((*NAMESPACES, "true"), capture_output=True).returncode:
         pytest.skip("takes iproute2, and the right to make network namespaces")

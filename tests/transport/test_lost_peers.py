@@ -85,6 +85,7 @@ def endless_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outbound, "BACKOFF_SECONDS_MAX", 1000)
 
 
+@pytest.mark.processes
 async def test_a_killed_process_is_reported_lost_at_once_and_only_once(endless_back_off: None) -> None:
     async with one_with_calls() as (one, lost), peer_process(one) as peer:
         peer.signal(signal.SIGKILL)
@@ -94,6 +95,7 @@ async def test_a_killed_process_is_reported_lost_at_once_and_only_once(endless_b
         assert not one.peer_status()[2].connected
 
 
+@pytest.mark.processes
 async def test_suspended_process_is_not_lost_and_gets_its_queued_messages_when_it_resumes() -> None:
     """After SIGSTOP, the connections stay open, but the process does not read."""
     one, lost = await started(1, 1, queue_bytes_max=1 << 20), CallRecorder()
@@ -116,6 +118,7 @@ async def test_suspended_process_is_not_lost_and_gets_its_queued_messages_when_i
         assert lost.values == []
 
 
+@pytest.mark.processes
 async def test_process_that_returns_at_another_address_can_be_lost_again() -> None:
     async with one_with_calls() as (one, lost):
         for count in (1, 2):
@@ -136,6 +139,7 @@ async def test_peer_whose_name_has_two_addresses_is_lost_when_it_is_gone() -> No
         assert await lost.wait_for(1) == [2]
 
 
+@pytest.mark.slow
 async def test_peer_with_two_urls_is_lost_only_when_both_refuse() -> None:
     async with one_with_calls() as (one, lost):
         first, second = await started(1, 2), await started(1, 2)
@@ -148,6 +152,7 @@ async def test_peer_with_two_urls_is_lost_only_when_both_refuse() -> None:
         assert await lost.wait_for(1) == [2]
 
 
+@pytest.mark.slow
 async def test_peer_that_was_only_connected_to_us_can_be_lost() -> None:
     """The peer's own connection shows that its process was running, even if we could not reach it."""
     async with one_with_calls() as (one, lost):
@@ -218,6 +223,7 @@ async def listener() -> AsyncIterator[Listener]:
         await here.stop()
 
 
+@pytest.mark.slow
 async def test_peer_that_reconnects_after_a_cut_is_not_lost() -> None:
     async with one_with_calls() as (one, lost), listener() as there:
         one.set_members(GROUP, [there.member])
@@ -228,6 +234,7 @@ async def test_peer_that_reconnects_after_a_cut_is_not_lost() -> None:
         assert lost.values == []
 
 
+@pytest.mark.slow
 async def test_process_that_still_accepts_connections_while_it_ends_is_lost() -> None:
     async with one_with_calls() as (one, lost), listener() as there:
         one.set_members(GROUP, [there.member])
@@ -243,6 +250,7 @@ async def test_process_that_still_accepts_connections_while_it_ends_is_lost() ->
         assert there.accepted == 3
 
 
+@pytest.mark.slow
 async def test_second_connection_that_ends_later_is_not_a_second_loss() -> None:
     """An ending process closes its connection to us and ours to it, in either order."""
     async with one_with_calls() as (one, lost), listener() as there:
@@ -260,6 +268,7 @@ async def test_second_connection_that_ends_later_is_not_a_second_loss() -> None:
         assert lost.values == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", [encode_handshake(HelloRejected("no")), b""], ids=["refusal", "silence"])
 async def test_peer_that_refuses_or_keeps_silent_is_not_lost(
     answer: bytes, monkeypatch: pytest.MonkeyPatch
@@ -278,6 +287,7 @@ async def test_peer_that_refuses_or_keeps_silent_is_not_lost(
         assert lost.values == []
 
 
+@pytest.mark.slow
 async def test_peer_that_keeps_cutting_accepted_connections_is_not_probed_for_ever(
     endless_back_off: None,
 ) -> None:
@@ -292,6 +302,7 @@ async def test_peer_that_keeps_cutting_accepted_connections_is_not_probed_for_ev
         assert lost.values == []
 
 
+@pytest.mark.slow
 async def test_peer_that_keeps_hanging_up_after_its_welcome_is_dialed_with_pauses(
     endless_back_off: None,
 ) -> None:
@@ -305,6 +316,7 @@ async def test_peer_that_keeps_hanging_up_after_its_welcome_is_dialed_with_pause
         assert lost.values == []
 
 
+@pytest.mark.slow
 async def test_peer_that_was_never_connected_is_not_lost() -> None:
     async with one_with_calls() as (one, lost), listener() as there:
         there.deafen()
@@ -317,6 +329,7 @@ async def test_peer_that_was_never_connected_is_not_lost() -> None:
 REFUSES, SILENT, UNUSABLE = "refuses", "silent", "unusable"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("addresses", "refused"),
     [

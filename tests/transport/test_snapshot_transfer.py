@@ -64,6 +64,7 @@ async def whole(chunks: AsyncGenerator[bytes, None]) -> bytes:
         return b"".join([chunk async for chunk in chunks])
 
 
+@pytest.mark.slow
 async def test_interrupted_transfer_continues_where_it_stopped() -> None:
     data = pattern(30_000_003)
     async with source({7: data}) as (one, shelf):
@@ -99,6 +100,7 @@ async def test_status_shows_the_progress_of_a_transfer() -> None:
             await until(lambda: not one.peer_status()[2].snapshot_size)
 
 
+@pytest.mark.slow
 async def test_transfers_above_the_limit_are_told_to_retry() -> None:
     size = 32 << 20
     async with source({7: bytes(size)}) as (one, shelf):
@@ -189,6 +191,7 @@ async def test_file_that_is_shorter_than_its_size_is_an_error() -> None:
         await shelf.all_closed()
 
 
+@pytest.mark.peers
 async def test_mutual_tls_protects_snapshots_too(tmp_path: Path) -> None:
     certificate, key = make_certificate(tmp_path)
     server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=certificate)

@@ -76,6 +76,7 @@ async def test_a_peer_that_has_moved_is_found_at_the_address_that_it_gives() -> 
         await until(lambda: one.peer_status()[2].address.endswith("127.0.0.1:1"))
 
 
+@pytest.mark.slow
 class TestContract(TransportSuite):
     async def make(self, cluster_id: int, node_id: int) -> TcpTransport:
         return await started(cluster_id, node_id)
@@ -125,6 +126,7 @@ def make_certificate(directory: Path) -> tuple[Path, Path]:
     return certificate, key
 
 
+@pytest.mark.peers
 async def test_mutual_tls_carries_messages_and_refuses_peers_without_a_certificate(tmp_path: Path) -> None:
     certificate, key = make_certificate(tmp_path)
     server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=certificate)
@@ -149,6 +151,7 @@ async def test_mutual_tls_carries_messages_and_refuses_peers_without_a_certifica
         assert not stranger.peer_status()[2].connected
 
 
+@pytest.mark.peers
 async def test_connection_that_does_not_start_tls_is_closed_in_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

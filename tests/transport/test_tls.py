@@ -22,6 +22,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     return Authority(tmp_path_factory.mktemp("ca"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SUITE)
 def test_contract_holds_over_tls(name: str, authority: Authority) -> None:
     """This runs on uvloop, like servers."""

@@ -143,6 +143,7 @@ def annotation(kind: type[Any], name: str) -> str:
 any_message = st.one_of([message_strategy(kind) for kind in get_args(Message)])
 
 
+@pytest.mark.slow
 @given(st.lists(any_message, max_size=5))
 def test_messages_survive_encoding(messages: list[Message]) -> None:
     assert decode_messages(encode_messages(messages)) == messages
@@ -159,6 +160,7 @@ def test_every_kind_of_message_can_be_encoded() -> None:
     assert {kind.__name__ for kind in kinds} - {"_Message"} == {kind.__name__ for kind in get_args(Message)}
 
 
+@pytest.mark.slow
 @given(st.none() | st.builds(HardState, numbers, numbers, numbers), entry_lists())
 def test_batches_survive_encoding(hard_state: HardState | None, entries: list[Entry]) -> None:
     assert decode_batch(encode_batch(hard_state, entries)) == (hard_state, entries)
@@ -199,6 +201,7 @@ def test_random_bytes_raise_only_wire_errors(payload: bytes) -> None:
     decode_anything(payload)
 
 
+@pytest.mark.slow
 @given(
     st.lists(any_message, min_size=1, max_size=3).map(encode_messages)
     | handshakes.map(lambda message: encode_handshake(message)[FRAME_HEADER_BYTES:]),
@@ -224,6 +227,7 @@ flat = scalars | st.lists(scalars, max_size=4) | st.dictionaries(st.text(max_siz
 anything = flat | st.lists(flat, max_size=4)
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.integers(0, 20).flatmap(lambda tag: st.lists(anything, max_size=9).map(lambda rest: [tag, *rest])),

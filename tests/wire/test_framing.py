@@ -16,6 +16,7 @@ frames = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(frames, st.lists(st.integers(0, 3000), max_size=12))
 def test_frames_survive_any_segmentation_of_the_stream(
     parts: list[tuple[FrameKind, int, bytes]], cuts: list[int]

@@ -21,6 +21,7 @@ from oarlock.errors import UsageError
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 
 
+@pytest.mark.slow
 @given(st.integers(5, 256), st.integers(0, 2000), st.integers(1, 99_999))
 def test_a_put_request_has_the_requested_sizes(key_size: int, value_size: int, keys: int) -> None:
     request = rpc_pb2.PutRequest.FromString(put_requests(Random(1), keys, key_size, value_size)())

@@ -18,7 +18,7 @@ from tests.lab.browser.reader import violations
 from tests.polling import PATIENCE
 from tests.ready.dashboards import dashboard, ready_cluster
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.peers, pytest.mark.processes]
 
 HOSTILE = "<img src=x onerror=\"document.title='taken'\">&amp;#?=/</script>"
 

@@ -11,6 +11,8 @@ from playwright.sync_api import expect
 
 from tests.lab.exercises.solutions import file_with
 
+pytestmark = pytest.mark.peers
+
 
 @pytest.fixture
 def failure(tmp_path):

@@ -6,6 +6,7 @@ import gzip
 from pathlib import Path
 from typing import Any
 
+import pytest
 from playwright.sync_api import expect
 
 from oarlock.cli import run as oarlock
@@ -15,6 +16,8 @@ from tests.lab.browser.conftest import Pages
 from tests.lab.browser.reader import go, leader, link, members
 from tests.lab.browser.test_page import STORMY
 from tests.lab.test_recording import SEED
+
+pytestmark = pytest.mark.peers
 
 HOSTILE = "</script><script>document.title = 'taken'</script><img src=x onerror=\"document.title = 'taken'\">"
 

@@ -14,6 +14,8 @@ from tests.lab.browser.conftest import Pages
 from tests.lab.browser.reader import go, label_of, leader, members, turn
 from tests.lab.test_release_0_1 import RELEASED
 
+pytestmark = pytest.mark.peers
+
 
 def read(page: Page, lesson: Lesson, leave: Callable[[Step], None]) -> None:
     for scene in lesson.scenes:

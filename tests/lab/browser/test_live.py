@@ -25,7 +25,7 @@ from oarlock.runtime.status import (
 from tests.lab.browser.conftest import Pages
 from tests.lab.browser.reader import violations
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.peers, pytest.mark.processes]
 
 READY = "#headline:not(:empty)"
 PATIENCE = 60_000

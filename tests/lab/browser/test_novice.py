@@ -6,12 +6,15 @@ import math
 import re
 from itertools import zip_longest
 
+import pytest
 from playwright.sync_api import expect
 
 from oarlock.lab.lessons import CHAPTERS, Step
 from oarlock.lab.run import Run
 from tests.lab.browser.conftest import Pages
 from tests.lab.browser.reader import OVERLAPS, TEXT, turn
+
+pytestmark = pytest.mark.peers
 
 TERMS = """
     acknowledg append appendentries appl campaign candidate client cluster command commit compact

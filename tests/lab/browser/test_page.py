@@ -18,6 +18,8 @@ from tests.lab.storms import storm
 from tests.lab.test_release_0_1 import ring
 from tests.settings import TIMED, scaled
 
+pytestmark = pytest.mark.peers
+
 Commands = list[tuple[float, str]]
 STORMY: Commands = [
     (0, "cluster 5"),

@@ -37,6 +37,7 @@ def test_the_file_fits_beside_the_picture():
     assert [line for line in file_with().splitlines() if len(line) > 79] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "mistake"), [(name, each) for name in WRONG for each in WRONG[name]])
 def test_a_wrong_answer_violates_its_property(name, mistake):
     body, violated = WRONG[name][mistake]
@@ -57,6 +58,7 @@ def test_a_wrong_answer_violates_its_property(name, mistake):
     assert any(event[1] == "story" and verdict.call.text in event[3] for event in events)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "number"), [(name, n) for name in RIGHT for n in range(len(RIGHT[name]))])
 def test_a_right_answer_passes_without_a_remark(name, number):
     verdict = check(file_with(**{name: RIGHT[name][number]}), name)
@@ -64,6 +66,7 @@ def test_a_right_answer_passes_without_a_remark(name, number):
     assert verdict.runs > len(scenarios.AIMED[name])
 
 
+@pytest.mark.slow
 def test_the_core_behaves_the_same_with_all_of_our_answers_as_without():
     verdict = check(inspect.getsource(answers), TOGETHER, [*EXERCISES])
     run = verdict.run
@@ -80,6 +83,7 @@ def test_the_unchanged_core_passes_every_aimed_scenario(name):
         assert len(trial.recorder.events) < EVENTS_MAX / 2
 
 
+@pytest.mark.slow
 def test_the_deciding_call_of_figure_8_is_the_commit_of_the_old_entry():
     verdict = check(file_with(new_commit_index=COUNTS_OLD_TERMS), "new_commit_index")
     assert verdict.text == "n5 leads term 5 without entry 3, which n1 applied."
@@ -90,6 +94,7 @@ def test_the_deciding_call_of_figure_8_is_the_commit_of_the_old_entry():
     assert len(verdict.run["commands"]) < len(scenarios.AIMED["new_commit_index"][1].commands) - 5
 
 
+@pytest.mark.slow
 def test_random_scenarios_find_mistakes_too(monkeypatch):
     monkeypatch.setitem(scenarios.AIMED, "is_up_to_date", ())
     verdict = check(file_with(is_up_to_date="return True"), "is_up_to_date")
@@ -107,6 +112,7 @@ def test_a_cluster_that_never_starts_needs_no_fault():
     assert all(text.endswith("as your function decided.") for text in told)
 
 
+@pytest.mark.slow
 def test_a_departure_that_no_run_reaches_passes_with_a_remark():
     verdict = check(file_with(grant_vote="return voted_for is None and up_to_date"), "grant_vote")
     assert verdict.status == "passed"
@@ -127,11 +133,13 @@ def test_an_empty_function_may_have_a_decorator():
     assert check(source, "majority").status == "empty"
 
 
+@pytest.mark.slow
 def test_a_function_may_be_deleted_or_assigned():
     assert check("def majority(size): return 1", "grant_vote").status == "missing"
     assert check(file_with() + "majority = lambda size: size // 2 + 1", "majority").status == "passed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "blamed", "message"),
     [
@@ -185,6 +193,7 @@ def test_only_the_output_of_the_deciding_call_is_shown(capsys):
     assert capsys.readouterr().out == ""
 
 
+@pytest.mark.slow
 def test_global_state_and_the_random_module_give_the_same_verdict_every_time():
     body = "import random\ncalls.append(size)\nreturn size // 2 + (len(calls) < 20 or random.random() < 0.5)"
     source = file_with(majority=body) + "calls = []"

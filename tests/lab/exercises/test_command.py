@@ -13,6 +13,7 @@ from oarlock.lab.exercises.process import verdicts_on
 from tests.lab.exercises.solutions import RIGHT, WRONG, file_with
 
 
+@pytest.mark.processes
 def test_the_file_is_written_once_and_all_its_functions_are_empty(tmp_path, capsys):
     file = tmp_path / "my_raft.py"
     assert run(["lab", "exercises", str(file)]) == 0
@@ -26,6 +27,7 @@ def test_the_file_is_written_once_and_all_its_functions_are_empty(tmp_path, caps
     assert file.read_text() == "mine"
 
 
+@pytest.mark.processes
 def test_a_complete_solution_passes_alone_and_together(tmp_path, capsys):
     file = tmp_path / "my_raft.py"
     file.write_text(file_with(**{name: right[0] for name, right in RIGHT.items()}))
@@ -35,6 +37,8 @@ def test_a_complete_solution_passes_alone_and_together(tmp_path, capsys):
     assert output.endswith("10 of 10 functions pass. You have written Raft.\n")
 
 
+@pytest.mark.processes
+@pytest.mark.promise
 @pytest.mark.parametrize(("encoding", "newline"), [("utf-8-sig", "\r\n"), ("utf-16", "\n")])
 def test_a_failure_names_the_property_the_call_and_the_run(tmp_path, capsys, encoding, newline):
     file = tmp_path / "my_raft.py"
@@ -46,6 +50,7 @@ def test_a_failure_names_the_property_the_call_and_the_run(tmp_path, capsys, enc
     assert "0.010 s  cut 1 3" in output
 
 
+@pytest.mark.processes
 def test_a_syntax_error_is_shown_with_its_line(tmp_path, capsys):
     file = tmp_path / "my_raft.py"
     file.write_text("\ndef majority(size)\n")
@@ -53,6 +58,7 @@ def test_a_syntax_error_is_shown_with_its_line(tmp_path, capsys):
     assert f"{file}:2: SyntaxError: expected ':'.\n    def majority(size)\n" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_a_function_that_hangs_or_exits_does_not_keep_the_others_from_their_verdicts(monkeypatch):
     monkeypatch.setattr(process, "SECONDS_MAX", 3.0)
     source = file_with(
@@ -69,6 +75,7 @@ def test_a_function_that_hangs_or_exits_does_not_keep_the_others_from_their_verd
     assert verdicts["majority"].status == "passed"
 
 
+@pytest.mark.slow
 def test_neither_the_server_nor_the_command_imports_what_runs_code():
     program = (
         "import sys, oarlock.lab.site, oarlock.lab.responses, oarlock.lab.exercises.process; "

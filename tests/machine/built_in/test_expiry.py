@@ -38,6 +38,7 @@ def eager(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Any]]:
     return json.loads(subprocess.run(program, env=environment, stdout=subprocess.PIPE, check=True).stdout)
 
 
+@pytest.mark.peers
 @pytest.mark.parametrize("kind", MACHINES)
 def test_results_checksums_and_snapshots_are_those_of_an_eager_release(kind, eager, monkeypatch):
     monkeypatch.setattr(timeline, "RUN_MAX", 8)
@@ -56,6 +57,7 @@ def test_results_checksums_and_snapshots_are_those_of_an_eager_release(kind, eag
     assert len(views) > 10 * len(SEEDS)
 
 
+@pytest.mark.peers
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_iterators_copies_and_moved_batteries_behave_as_in_an_eager_release(script, eager):
     for step in (1, 7, 1000):

@@ -259,6 +259,7 @@ def test_the_size_of_a_sessions_results_is_limited(member: Member, monkeypatch: 
     assert member.ledger.notes == ["big"] * 3
 
 
+@pytest.mark.slow
 def test_the_size_of_all_results_is_limited(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ten thousand sessions, each within its own limit, would need too much memory."""
     monkeypatch.setattr(sessions, "ALL_OUTCOMES_BYTES_MAX", 10_000)
@@ -385,6 +386,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=scaled(100, nightly=300), deadline=None)
 @given(steps)
 def test_sessions_behave_like_a_simple_model_for_random_commands(
@@ -430,6 +432,7 @@ def test_sessions_behave_like_a_simple_model_for_random_commands(
     assert [record.id for record in one.adapter._sessions.records()] == sorted(model.sessions)
 
 
+@pytest.mark.slow
 def test_commands_run_once_although_the_network_repeats_and_reorders_them() -> None:
     """Like a real client, this one sends several commands at a time, and repeats those without an answer."""
     for seed in range(scaled(5, nightly=20)):

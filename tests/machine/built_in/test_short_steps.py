@@ -108,6 +108,7 @@ class Cache(Parts):
             add(key)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("part", "write"), [("pages", "pages.set"), ("hits", "hits.add")])
 def test_the_keys_of_a_part_expire_together(part, write):
     member = Member(Cache())
@@ -124,6 +125,7 @@ def test_the_keys_of_a_part_expire_together(part, write):
     assert type(getattr(battery, battery.__oarlock_table__)) is dict
 
 
+@pytest.mark.slow
 def test_the_keys_of_a_named_structure_expire_together():
     member = Member(Structures())
     member.apply(*(("counter_add", "hits", key, 1, 5.0 - number / 1e9) for number, key in enumerate(KEYS)))
@@ -145,6 +147,7 @@ def test_many_structures_share_the_keys_that_one_batch_removes():
     assert sum(each.size for each in member.ask(member.machine.structures)) == 1
 
 
+@pytest.mark.slow
 def test_renewed_keys_leave_nothing_to_skip():
     member = Member(Cache())
     member.apply(("pages.set", "first", 1, 1.0), ("fill", "pages"))
@@ -154,6 +157,7 @@ def test_renewed_keys_leave_nothing_to_skip():
     assert member.call("pages.pop", "first") is None
 
 
+@pytest.mark.slow
 def test_the_removal_keeps_up_with_any_load():
     member = Member(Cache())
     for turn in range(20):
@@ -162,6 +166,7 @@ def test_the_removal_keeps_up_with_any_load():
     assert not member.adapter.extensions.cleanup.pending
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("during_snapshot", [False, True])
 @pytest.mark.parametrize("part", ["pages", "hits", "seen", "log", "jobs"])
 def test_clear_frees_a_battery_in_steps(part, during_snapshot):
@@ -179,6 +184,7 @@ def test_clear_frees_a_battery_in_steps(part, during_snapshot):
     assert member.clean_up() > MANY // 2
 
 
+@pytest.mark.slow
 def test_delete_frees_a_structure_in_steps():
     member = Member(Structures())
     member.apply(*(("dict_set", "pages", key, b"page", 5.0) for key in KEYS))
@@ -186,6 +192,7 @@ def test_delete_frees_a_structure_in_steps():
     assert member.clean_up() > MANY
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waits_for", ["delay", "task"])
 def test_the_items_of_a_queue_become_available_together(waits_for):
     member, delay = Member(Structures()), 5.0 * (waits_for == "delay")
@@ -203,6 +210,7 @@ def test_the_items_of_a_queue_become_available_together(waits_for):
     assert (info.waiting, info.in_progress) == (MANY - 1, 1)
 
 
+@pytest.mark.slow
 def test_a_batch_of_gets_does_not_update_all_items_whose_delays_ended_in_another_order():
     member, random = Member(Structures()), Random(0)
     member.apply(*(("queue_put", "jobs", b"job", 0, random.uniform(1, 5)) for _ in range(MANY)))
@@ -210,6 +218,7 @@ def test_a_batch_of_gets_does_not_update_all_items_whose_delays_ended_in_another
     assert briefly(lambda: member.apply(*[("queue_get", "jobs")] * 10)).token == 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "left"), [("queue_retry_dead", MANY), ("queue_clear_dead", 0)])
 def test_dead_letters_are_retried_or_cleared_together(method, left):
     member = Member(Structures())

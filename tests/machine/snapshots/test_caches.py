@@ -540,6 +540,7 @@ class Catalogue(StateMachine, caches=["rows", "left"]):
         return self.left.pop()
 
 
+@pytest.mark.slow
 def test_a_large_cache_is_only_copied_for_code_that_could_change_it() -> None:
     class Refilled(Catalogue):
         @oarlock.after_restore

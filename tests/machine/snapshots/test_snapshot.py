@@ -250,6 +250,7 @@ def test_a_snapshot_of_another_format_or_class_is_refused() -> None:
         MachineAdapter(Store()).prepare([newer])
 
 
+@pytest.mark.slow
 @example(b"\x94\x01\x00\x90\x81\x01\x81\xa4name\xa1\xff")  # not UTF-8
 @given(st.binary(max_size=60) | st.binary(max_size=20).map(lambda tail: b"\x94\x01\x00\x90" + tail))
 def test_arbitrary_bytes_are_refused(data: bytes) -> None:

@@ -67,6 +67,7 @@ def with_peak(value: Any, limit: int) -> tuple[bytes | None, int]:
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @given(st.recursive(ATOMS, containers_of, max_leaves=8), st.data())
 def test_a_value_is_encoded_exactly_if_it_fits(value: Any, data: st.DataObject) -> None:
     whole = encode_value(value)

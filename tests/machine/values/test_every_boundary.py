@@ -20,7 +20,7 @@ from tests.settings import scaled, seed_or
 
 SEEDS = range(seed_or(0), seed_or(0) + scaled(120, nightly=3000))
 
-pytestmark = pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")]
 
 
 def drawn(seed):
@@ -66,6 +66,7 @@ def member(machine, ports):
     return oarlock.Replica(machine, name="a", data_dir=None, initial_cluster=peers, **options), url
 
 
+@pytest.mark.slow
 async def test_arguments_and_results():
     box, cases = [], {seed: drawn(seed) for seed in SEEDS}
 
@@ -93,6 +94,7 @@ async def cross(seed, caller, part, box, sample):
         judge(seed, f"result of {target.__name__} for {caller}", sample, await outcome(call(target)))
 
 
+@pytest.mark.slow
 async def test_named_values():
     with closing(PortReservation()) as ports:
         replica, url = member(Structures(), ports)

@@ -109,6 +109,7 @@ def parts(value: Any) -> Any:
     return type(value), value
 
 
+@pytest.mark.slow
 @given(values)
 def test_a_value_without_an_annotation_is_unchanged_or_refused(value: Any) -> None:
     try:
@@ -118,6 +119,7 @@ def test_a_value_without_an_annotation_is_unchanged_or_refused(value: Any) -> No
     assert parts(got) == parts(value)
 
 
+@pytest.mark.slow
 @given(st.sampled_from(list(KINDS)).flatmap(lambda kind: st.tuples(st.just(kind), KINDS[kind])))
 def test_a_value_of_the_annotated_type_is_unchanged(pair: tuple[Any, Any]) -> None:
     annotation, value = pair

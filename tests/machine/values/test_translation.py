@@ -238,6 +238,7 @@ def test_a_renumbered_enum_is_refused_where_only_pydantic_knows_its_place(kind: 
     assert misread_in_the_log(old, old(root=[first.DONE]), new)
 
 
+@pytest.mark.slow
 def test_values_with_tags_are_read_by_name() -> None:
     def classes(members: Any, times: list[str]) -> tuple[Any, ...]:
         fields = [("state", members), *((name, datetime) for name in times)]

@@ -64,6 +64,7 @@ def test_data_that_cannot_be_decompressed_is_refused(encoding: bytes, data: byte
     assert caught.value.code is code
 
 
+@pytest.mark.slow
 def test_a_small_message_cannot_decompress_to_a_huge_one() -> None:
     bomb = gzip.compress(bytes(100_000_000), 9)
     tracemalloc.start()

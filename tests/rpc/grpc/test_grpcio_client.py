@@ -80,6 +80,7 @@ async def test_errors_carry_code_and_text(caplog: pytest.LogCaptureFixture) -> N
     assert unknown == (grpc.StatusCode.UNIMPLEMENTED, "unknown method /t.T/Unknown")
 
 
+@pytest.mark.slow
 async def test_all_kinds_of_streaming_calls() -> None:
     def work(channel: grpc.Channel) -> Any:
         words = [b"abc", b"", b"x" * 100_000]
@@ -178,6 +179,7 @@ async def test_requests_may_be_compressed_with_gzip() -> None:
     assert answers == (grpc.StatusCode.UNIMPLEMENTED, b"x" * 100_000, [b"ba" * 1000] * 3)
 
 
+@pytest.mark.slow
 async def test_large_requests_wait_for_each_other_without_failing() -> None:
     """The client starts them all at once. Together, they exceed the memory that one client may use."""
     server = Server()
@@ -202,6 +204,7 @@ async def test_large_requests_wait_for_each_other_without_failing() -> None:
     await server.close(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connections", [1, 100])
 async def test_a_thousand_concurrent_calls(connections: int) -> None:
     """All 1,000 calls are on the server before the first is answered."""

@@ -102,6 +102,7 @@ async def test_errors_carry_code_and_text(foreign: tuple[Handler, int]) -> None:
     await channel.close()
 
 
+@pytest.mark.slow
 async def test_all_kinds_of_streaming_calls(foreign: tuple[Handler, int]) -> None:
     channel = await connected(foreign[1])
     both = channel.stream("/t.T/Both")
@@ -159,6 +160,7 @@ async def test_metadata_arrives_with_binary_values(foreign: tuple[Handler, int])
     await channel.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connections", [1, 100])
 async def test_a_thousand_concurrent_calls(foreign: tuple[Handler, int], connections: int) -> None:
     channels = [await connected(foreign[1]) for _ in range(connections)]

@@ -281,6 +281,7 @@ def test_goaway_tells_our_client_which_calls_may_be_retried() -> None:
     assert ours.closed
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.data())
 def test_random_requests_in_random_pieces_are_echoed_intact(data: st.DataObject) -> None:

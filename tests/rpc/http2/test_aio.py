@@ -127,6 +127,7 @@ async def test_a_failing_handler_answers_500_or_cuts_the_answer(caplog: pytest.L
     await server.close(0)
 
 
+@pytest.mark.peers
 @pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
 async def test_an_endless_stream_waits_for_its_reader_and_ends_when_the_reader_leaves(version: str) -> None:
     server, host, port = await echo_server()

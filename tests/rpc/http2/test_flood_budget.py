@@ -56,6 +56,7 @@ def test_each_unit_of_work_pays_off_strikes_only_once() -> None:
         account.strike(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "long_lived"), [(30_000, True), (50_000, True), (1_000_000, False)])
 def test_a_client_may_return_its_windows_after_each_frame(size: int, long_lived: bool) -> None:
     """It sends two window updates for each full frame: for the stream and for the connection."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -11,6 +12,8 @@ from oarlock.rpc.http2.frames import FrameTemplate, frame
 from oarlock.rpc.http2.hpack import encode_stateless
 from oarlock.rpc.http2.limits import Limits
 from tests.rpc.http2.pump import REQUEST_BLOCK, OurServer, Recorder, everything
+
+pytestmark = pytest.mark.slow
 
 SMALL = Limits(
     max_concurrent_streams=8,

@@ -40,6 +40,7 @@ def victim() -> Iterator[tuple[int, int]]:
     process.stdout.close()
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("name", sorted(hostile.ATTACKS))
 async def test_server_survives(name: str, victim: tuple[int, int]) -> None:
     pid, port = victim
@@ -89,6 +90,7 @@ async def test_only_a_client_that_does_not_answer_pings_is_disconnected() -> Non
     await server.close(0)
 
 
+@pytest.mark.slow
 async def test_clients_that_use_the_most_memory_are_disconnected_first(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -19,6 +19,7 @@ VALUES = st.one_of(
 LISTS = st.lists(st.tuples(NAMES, VALUES), max_size=12)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(LISTS, st.booleans(), st.sampled_from([None, 0, 100, 4096])), max_size=8))
 def test_decoder_agrees_with_the_library_over_a_whole_connection(
     blocks: list[tuple[list[tuple[bytes, bytes]], bool, int | None]],
@@ -33,6 +34,7 @@ def test_decoder_agrees_with_the_library_over_a_whole_connection(
         assert block.fields == [tuple(field) for field in theirs.decode(data, raw=True)] == fields
 
 
+@pytest.mark.slow
 @given(st.lists(LISTS, max_size=8))
 def test_cached_block_always_equals_a_fresh_decoding(
     lists: list[list[tuple[bytes, bytes]]],
@@ -112,6 +114,7 @@ def test_table_size_update_above_our_setting_is_refused() -> None:
         Decoder(Limits()).decode(b"\x82\x20")
 
 
+@pytest.mark.slow
 @given(LISTS)
 def test_stateless_block_decodes_to_its_fields_on_any_connection(fields: list[tuple[bytes, bytes]]) -> None:
     data = encode_stateless(fields)

@@ -99,6 +99,7 @@ def requests(draw: st.DrawFn) -> tuple[bytes, list[Seen]]:
     return b"".join(data), seen
 
 
+@pytest.mark.slow
 @given(requests(), st.data())
 def test_requests_are_the_same_however_their_bytes_are_split(
     made: tuple[bytes, list[Seen]], data: st.DataObject
@@ -316,6 +317,7 @@ def test_a_stream_may_be_silent_for_hours_and_so_may_its_reader() -> None:
     assert len(one.read()) > 50_000
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=200), max_size=20))
 def test_any_bytes_are_answered_or_the_server_waits_for_more(pieces: list[bytes]) -> None:
     one = Client()

@@ -13,9 +13,12 @@ import pytest
 from oarlock.rpc.grpc import Server
 from oarlock.rpc.http2.exchange import Exchange
 
-pytestmark = pytest.mark.skipif(
-    not shutil.which("nghttp") or not shutil.which("h2load"), reason="nghttp2-client is not installed"
-)
+pytestmark = [
+    pytest.mark.peers,
+    pytest.mark.skipif(
+        not shutil.which("nghttp") or not shutil.which("h2load"), reason="nghttp2-client is not installed"
+    ),
+]
 
 BIG = b"0123456789abcdef" * 40_000
 

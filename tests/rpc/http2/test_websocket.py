@@ -18,6 +18,7 @@ def frame(kind: int, payload: bytes, final: bool = True) -> bytes:
     return Frame(Opcode(kind), payload, final).serialize(mask=True)
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.binary(max_size=70), min_size=1), max_size=4), st.integers(1, 50), st.booleans())
 def test_messages_arrive_whole_however_they_are_divided(
     messages: list[list[bytes]], packet: int, pings: bool

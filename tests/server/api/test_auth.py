@@ -119,6 +119,7 @@ async def test_a_token_stays_valid_while_it_is_used(guarded: GuardedMember) -> N
     assert await member.refusal(*PUT, used) == INVALID_TOKEN
 
 
+@pytest.mark.slow
 async def test_a_flood_of_logins_does_not_keep_other_clients_out(
     guarded: GuardedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:

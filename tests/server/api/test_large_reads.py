@@ -85,6 +85,7 @@ async def test_a_page_beyond_the_limit_of_memory_is_served_whole(member: SingleM
     assert content(await read(member, limit=10_000)) == expected(member.store)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("loaded")
 async def test_pairs_that_are_loaded_while_they_are_sent_are_the_right_ones(member: SingleMember) -> None:
     for options in OPTIONS:

@@ -268,6 +268,7 @@ async def test_a_downgrade_is_refused(client: Client) -> None:
     await refused("CANCEL", "", "no inflight downgrade job")
 
 
+@pytest.mark.slow
 async def test_the_file_has_shrunk_when_defragment_returns(member: SingleMember, client: Client) -> None:
     lease = await client.lease_grant(600)
     for number in range(300):

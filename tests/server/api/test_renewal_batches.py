@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from oarlock.errors import NotLeader
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.api.lease import BATCH_SECONDS, FILL_SECONDS, RenewalBatcher
@@ -79,6 +81,7 @@ async def test_steady_renewals_wait_only_for_the_minimum_interval(renewals: Rene
     assert len(renewals.sizes) <= 1 / BATCH_SECONDS + 1
 
 
+@pytest.mark.slow
 @on_virtual_time
 async def test_renewals_that_trickle_in_between_bursts_form_large_batches(renewals: Renewals) -> None:
     for _ in range(5):
@@ -123,6 +126,7 @@ async def test_a_full_batch_is_sent_at_once(renewals: Renewals) -> None:
     assert renewals.sizes == [BATCH_MAX, 1]
 
 
+@pytest.mark.slow
 @on_virtual_time
 async def test_a_burst_does_not_delay_steady_renewals_for_long(renewals: Renewals) -> None:
     await renewals.burst(1000)

@@ -235,6 +235,7 @@ class Other:
         capture.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_members_with_the_same_log_are_equal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int

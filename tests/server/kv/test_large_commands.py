@@ -168,6 +168,7 @@ async def test_a_writing_thread_waits_for_a_reading_one(kv: Feeder) -> None:
     assert (await deletion).deleted == len(KEYS)
 
 
+@pytest.mark.slow
 def test_space_for_a_large_deletion_is_reserved_before_it_begins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

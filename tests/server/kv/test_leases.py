@@ -230,7 +230,7 @@ class LeasesAgainstModel(RuleBasedStateMachine):
         assert {pair.key: pair.lease for pair in pairs(self.kv.range(b"\0", b"\0"))} == self.keys
 
 
-TestLeasesAgainstModel = LeasesAgainstModel.TestCase
+TestLeasesAgainstModel = pytest.mark.slow(LeasesAgainstModel.TestCase)
 TestLeasesAgainstModel.settings = settings(
     max_examples=scaled(20, nightly=40),
     stateful_step_count=40,

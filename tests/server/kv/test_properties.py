@@ -184,7 +184,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         assert pairs(self.kv.range(b"\0", b"\0")) == everything
 
 
-TestStoreAgainstModel = StoreAgainstModel.TestCase
+TestStoreAgainstModel = pytest.mark.slow(StoreAgainstModel.TestCase)
 TestStoreAgainstModel.settings = settings(
     max_examples=scaled(30, nightly=60),
     stateful_step_count=40,

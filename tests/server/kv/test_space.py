@@ -35,6 +35,7 @@ def test_the_size_in_use_excludes_free_pages(kv: Feeder) -> None:
     assert kv.store.in_use < kv.store.size
 
 
+@pytest.mark.slow
 def test_compaction_frees_space_so_the_file_does_not_grow(kv: Feeder) -> None:
     sizes = []
     for _ in range(5):
@@ -47,6 +48,7 @@ def test_compaction_frees_space_so_the_file_does_not_grow(kv: Feeder) -> None:
     assert max(sizes[1:]) < 1.2 * sizes[1]
 
 
+@pytest.mark.slow
 def test_defragmentation_frees_pages_that_compaction_left_half_empty(kv: Feeder) -> None:
     """Otherwise the index alone would keep a page for each of these keys."""
     fill(kv, keys=200, batches=200)
@@ -92,6 +94,7 @@ def test_a_store_installed_from_a_snapshot_continues_an_unfinished_removal(
     other.close()
 
 
+@pytest.mark.processes
 @pytest.mark.usefixtures("fork_programs")
 def test_a_removal_continues_after_a_kill(tmp_path: Path) -> None:
     """A child process puts, compacts and removes in small steps, and is killed somewhere in between."""
@@ -169,6 +172,7 @@ def test_a_transaction_that_might_put_something_is_refused_without_space(kv: Fee
     assert not isinstance(carry_out(read), NoSpace)
 
 
+@pytest.mark.slow
 def test_a_restart_returns_free_space_to_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shrinking, "SHRINK_BYTES", 1 << 20)
     kv = Feeder(Store.open(tmp_path / "kv", map_bytes=1 << 20))

@@ -58,6 +58,7 @@ def test_closing_twice_is_harmless(tmp_path: Path) -> None:
     opened.close()
 
 
+@pytest.mark.processes
 def test_a_killed_process_leaves_exactly_a_prefix_of_its_batches(tmp_path: Path) -> None:
     """Every batch puts ten keys; the child process is killed in the middle of its work."""
     code = textwrap.dedent(
@@ -223,6 +224,7 @@ def test_the_file_grows_as_much_as_necessary(tmp_path: Path, monkeypatch: pytest
     opened.close()
 
 
+@pytest.mark.processes
 def test_a_full_disk_is_noticed_early_changes_nothing_and_can_be_recovered_from(tmp_path: Path) -> None:
     """The real allocation fails, because of the process's limit on file sizes."""
     code = textwrap.dedent(
@@ -295,6 +297,7 @@ def test_on_a_full_disk_compaction_frees_space_for_new_pairs(
     opened.close()
 
 
+@pytest.mark.slow
 def test_a_large_transaction_is_not_repeated_for_each_growth_step(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

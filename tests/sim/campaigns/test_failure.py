@@ -33,6 +33,7 @@ def stored(hopeless: Outcome, path: Path, **changes: Any) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_a_failure_is_stored_with_its_plan_and_the_end_of_its_log(hopeless: Outcome, tmp_path: Path) -> None:
     path = tmp_path / "new" / "seed-7.json"
     save(hopeless, path)
@@ -74,6 +75,7 @@ def test_a_stored_plan_runs_as_it_did(hopeless: Outcome, tmp_path: Path) -> None
     assert again.failure == hopeless.failure
 
 
+@pytest.mark.slow
 def test_every_drawn_plan_can_be_stored(hopeless: Outcome, tmp_path: Path) -> None:
     for seed in range(200):
         plan = draw(seed)

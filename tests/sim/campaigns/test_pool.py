@@ -31,6 +31,7 @@ def started(pool: Pool, number: int) -> Callable[[], Awaitable[bool]]:
     return ready
 
 
+@pytest.mark.processes
 async def test_a_worker_has_the_same_outcome_as_a_run_in_this_process(pool: Pool) -> None:
     for plan in (QUIET, HOPELESS):
         there, here = await pool.run(plan), run_plan(plan)
@@ -40,6 +41,7 @@ async def test_a_worker_has_the_same_outcome_as_a_run_in_this_process(pool: Pool
     assert there.failure is not None
 
 
+@pytest.mark.processes
 async def test_a_dead_worker_is_a_failure_of_its_plan_and_is_replaced(pool: Pool) -> None:
     running = asyncio.create_task(pool.run(ENDLESS))
     await eventually(started(pool, 1))
@@ -54,6 +56,7 @@ async def test_a_dead_worker_is_a_failure_of_its_plan_and_is_replaced(pool: Pool
     assert pool.pids != [pid]
 
 
+@pytest.mark.processes
 async def test_a_hanging_run_is_a_failure_with_a_stack_trace() -> None:
     async with Pool(1) as pool:
         assert (await pool.run(QUIET)).passed, "the process has started, however long that took"
@@ -64,6 +67,7 @@ async def test_a_hanging_run_is_a_failure_with_a_stack_trace() -> None:
         assert any("oarlock/sim/" in line for line in outcome.lines)
 
 
+@pytest.mark.processes
 async def test_an_interrupted_campaign_leaves_nothing_behind(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -83,6 +87,7 @@ async def test_an_interrupted_campaign_leaves_nothing_behind(
             os.kill(pid, 0)
 
 
+@pytest.mark.slow
 async def test_a_failure_ends_a_campaign_that_does_not_keep_going() -> None:
     """The results of plans in progress are still reported."""
     begun: list[int] = []
@@ -102,6 +107,7 @@ async def test_a_failure_ends_a_campaign_that_does_not_keep_going() -> None:
     assert len(begun) <= 5 + 3
 
 
+@pytest.mark.slow
 async def test_the_tally_counts_each_outcome_once() -> None:
     good, bad = run_plan(QUIET), run_plan(HOPELESS)
     assert good.report is not None
@@ -113,6 +119,7 @@ async def test_the_tally_counts_each_outcome_once() -> None:
     assert tally.faults == len(HOPELESS.faults)
 
 
+@pytest.mark.slow
 def test_seeds_are_skipped_and_their_plans_never_changed() -> None:
     """So a seed's number alone is enough to replay it."""
     plans = list(islice(plans_of(count(), workload="kv", members=(5, 7)), 20))
@@ -121,5 +128,6 @@ def test_seeds_are_skipped_and_their_plans_never_changed() -> None:
     assert plans == [draw(plan.seed) for plan in plans]
 
 
+@pytest.mark.slow
 def test_a_new_campaign_begins_at_a_random_seed() -> None:
     assert len({fresh_seed() for _ in range(10)}) == 10

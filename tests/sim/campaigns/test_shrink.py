@@ -140,6 +140,7 @@ async def run(plan: Plan) -> Outcome:
     return run_plan(plan)
 
 
+@pytest.mark.slow
 async def test_a_real_failure_is_shrunk_and_keeps_its_kind() -> None:
     outcome = run_plan(HOPELESS)
     told: list[Outcome] = []

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from oarlock.sim.engine.event_log import EventLog
 from oarlock.sim.plan import LEADER, Fault, Parameters, Plan
 from oarlock.sim.simulation import Simulation
@@ -23,6 +25,7 @@ def losses(*faults: Fault) -> list[float]:
     return found
 
 
+@pytest.mark.slow
 def test_lossy_links_recover_when_the_last_of_two_overlapping_faults_ends() -> None:
     one = Fault(1.0, "lossy", (), 2.0, 0.2)
     other = Fault(2.0, "lossy", (), 2.0, 0.4)

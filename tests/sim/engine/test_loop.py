@@ -354,6 +354,7 @@ def test_a_timer_is_never_early_on_its_processs_clock() -> None:
 # ── memory ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_time() -> None:
     world = new_world()
     loop = new_process(world)

@@ -12,6 +12,8 @@ from oarlock.sim.plan import LEADER, DiskQuality, Fault, FaultKind, Parameters, 
 from oarlock.sim.simulation import Report, Simulation
 from oarlock.storage import DataDir, recovery
 
+pytestmark = pytest.mark.slow
+
 ALL = ("n1", "n2", "n3")
 PARAMETERS = Parameters(
     clients=2,
@@ -40,6 +42,7 @@ def saying(lines: list[str], *words: str) -> list[str]:
     return [line for line in lines if all(word in line for word in words)]
 
 
+@pytest.mark.slow
 def test_a_killed_process_keeps_its_store() -> None:
     _, lines = run(Fault(1.0, "kill", ALL, 0.2, 0.5))
     assert len(saying(lines, "stop", "killed")) >= 3
@@ -47,12 +50,14 @@ def test_a_killed_process_keeps_its_store() -> None:
     assert not saying(lines, "discarded")
 
 
+@pytest.mark.slow
 def test_a_store_that_a_power_cut_has_torn_is_discarded() -> None:
     _, lines = run(Fault(1.0, "power", ALL, 0.2, 0.5))
     assert len(saying(lines, "the store lost")) == 3
     assert len(saying(lines, "discarded")) == 3
 
 
+@pytest.mark.slow
 def test_a_store_that_was_closed_cleanly_survives_a_power_cut() -> None:
     _, lines = run(Fault(1.0, "kill", ("n1",), 0.9, 0.1), Fault(1.6, "power", ("n1",), 0.3, 0.5))
     assert saying(lines, " n1 ", "clean shutdown")
@@ -61,6 +66,7 @@ def test_a_store_that_was_closed_cleanly_survives_a_power_cut() -> None:
     assert saying(lines, " n1 ", "start", "process 2")
 
 
+@pytest.mark.slow
 def test_a_leader_transfers_its_leadership_before_it_stops() -> None:
     _, lines = run(Fault(1.0, "kill", (LEADER,), 0.5, 0.1))
     (stopped,) = saying(lines, "clean shutdown")
@@ -101,6 +107,7 @@ def test_members_without_sound_data_return_as_new_ones(kind: FaultKind, sign: st
     assert returned
 
 
+@pytest.mark.slow
 def test_an_old_copy_that_nobody_can_notice_is_taken_back() -> None:
     """The other two forget what they have heard from n1, because they restart."""
     _, lines = run(Fault(1.0, "old_copy", ("n1",), 0.5, 0.5), Fault(1.49, "kill", ("n2", "n3"), 0.01, 0.5))
@@ -108,11 +115,13 @@ def test_an_old_copy_that_nobody_can_notice_is_taken_back() -> None:
     assert not saying(lines, "returns as")
 
 
+@pytest.mark.slow
 def test_a_member_with_little_space_continues() -> None:
     _, lines = run(*(Fault(0.5, "small_disk", (name,), 2.0, 0.3) for name in ALL))
     assert len(saying(lines, "reply")) > 50
 
 
+@pytest.mark.slow
 def test_a_member_that_ignores_damage_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     """A broken record is mistaken for a torn write, whatever follows it."""
     monkeypatch.setattr(recovery, "_check_end", lambda *arguments: None)
@@ -123,6 +132,7 @@ def test_a_member_that_ignores_damage_is_a_failure(monkeypatch: pytest.MonkeyPat
     assert any("data is stale" in (report.failure or "") for report in reports)
 
 
+@pytest.mark.slow
 def test_refusing_to_start_because_of_an_undamaged_file_is_a_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -141,6 +151,7 @@ def test_refusing_to_start_because_of_an_undamaged_file_is_a_failure(
     assert report.failure.startswith("n2: something else is damaged, but CorruptLog: n2/IDENTITY")
 
 
+@pytest.mark.slow
 def test_a_store_that_is_kept_after_a_power_cut_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     real = DataDir.open
 
@@ -152,12 +163,14 @@ def test_a_store_that_is_kept_after_a_power_cut_is_noticed(monkeypatch: pytest.M
     assert report.failure is not None
 
 
+@pytest.mark.slow
 def test_a_failed_sync_ends_the_process_and_it_recovers() -> None:
     _, lines = run(Fault(1.0, "sync_error", ("n2",), 0.0, 0.5))
     assert saying(lines, " n2 ", "stop", "the disk failed")
     assert saying(lines, " n2 ", "start", "process 2")
 
 
+@pytest.mark.slow
 def test_a_member_without_disk_space_stops_taking_part_but_keeps_running(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -169,6 +182,7 @@ def test_a_member_without_disk_space_stops_taking_part_but_keeps_running(
     assert not saying(lines, "start", "process 2")
 
 
+@pytest.mark.slow
 def test_a_leader_whose_disk_stalls_loses_its_leadership() -> None:
     _, lines = run(Fault(1.0, "slow_disk", (LEADER,), 1.5, 0.9))
     led = saying(lines, "role", "leader of term")

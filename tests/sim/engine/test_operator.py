@@ -61,6 +61,7 @@ def changes(request: pytest.FixtureRequest) -> list[str]:
     return run(("change",), seed=request.param)
 
 
+@pytest.mark.slow
 def test_membership_is_changed_in_many_ways_and_within_bounds(changes: list[str]) -> None:
     done = "\n".join(asked(changes, ": done"))
     assert "add n" in done
@@ -73,6 +74,7 @@ def test_membership_is_changed_in_many_ways_and_within_bounds(changes: list[str]
     assert max(sizes) <= VOTERS_MAX + 1, "one more may be on its way in"
 
 
+@pytest.mark.slow
 def test_added_members_take_part_and_removed_ones_stop(changes: list[str]) -> None:
     added = [
         name for line in asked(changes, "add .*: done") for name in re.findall(r"n\d+", line.split(",")[0])
@@ -90,12 +92,14 @@ def test_added_members_take_part_and_removed_ones_stop(changes: list[str]) -> No
     assert removed
 
 
+@pytest.mark.slow
 def test_leadership_is_transferred() -> None:
     lines = run(("transfer",), members=3, faults=6)
     assert len(asked(lines, "transfer leadership to n2: done")) >= 1
     assert len(asked(lines, "transfer leadership to anyone: done")) >= 1
 
 
+@pytest.mark.slow
 def test_a_member_that_dies_during_a_request_does_not_block_the_operator() -> None:
     lines = run(("change", "power"), members=3, early=0.499)
     assert asked(lines, "does not answer|RequestTimeout")
@@ -115,6 +119,7 @@ def at_first_change(monkeypatch: pytest.MonkeyPatch, act: Callable[[Operator], N
     monkeypatch.setattr(Operator, "change", first)
 
 
+@pytest.mark.slow
 def test_a_member_with_damaged_data_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     def damage(operator: Operator) -> None:
         member = operator._cluster.members["n2"]
@@ -127,6 +132,7 @@ def test_a_member_with_damaged_data_is_replaced(monkeypatch: pytest.MonkeyPatch)
     assert "remove n2" in replaced[1]
 
 
+@pytest.mark.slow
 def test_members_may_lose_data_only_if_every_possible_configuration_keeps_a_quorum(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from random import Random
 
+import pytest
+
 from oarlock.machine import Command
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import Store
@@ -22,6 +24,7 @@ def fill(path: Path, count: int) -> None:
     store.close()
 
 
+@pytest.mark.slow
 def test_a_torn_store_keeps_its_applied_index_but_loses_data(tmp_path: Path) -> None:
     for seed in range(20):
         sound, torn = tmp_path / f"sound{seed}", tmp_path / f"torn{seed}"

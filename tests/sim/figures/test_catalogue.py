@@ -15,6 +15,8 @@ from oarlock.sim.figures.election import Election
 from oarlock.sim.figures.summary import Summary
 from tests.settings import scaled
 
+pytestmark = pytest.mark.slow
+
 
 def played(series: Series, runs: int) -> Summary:
     """Play a series like for like."""
@@ -45,6 +47,7 @@ def test_figure_9_8b_the_lan_is_within_five_per_cent_of_the_published_means(seri
     assert summary.measures()["mean"] == pytest.approx(series.expected["mean"], rel=0.05)
 
 
+@pytest.mark.slow
 def test_figure_9_8a_a_little_randomness_helps_and_more_helps_the_worst_case() -> None:
     found = [
         played(series, 150).measures() for series in of("9.8a", "150–151 ms", "150–155 ms", "150–200 ms")
@@ -69,6 +72,7 @@ def test_figures_9_5_and_9_7_split_votes_and_election_times_match_the_formulas(l
     assert measures["mean"] == pytest.approx(times.expected["mean"], rel=0.05)
 
 
+@pytest.mark.slow
 def test_the_published_numbers_match_those_in_the_dissertations_text() -> None:
     expected = {
         (figure, series.label): series.expected for figure in FIGURES for series in FIGURES[figure].series

@@ -17,6 +17,7 @@ def played() -> dict[str, tuple[Figure, list[MeasuredSeries]]]:
     return {figure.number: (figure, series) for figure, series in play(list(FIGURES.values()), runs=5)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", FIGURES)
 def test_a_plot_is_well_formed_small_and_always_the_same(
     played: dict[str, tuple[Figure, list[MeasuredSeries]]], number: str

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import pytest
+
 from oarlock.sim.figures import FIGURES, play
 from oarlock.sim.figures.catalogue import Figure
 
@@ -9,6 +11,7 @@ def small(number: str, series: int = 2) -> Figure:
     return Figure(figure.number, figure.title, figure.unit, 5, figure.series[:series], figure.source)
 
 
+@pytest.mark.slow
 def test_the_number_of_processes_does_not_change_the_outcome() -> None:
     figures = [small("9.9")]
     ((_, alone),) = play(figures, runs=150, jobs=1)

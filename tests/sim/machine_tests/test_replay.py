@@ -35,6 +35,7 @@ def test_a_top_level_class_has_an_origin_and_a_local_one_has_none() -> None:
     assert origin_of(lambda: Counter()) is None
 
 
+@pytest.mark.processes
 def test_a_run_with_a_different_result_in_a_fresh_process_is_named() -> None:
     origin = origin_of(HashOfAText)
     assert origin is not None
@@ -49,6 +50,7 @@ def test_a_run_with_a_different_result_in_a_fresh_process_is_named() -> None:
     assert any("PYTHONHASHSEED" in line for line in finding.details)
 
 
+@pytest.mark.processes
 def test_scripts_and_files_that_cannot_be_imported_by_name_are_found_by_path(tmp_path: Path) -> None:
     file = tmp_path / "test_somewhere.py"
     file.write_text("from tests.sim.storm_machines import Counter\nprint('noise')\n")
@@ -57,12 +59,14 @@ def test_scripts_and_files_that_cannot_be_imported_by_name_are_found_by_path(tmp
         assert elsewhere(ImportPath(module, str(file), "Counter"), [ledger]) is None
 
 
+@pytest.mark.processes
 def test_a_missing_class_is_reported(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=r"cannot run Counter of nowhere.py in a fresh process: .*nowhere"):
         elsewhere(ImportPath("nowhere", "nowhere.py", "Counter"), [executed(Counter, (Counter.add, 1))])
     assert "nowhere" not in sys.modules
 
 
+@pytest.mark.slow
 def test_state_that_a_snapshot_omits_shows_in_a_later_result() -> None:
     calls = [(Forgetful.add, 1)] * 12
     with pytest.raises(
@@ -73,6 +77,7 @@ def test_state_that_a_snapshot_omits_shows_in_a_later_result() -> None:
     restoring(Counter, modules_of(Counter), executed(Counter, *[(Counter.add, 1)] * 12), 1)
 
 
+@pytest.mark.slow
 def test_a_difference_found_among_many_runs_is_also_found_alone() -> None:
     steps = [step_of(done) for done in executed(Forgetful, *[(Forgetful.add, 1)] * 12).commands()]
     found = [next(_mismatches(Forgetful, [*[[]] * others, steps])) for others in range(8)]

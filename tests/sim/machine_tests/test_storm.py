@@ -18,6 +18,7 @@ ONE: dict[str, Any] = {"seeds": [5], "seconds": 1.5, "members": 3, "fresh_proces
 """Arguments of a small, fast storm."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [{}, {"sessions": False}, {"members": 1}, {"members": 5, "faults": ["kill", "power"]}],
@@ -30,6 +31,7 @@ def test_a_correct_machine_passes(options: dict[str, Any]) -> None:
     assert "Counter passed seed 5" in str(done)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faults", [["kill", "isolate"], []], ids=str)
 def test_only_the_chosen_faults_happen(faults: list[str]) -> None:
     seen = set()
@@ -41,17 +43,20 @@ def test_only_the_chosen_faults_happen(faults: list[str]) -> None:
     assert seen & {*faults} or not faults
 
 
+@pytest.mark.slow
 def test_a_correct_machine_passes_in_fresh_processes() -> None:
     done = storm(machines.Names, seeds=2, first_seed=5, seconds=1.0, members=3)
     assert done.seeds == (5, 6)
     assert done.fresh_processes
 
 
+@pytest.mark.slow
 def test_a_correct_machine_without_snapshots_passes() -> None:
     done = storm(machines.Unstored, **{**ONE, "fresh_processes": True})
     assert "order of sets" not in str(done)
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize(
     ("machine", "hint"),
     [
@@ -89,11 +94,13 @@ def test_a_default_argument_that_is_changed_is_found() -> None:
         storm(machines.DefaultArgument, **ONE)
 
 
+@pytest.mark.slow
 def test_a_state_restored_with_another_type_is_found() -> None:
     with pytest.raises(StormFailed, match="tuple would become list: annotate it as tuple"):
         storm(machines.ForgetsATuple, **ONE)
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("machine", [machines.DictFromASet, machines.HashOfAText])
 def test_dependence_on_a_hash_is_found_in_a_fresh_process(machine: type[oarlock.StateMachine]) -> None:
     with pytest.raises(StormFailed) as caught:
@@ -108,6 +115,7 @@ def _own(machine: type) -> list[Any]:
     return [value for value in vars(machine).values() if hasattr(value, "__oarlock_kind__")]
 
 
+@pytest.mark.processes
 def test_a_set_that_is_iterated_over_is_found_and_the_command_is_named() -> None:
     """The strings come from one command, so their order differs regardless of earlier commands."""
     with pytest.raises(StormFailed) as caught:
@@ -121,6 +129,7 @@ def test_a_set_that_is_iterated_over_is_found_and_the_command_is_named() -> None
     assert "result:" in text
 
 
+@pytest.mark.slow
 def test_a_field_that_snapshot_omits_is_found() -> None:
     with pytest.raises(StormFailed) as caught:
         storm(machines.Forgetful, **ONE)
@@ -128,6 +137,7 @@ def test_a_field_that_snapshot_omits_is_found() -> None:
     assert "restored" in str(caught.value)
 
 
+@pytest.mark.slow
 def test_a_restore_that_changes_the_state_is_found() -> None:
     with pytest.raises(StormFailed, match=r"(?s)Crooked.*restored|Crooked.restore does not restore"):
         storm(machines.Crooked, **ONE)
@@ -138,6 +148,7 @@ def test_a_query_that_changes_the_state_is_found() -> None:
         storm(machines.Nosy, **ONE)
 
 
+@pytest.mark.slow
 def test_a_query_whose_answer_the_machine_never_gives_is_found() -> None:
     with pytest.raises(StormFailed, match=r"the query read\(\) was answered on n\d with 17\d+, which the"):
         storm(machines.Moody, **ONE)
@@ -177,6 +188,7 @@ def test_a_seed_repeats_its_run_even_if_the_machine_uses_the_clock() -> None:
     assert texts[0] == texts[1]
 
 
+@pytest.mark.slow
 def test_operations_are_drawn_by_the_users_own_function() -> None:
     seen: list[int] = []
 
@@ -187,6 +199,7 @@ def test_operations_are_drawn_by_the_users_own_function() -> None:
     assert {value % 7 for value in seen} == {0}
 
 
+@pytest.mark.slow
 def test_a_class_made_inside_a_function_is_tested_without_fresh_processes() -> None:
     class Local(machines.Counter):
         pass
@@ -250,6 +263,7 @@ def test_a_result_that_does_not_fit_its_annotation_is_reported() -> None:
         storm(machines.Unfit, **ONE)
 
 
+@pytest.mark.slow
 def test_the_clock_and_the_random_numbers_are_restored_after_a_storm() -> None:
     random.seed(17)
     state = random.getstate()

@@ -45,6 +45,7 @@ def final_value(workload: MachineWorkload) -> int:
     return int(workload.ledger.commands()[-1].state)
 
 
+@pytest.mark.slow
 def test_in_a_session_every_command_is_finally_answered_and_executed_once() -> None:
     report, workload = first_run(sessions=True)
     assert report.unknown == 0
@@ -54,12 +55,14 @@ def test_in_a_session_every_command_is_finally_answered_and_executed_once() -> N
     assert final_value(workload) == len(once)
 
 
+@pytest.mark.slow
 def test_without_sessions_clients_try_once_and_some_outcomes_stay_unknown() -> None:
     report, workload = first_run(sessions=False)
     assert report.unknown > 0
     assert final_value(workload) == len(workload.ledger.commands())
 
 
+@pytest.mark.slow
 def test_equal_plans_give_equal_runs() -> None:
     assert run(sessions=True)[0].digest == first_run(sessions=True)[0].digest
 

@@ -82,6 +82,7 @@ def test_a_planted_bug_is_found(name: str) -> None:
         assert any("consumers: " in each and symptom in each for each in (str(r.failure) for r in reports))
 
 
+@pytest.mark.slow
 def test_every_kind_of_operation_completes_before_and_after_a_restore(monkeypatch) -> None:
     completed, perform = set(), Consumers.perform
 

@@ -35,6 +35,7 @@ def failure_of(plan: Plan) -> str:
         return run_plan(plan).failure or ""
 
 
+@pytest.mark.slow
 def test_seeds_draw_every_divergence_on_leaders_and_followers() -> None:
     plans = list(plans_of(range(1000)))
     drawn = {(each.kind, each.on_leader) for plan in plans for each in plan.divergences}
@@ -45,6 +46,7 @@ def test_seeds_draw_every_divergence_on_leaders_and_followers() -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on_leader", [False, True])
 def test_every_divergence_is_repaired_and_counted(on_leader: bool) -> None:
     with quiet():
@@ -55,6 +57,7 @@ def test_every_divergence_is_repaired_and_counted(on_leader: bool) -> None:
     assert tally.repairs == dict.fromkeys(DIVERGENCE_KINDS, 1)
 
 
+@pytest.mark.slow
 def test_a_ready_member_is_repaired_under_faults_reproducibly() -> None:
     faults = Fault(0.0, "lossy", (), 3.0, 0.2), Fault(0.8, "kill", ("n3",), 0.3, 0.5)
     plan = replace(plan_with("lost_locks", on_leader=True, workload="named"), faults=faults)

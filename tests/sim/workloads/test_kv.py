@@ -46,6 +46,7 @@ def run(finished: PassedRun) -> Iterator[PassedRun]:
     known.update(before)
 
 
+@pytest.mark.slow
 def test_all_kinds_of_requests_are_made(run: PassedRun) -> None:
     assert run.judge() == HistoryVerdict()
     names = {call.name for call in run.calls if call.returned is not None}
@@ -108,6 +109,7 @@ def test_results_of_the_store_are_compared_with_the_model(run: PassedRun) -> Non
     assert problem.startswith(f"the command at {index} returned Response(")
 
 
+@pytest.mark.slow
 def test_a_history_too_hard_for_the_budget_is_undecided_and_does_not_pass(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -83,6 +83,7 @@ def run() -> PassedRun:
     return PassedRun(PLAN)
 
 
+@pytest.mark.slow
 def test_clients_use_all_commands_and_queries(run: PassedRun) -> None:
     assert {call.name for call in run.calls if call.returned is not None} == {
         *("transfer", "note", "write", "cas", "read", "balances")
@@ -91,10 +92,12 @@ def test_clients_use_all_commands_and_queries(run: PassedRun) -> None:
     assert any(isinstance(call.result, CommandError) for call in run.calls if call.name == "transfer")
 
 
+@pytest.mark.slow
 def test_a_client_has_several_requests_in_flight(run: PassedRun) -> None:
     assert {call.client.split(".")[0] for call in run.calls} >= {"c0/0", "c0/1", "c0/2", "c1/0"}
 
 
+@pytest.mark.slow
 def test_a_stale_register_is_noticed(run: PassedRun) -> None:
     assert run.judge() == HistoryVerdict()
     reads = [call for call in run.calls if call.name == "read" and call.returned is not None and call.result]
@@ -106,6 +109,7 @@ def test_a_stale_register_is_noticed(run: PassedRun) -> None:
     assert judgement.problem.startswith("linearizability: violation")
 
 
+@pytest.mark.slow
 def test_a_contradiction_during_the_run_becomes_the_verdict(run: PassedRun) -> None:
     workload = SessionsWorkload()
     workload._wrong("the accounts hold nothing")

@@ -184,6 +184,7 @@ async def test_a_member_that_rebuilds_its_damaged_store_is_no_reason_for_an_alar
         assert not members.alarms
 
 
+@pytest.mark.slow
 @of(1)
 async def test_a_store_that_stays_damaged_is_not_rebuilt_again_and_again(
     members: Members, caplog: pytest.LogCaptureFixture

@@ -59,6 +59,7 @@ def _draw_fields(draw: st.DrawFn, message: Message, depth: int) -> None:
             setattr(message, field.name, value)
 
 
+@pytest.mark.slow
 @given(messages())
 def test_json_equals_that_of_the_protobuf_library_and_can_be_read_back(message: Message) -> None:
     data = encode(message)

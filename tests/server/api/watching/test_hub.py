@@ -151,6 +151,7 @@ def a_batch(chance: random.Random) -> list[Any]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("large", [2, 20_000])
 @pytest.mark.parametrize("seed", range(20))
 async def test_each_watcher_hears_its_part_of_history_once_and_in_order(
@@ -249,6 +250,7 @@ async def until_caught_up(hub: WatchHub, client: Client) -> None:
             await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("synced", [True, False])
 async def test_a_large_revision_is_prepared_in_steps_and_sent_whole(
     store: Store, synced: bool, monkeypatch: pytest.MonkeyPatch
@@ -275,6 +277,7 @@ async def test_a_large_revision_is_prepared_in_steps_and_sent_whole(
     assert max(parsed) < MANY / 10
 
 
+@pytest.mark.slow
 async def test_a_compaction_during_a_large_revision_cancels_only_unsynced_watchers(store: Store) -> None:
     hub, client, revision = WatchHub(store), Client(), put_many(store)
     client.read(10**9)
@@ -290,6 +293,7 @@ async def test_a_compaction_during_a_large_revision_cancels_only_unsynced_watche
     assert len(watcher.heard) == MANY + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("one_revision", [True, False])
 async def test_a_compaction_during_a_delivery_in_steps_ends_a_watch_of_previous_pairs(
     store: Store, one_revision: bool
@@ -307,6 +311,7 @@ async def test_a_compaction_during_a_delivery_in_steps_ends_a_watch_of_previous_
             await asyncio.wait_for(anext(changes), PATIENCE)
 
 
+@pytest.mark.slow
 async def test_a_large_revision_from_history_has_all_previous_pairs_or_none(store: Store) -> None:
     hub, client, revision = WatchHub(store), Client(), put_many(store)
     client.read(10**9)
@@ -318,6 +323,7 @@ async def test_a_large_revision_from_history_has_all_previous_pairs_or_none(stor
     assert [each.HasField("prev_kv") for each in watcher.heard].count(False) == MANY
 
 
+@pytest.mark.slow
 async def test_a_large_revision_that_is_compacted_while_it_is_read_is_not_sent(store: Store) -> None:
     hub, revision = WatchHub(store), put_many(store)
     apply(store, DELETE_ALL, put(b"k"))
@@ -328,6 +334,7 @@ async def test_a_large_revision_that_is_compacted_while_it_is_read_is_not_sent(s
             await anext(changes)
 
 
+@pytest.mark.slow
 async def test_a_watcher_gets_the_error_if_a_large_revision_cannot_be_prepared(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -342,6 +349,7 @@ async def test_a_watcher_gets_the_error_if_a_large_revision_cannot_be_prepared(
             await asyncio.wait_for(anext(changes), PATIENCE)
 
 
+@pytest.mark.slow
 async def test_a_snapshot_during_a_large_revision_loses_no_event(store: Store) -> None:
     hub, client = WatchHub(store), Client()
     client.hub = hub

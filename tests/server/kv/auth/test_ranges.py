@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import product
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -25,6 +26,7 @@ def keys_of(key: bytes, range_end: bytes) -> set[bytes]:
     return {one for one in KEYS if one >= key and (range_end == b"\0" or one < range_end)}
 
 
+@pytest.mark.slow
 @given(st.lists(permissions, max_size=6), permissions)
 def test_a_range_is_covered_if_each_of_its_keys_is(
     granted: list[tuple[bytes, bytes]], asked: tuple[bytes, bytes]
@@ -36,6 +38,7 @@ def test_a_range_is_covered_if_each_of_its_keys_is(
     assert KeyRangeSet(granted).covers(*asked) is expected
 
 
+@pytest.mark.slow
 @given(st.lists(permissions, max_size=6), st.randoms())
 def test_the_order_of_roles_does_not_matter(granted: list[tuple[bytes, bytes]], chance: object) -> None:
     shuffled = list(granted)

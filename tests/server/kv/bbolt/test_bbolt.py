@@ -28,6 +28,7 @@ def written(buckets: dict[bytes, dict[bytes, bytes]]) -> bytes:
     return file.getvalue()
 
 
+@pytest.mark.slow
 @given(st.dictionaries(KEYS, st.dictionaries(KEYS, VALUES, max_size=60), max_size=4))
 def test_a_written_file_is_read_unchanged(buckets: dict[bytes, dict[bytes, bytes]]) -> None:
     database = Database(written(buckets))
@@ -51,6 +52,7 @@ def test_other_files_are_refused(data: bytes) -> None:
         Database(data).buckets()
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_damage_is_reported_or_harmless(data: st.DataObject) -> None:
     """Only the first pages have a checksum, but no damage may lead to an endless loop or another error."""

@@ -118,6 +118,7 @@ def test_entries_that_a_new_leader_replaced_do_not_count(tmp_path: Path) -> None
     create_store(member(tmp_path, entries), tmp_path).close()
 
 
+@pytest.mark.slow
 def test_no_changed_bit_hides_a_write(tmp_path: Path) -> None:
     log = member(tmp_path, list(enumerate([LOGIN, LOGIN, PUT], REACHED + 1))).parent.parent / "wal"
     for file in log.iterdir():

@@ -73,6 +73,7 @@ def test_a_copy_is_the_state_when_it_was_captured_whatever_is_written_meanwhile(
     assert kv.store.hash(revision) == digest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rescued_pages", [0, 30, 10_000])
 @pytest.mark.parametrize("seed", range(4))
 def test_writes_during_a_copy_change_none_of_its_bytes(
@@ -108,6 +109,7 @@ def test_a_busy_store_reuses_its_pages_during_a_copy(
     assert kv.store.size < growth * before  # with a pin that stays, it is more than four times as large
 
 
+@pytest.mark.slow
 def test_an_installed_store_continues_after_the_copy_and_survives_reopening(
     kv: Feeder, other: Store, tmp_path: Path
 ) -> None:
@@ -151,6 +153,7 @@ def test_a_write_that_needs_room_ends_the_capture_and_does_not_wait_for_it(
     assert sum(map(len, copy_of(kv.store))) == kv.store.size
 
 
+@pytest.mark.slow
 def test_after_an_abandoned_capture_the_next_one_gets_more_space(
     kv: Feeder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -305,6 +308,7 @@ def test_preparing_again_drops_the_earlier_prepared_store(kv: Feeder, other: Sto
     assert other.get(b"l") is not None
 
 
+@pytest.mark.slow
 def test_reading_threads_see_either_the_old_store_or_the_new_one(kv: Feeder, other: Store) -> None:
     kv.apply(*(put_command(b"k%d" % n, bytes(100)) for n in range(500)))
     Feeder(other).apply(*(put_command(b"k%d" % n, bytes(100)) for n in range(100)))
@@ -356,6 +360,7 @@ def test_a_failure_between_the_renames_keeps_the_old_store(
     again.close()
 
 
+@pytest.mark.processes
 def test_a_kill_at_any_moment_of_an_installation_leaves_the_old_store_or_the_new_one(tmp_path: Path) -> None:
     code = textwrap.dedent(
         """
@@ -426,6 +431,7 @@ def test_a_directory_that_cannot_be_created_is_reported_in_one_line(tmp_path: Pa
         Store.open(tmp_path / "file" / "kv")
 
 
+@pytest.mark.processes
 def test_a_full_disk_while_preparing_is_an_error_that_leaves_nothing_behind(tmp_path: Path) -> None:
     """The real write or the real allocation fails, because of the process's limit on file sizes."""
     code = textwrap.dedent(

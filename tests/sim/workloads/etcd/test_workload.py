@@ -11,6 +11,8 @@ from oarlock.sim.checks.history import Call, HistoryVerdict
 from oarlock.sim.plan import Fault, Parameters, Plan
 from tests.sim.workloads.passed_run import PassedRun
 
+pytestmark = pytest.mark.slow
+
 PLAN = Plan(
     seed=3,
     parameters=Parameters(
@@ -42,6 +44,7 @@ def run(finished: PassedRun) -> Iterator[PassedRun]:
         yield finished
 
 
+@pytest.mark.slow
 def test_all_kinds_of_etcd_requests_are_made(run: PassedRun) -> None:
     assert run.judge() == HistoryVerdict()
     names = {call.name for call in run.calls if call.returned is not None}
@@ -61,6 +64,7 @@ def test_all_kinds_of_etcd_requests_are_made(run: PassedRun) -> None:
     assert {"", "Compacted"} <= {each.error for each in response}
 
 
+@pytest.mark.slow
 def test_an_answer_that_differs_from_the_log_is_noticed(run: PassedRun) -> None:
     renewal = run.answered("Renew", succeeded)
     renewal.result = msgspec.structs.replace(renewal.result, ttl=renewal.result.ttl + 1)
@@ -69,6 +73,7 @@ def test_an_answer_that_differs_from_the_log_is_noticed(run: PassedRun) -> None:
     assert problem.startswith("a client received Response(")
 
 
+@pytest.mark.slow
 def test_a_failed_change_that_was_executed_is_noticed(run: PassedRun) -> None:
     grant = run.answered("Grant", succeeded)
     grant.returned, grant.failed = None, True
@@ -77,6 +82,7 @@ def test_a_failed_change_that_was_executed_is_noticed(run: PassedRun) -> None:
     assert problem.startswith("Grant(")
 
 
+@pytest.mark.slow
 def test_a_transaction_that_takes_effect_before_its_request_is_noticed(run: PassedRun) -> None:
     change = run.answered("Txn", succeeded)
     change.called = change.returned = run.simulation.world.now
@@ -85,6 +91,7 @@ def test_a_transaction_that_takes_effect_before_its_request_is_noticed(run: Pass
     assert "took effect at index" in problem
 
 
+@pytest.mark.slow
 def test_a_lease_that_a_member_lacks_is_noticed(run: PassedRun) -> None:
     number, served = next(
         (n, served) for n, served in enumerate(run.workload._evidence.reads) if served.leases
@@ -95,6 +102,7 @@ def test_a_lease_that_a_member_lacks_is_noticed(run: PassedRun) -> None:
     assert problem.startswith(f"{served.member} has the leases (")
 
 
+@pytest.mark.slow
 def test_a_wrong_answer_about_the_past_is_noticed(run: PassedRun) -> None:
     number, served = next(
         (n, served) for n, served in enumerate(run.workload._evidence.reads) if served.response.error
@@ -107,6 +115,7 @@ def test_a_wrong_answer_about_the_past_is_noticed(run: PassedRun) -> None:
     assert problem.startswith(f"{served.member} answered Read(")
 
 
+@pytest.mark.slow
 def test_a_read_that_was_not_permitted_is_noticed(run: PassedRun) -> None:
     reads = run.workload._evidence.reads
     number, served = next((n, served) for n, served in enumerate(reads) if served.response.error == "DENIED")
@@ -118,6 +127,7 @@ def test_a_read_that_was_not_permitted_is_noticed(run: PassedRun) -> None:
     assert "error='DENIED'" in problem
 
 
+@pytest.mark.slow
 def test_an_alarm_that_a_member_lacks_is_noticed(run: PassedRun) -> None:
     reads = run.workload._evidence.reads
     reads[-1] = msgspec.structs.replace(reads[-1], alarms=(("NOSPACE", 1),))

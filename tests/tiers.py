@@ -1,0 +1,111 @@
+"""A pytest plugin that sorts the tests into tiers by their markers. Each test is in exactly one tier.
+
+| tier | markers | run by |
+|---|---|---|
+| `first` | none, or `promise` | `make test` |
+| `faults` | `slow` or `processes` | `make test-faults` |
+| `peers` | `peers`, or a fixture that provides etcd, a browser or the previous release | `make test-peers` |
+| `mutations` | `mutations` | `make mutations` |
+| `types` | `types` | `make check` |
+
+`pytest --tier NAME` runs one tier. A test fails if it needs more than its tier provides.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Generator, Sequence
+from typing import Any
+
+import pytest
+
+from tests import fork_server
+
+_TIER_OF_MARKER = {
+    "mutations": "mutations",
+    "types": "types",
+    "peers": "peers",
+    "promise": "first",
+    "processes": "faults",
+    "slow": "faults",
+}
+"""If a test has several of these markers, the earliest one decides."""
+_PEER_FIXTURES = {"etcd_binary", "etcdctl_binary", "browser", "older"}
+
+_needed: set[str] = set()
+"""The markers that the running test has turned out to need."""
+
+
+def needs(marker: str) -> None:
+    """Record that the running test does something that requires `marker`."""
+    _needed.add(marker)
+
+
+def tier_of(item: pytest.Item) -> str:
+    markers = {marker.name for marker in item.iter_markers()}
+    return next((tier for marker, tier in _TIER_OF_MARKER.items() if marker in markers), "first")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=sorted(set(_TIER_OF_MARKER.values())), help="run only this tier")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Notice the Python processes that tests start. An audit hook would slow down every call of `id`."""
+    patch = pytest.MonkeyPatch()
+    config.add_cleanup(patch.undo)
+    start, ask = subprocess.Popen.__init__, fork_server.ForkServer.call
+
+    def popen(process: Any, args: Any, *others: Any, **options: Any) -> None:
+        if isinstance(args, Sequence) and str(args[0]).startswith(os.path.dirname(sys.executable)):
+            needs("processes")
+        start(process, args, *others, **options)
+
+    def call(server: Any, *request: object, **options: Any) -> Any:
+        needs("processes")
+        return ask(server, *request, **options)
+
+    patch.setattr(subprocess.Popen, "__init__", popen)
+    patch.setattr(fork_server.ForkServer, "call", call)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.get_closest_marker("promise"):
+        return  # `make setup` installs etcd, so a promise may use it.
+    if _PEER_FIXTURES.intersection(getattr(item, "fixturenames", ())):
+        item.add_marker(pytest.mark.peers)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if tier := config.getoption("--tier"):
+        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
+        items[:] = [item for item in items if tier_of(item) == tier]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    _needed.clear()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.when != "teardown" and not report.failed and (mistake := _mistake(item, report)):
+        report.outcome, report.longrepr = "failed", mistake
+    return report
+
+
+def _mistake(item: pytest.Item, report: pytest.TestReport) -> str:
+    """Return how a test has broken the rules of its tier, or ""."""
+    tier, chosen = tier_of(item), item.config.getoption("--tier")
+    if report.skipped and (chosen == "first" or (chosen == "peers" and os.environ.get("CI"))):
+        return f"no test of the tier {tier} may be skipped here: {report.longrepr}"
+    if report.when != "call":
+        return ""
+    if "peers" in _needed and tier in ("first", "faults"):
+        return "this test needs an earlier release or a download: mark it with @pytest.mark.peers"
+    if "processes" in _needed and tier == "first" and not item.get_closest_marker("promise"):
+        return "this test starts a process: mark it with @pytest.mark.processes"
+    return ""
