@@ -1,8 +1,9 @@
-"""Check the package as users get it: build it, install it outside the checkout, and try it.
+"""Check the package as users get it: build the wheel, install it outside the checkout, and test it.
 
-Programs from the guides run first with only the two dependencies that a replica needs, then with all
-dependencies. The demo and a growing store run with both the newest and the oldest supported dependency
-versions. `--python` selects the interpreter, for example to test another version of Python.
+There are two lanes. One has the newest dependencies that pip resolves, and the other the lowest that
+pyproject.toml declares. Both run the demo, a growing store, and the tests of `make test` that a dependency
+can affect. The newest also runs the guides' programs with only the two dependencies that a replica needs, and
+`benchmarks/cliffs.py` beside the previous release.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import tomllib
 import zipfile
@@ -23,6 +25,11 @@ from oarlock.server.processes import PortReservation
 ROOT = Path(__file__).resolve().parent.parent
 LIGHT = ("msgspec", "google-crc32c")
 """The only dependencies of `Replica`, the batteries and `storm`, as listed in docs/guide/install.md."""
+EXTRAS = ("celery", "discovery", "django")
+IS_OLDEST_PYTHON = sys.version_info[:2] == (3, 11)
+PREVIOUS_RELEASE = "5949400d"
+INDEPENDENT = ("lab", "linearizability", "model", "raft", "runtime", "sim", "test_architecture.py")
+"""The lanes leave out these tests, whose code uses a dependency only in ways that the others cover."""
 
 
 def run(*command: str | Path, cwd: Path) -> str:
@@ -34,20 +41,20 @@ def run(*command: str | Path, cwd: Path) -> str:
     return done.stdout
 
 
-def copy_source(to: Path) -> list[str]:
-    """Copy the repository without build artifacts, and return the package's files."""
-    listed = run("git", "ls-files", "--cached", "--others", "--exclude-standard", cwd=ROOT).splitlines()
-    names = [name for name in listed if (ROOT / name).is_file()]
-    for name in names:
-        (to / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / name, to / name)
-    return [name.removeprefix("src/") for name in names if name.startswith("src/oarlock/")]
+def copy_source(to: Path) -> Path:
+    """Copy the repository without build artifacts to a new directory, and return it."""
+    for name in run("git", "ls-files", "--cached", "--others", "--exclude-standard", cwd=ROOT).splitlines():
+        if (ROOT / name).is_file():
+            (to / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, to / name)
+    return to
 
 
-def build(directory: Path) -> Path:
-    """Build both distributions, check them, and return the wheel."""
-    files = copy_source(directory / "source")
-    run(sys.executable, "-m", "build", "--outdir", directory / "dist", directory / "source", cwd=directory)
+def build(source: Path) -> Path:
+    """Build both distributions beside the source, check them, and return the wheel."""
+    directory = source.parent
+    files = [str(path.relative_to(source / "src")) for path in source.glob("src/**/*") if path.is_file()]
+    run(sys.executable, "-m", "build", "--outdir", directory / "dist", source, cwd=directory)
     run(sys.executable, "-m", "twine", "check", "--strict", *(directory / "dist").iterdir(), cwd=directory)
     [wheel] = (directory / "dist").glob("*.whl")
     names = zipfile.ZipFile(wheel).namelist()
@@ -139,35 +146,89 @@ def try_server(python: Path, directory: Path, *, fast_checksums: bool) -> None:
 def lowest_versions() -> list[str]:
     """Return a requirement for the lowest allowed version of each dependency."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    requirements = [*project["dependencies"], *project["optional-dependencies"]["discovery"]]
-    return [re.split("[,;]", requirement)[0].replace(">=", "==") for requirement in requirements]
+    extras = [each for extra in EXTRAS for each in project["optional-dependencies"][extra]]
+    return [re.split("[,;]", each)[0].replace(">=", "==") for each in (*project["dependencies"], *extras)]
+
+
+def new_environment(directory: Path) -> Path:
+    """Create a virtual environment, and return its interpreter."""
+    run(sys.executable, "-m", "venv", "--without-pip", directory, cwd=directory.parent)
+    return directory / "bin/python"
+
+
+def install(python: Path, *arguments: str | Path) -> None:
+    run(sys.executable, "-m", "pip", "--python", python, "install", "--quiet", *arguments, cwd=python.parent)
+
+
+def export(commit: str, to: Path) -> Path:
+    """Write the files of a commit to a new directory, and return it."""
+    archive = to.with_suffix(".zip")
+    run("git", "archive", "--output", archive, commit, cwd=ROOT)
+    shutil.unpack_archive(archive, to)
+    return to
+
+
+def run_tests(python: Path) -> None:
+    """Run the first tier of the tests on what is installed for an interpreter.
+
+    The test tools come from the development environment, which is last on the path. So it hides neither the
+    wheel nor its dependencies.
+    """
+    packages = next(python.parent.parent.glob("lib/python*/site-packages"))
+    (packages / "test_tools.pth").write_text(sysconfig.get_path("purelib"))
+    imported = run(python, "-c", "import oarlock; print(oarlock.__file__)", cwd=ROOT)
+    if not imported.startswith(str(packages)):
+        sys.exit(f"the tests would import {imported.strip()} instead of the wheel")
+    ignored = [f"--ignore=tests/{each}" for each in INDEPENDENT]
+    options = ("-q", "-n", "3", "--dist", "worksteal", "-p", "no:cacheprovider", "--tier", "first")
+    print(run(python, "-m", "pytest", *options, *ignored, cwd=ROOT).splitlines()[-1])
+
+
+def check_newest(wheel: Path, directory: Path) -> None:
+    python, trial = new_environment(directory / "newest"), directory / "trial"
+    trial.mkdir()
+    install(python, "pytest")
+    install(python, "--no-deps", wheel, *LIGHT)
+    try_library(python, trial)
+    install(python, wheel)
+    run(sys.executable, "-m", "pip", "--python", python, "check", cwd=directory)
+    print(run(python, "counter.py", cwd=trial), end="")
+    print(run(python.with_name("oarlock"), "version", cwd=directory), end="")
+    try_server(python, trial, fast_checksums=IS_OLDEST_PYTHON)
+
+    previous = new_environment(directory / "previous")
+    install(previous, export(PREVIOUS_RELEASE, directory / "previous-source"))
+    cliffs = (ROOT / "benchmarks/cliffs.py", "--python", python, "--previous", previous)
+    print(run(sys.executable, *cliffs, cwd=directory), end="")
+
+    install(python, f"{wheel}[{','.join(EXTRAS)}]")
+    run_tests(python)
+
+
+def check_lowest(wheel: Path, directory: Path) -> None:
+    if not IS_OLDEST_PYTHON:
+        print("The lowest dependencies have wheels only for Python 3.11, so they are not tested here.")
+        return
+    python = new_environment(directory / "lowest")
+    install(python, "--only-binary=:all:", wheel, *lowest_versions())
+    try_server(python, directory, fast_checksums=True)
+    run_tests(python)
+
+
+LANES = {"newest": check_newest, "lowest": check_lowest}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--python", default=sys.executable, help="interpreter for the programs")
-    interpreter = parser.parse_args().python
+    parser.add_argument("--lane", choices=LANES, help="run only this lane")
+    parser.add_argument("--commit", help="build the wheel from this commit instead of the working tree")
+    arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
-        directory, trial = Path(name), Path(name, "trial")
-        trial.mkdir()
-        wheel = build(directory)
-        run(interpreter, "-m", "venv", directory / "env", cwd=directory)
-        python = directory / "env/bin/python"
-        install = (python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
-        run(*install, "pytest", cwd=directory)
-        run(*install, "--no-deps", wheel, *LIGHT, cwd=directory)
-        try_library(python, trial)
-        run(*install, wheel, cwd=directory)
-        run(python, "-m", "pip", "check", cwd=directory)
-        print(run(python, "counter.py", cwd=trial), end="")
-        print(run(directory / "env/bin/oarlock", "version", cwd=directory), end="")
-        # The lowest versions have wheels only for the oldest Python.
-        is_oldest = run(python, "--version", cwd=directory).startswith("Python 3.11.")
-        try_server(python, trial, fast_checksums=is_oldest)
-        if is_oldest:
-            run(python, "-m", "pip", "uninstall", "--quiet", "--yes", "setuptools", cwd=directory)
-            run(*install, "--only-binary=:all:", *lowest_versions(), cwd=directory)
-            try_server(python, trial, fast_checksums=True)
+        directory = Path(name)
+        source = directory / "source"
+        wheel = build(export(arguments.commit, source) if arguments.commit else copy_source(source))
+        for lane in [arguments.lane] if arguments.lane else LANES:
+            LANES[lane](wheel, directory)
 
 
 if __name__ == "__main__":
