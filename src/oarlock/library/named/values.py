@@ -19,6 +19,7 @@ from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.reader import ENCODED_TAG
+from oarlock.machine.values.rounding import rounding_in
 from oarlock.machine.values.schema import Schema
 from oarlock.machine.values.stored_types import StoredTypes
 from oarlock.machine.values.type_tree import tree_of, with_subclasses
@@ -47,6 +48,7 @@ class Values:
             raise UsageError(f"the type {self._label} cannot be stored: {error}") from None
         self._type, self._tree = type_, tree_of(type_)
         self._types, self._classes = StoredTypes(type_), Schema(type_).classes
+        self._has_floats = any(each.cls is float for each in self._tree.walk())
 
     @property
     def is_outdated(self) -> bool:
@@ -134,6 +136,8 @@ class Values:
         # Validators are only overruled for what this type has stored. Any handle can write to a structure.
         codec, is_own = self._gate.codec, stored.types and stored.types == self._types.of(bytes(stored.value))
         value = codec.load(raw) if is_own else codec.decode(raw)
+        if self._has_floats and (problem := rounding_in(raw, partial(codec.encode, value))):
+            raise Untranslatable(problem)
         if details is not None:
             is_exact = bool(is_own) and not (self._tree.has_code or self.has_tags(encoded))
             value = with_details(value, placed(details, value, raw, is_exact=is_exact), trusted=False)

@@ -83,6 +83,7 @@ from oarlock.machine.values.round_trip import (
     may_lose_zones,
     with_zones,
 )
+from oarlock.machine.values.rounding import rounding_in
 from oarlock.machine.values.schema import Defaults, Schema
 from oarlock.machine.values.translation import Translation
 from oarlock.machine.values.unordered_checksum import in_order, unordered
@@ -306,6 +307,8 @@ class SnapshotMethods:
         if self._incremental:
             own, blank = (verification.own_state(each) for each in (self._machine, self._initial.copy))
             self._omit(Comparison().differences(own, blank, self._path), inspection)
+            deleted = verification.deleted_attributes(type(self._machine), own, blank, blank, self._path)
+            self._omit(deleted, inspection)
             return [CapturedPart(self, *freeze(self._machine))]
         if not self._parts:
             return [self._encode_whole(inspection)]
@@ -366,7 +369,7 @@ class SnapshotMethods:
 
         def decode() -> Any:
             decoded = self._decode_state(encoded, inspection.drop or _ignore)
-            if detailed and (details := details_of(state, decoded, containers=self._codec.is_extended)):
+            if detailed and (details := self._details_of(state, decoded)):
                 inspection.details[self._path] = [msgspec.Raw(encode_value(details))]
                 return with_details(decoded, details, as_0_3=not inspection.tags)
             return decoded
@@ -386,11 +389,17 @@ class SnapshotMethods:
             return self._read_back(state, encoded, inspection)
         return twin, found
 
+    def _details_of(self, value: Any, decoded: Any) -> Details | None:
+        return details_of(value, decoded, containers=self._codec.is_extended, of_state=True)
+
     def _differences(self, twin: Any) -> tuple[list[Difference], bool]:
         """Return how a restored twin differs, and `Comparison.unset_differs`."""
-        comparison = Comparison()
+        comparison = Comparison(of_state=True)
         try:
             found = comparison.differences(self._machine, twin, self._path)
+            found += verification.deleted_attributes(
+                type(self._machine), self._machine, self._initial.copy, twin, self._path
+            )
             found += self._pair.lost_properties(twin)
         except (Exception, Endless) as error:  # for example, another thread changes an attribute
             found = [Difference(self._path, f"it cannot be compared: {error!r}")]
@@ -470,7 +479,7 @@ class SnapshotMethods:
             comparison.rewind(seen)
         inner: dict[str | int, Details] = {}
         for place, item in enumerate(items):  # one by one, because items must not share objects
-            if details := details_of(item, decoded[place], containers=self._codec.is_extended):
+            if details := self._details_of(item, decoded[place]):
                 inner[first + place] = details
                 decoded[place] = with_details(decoded[place], details, as_0_3=not inspection.tags)
         if inner and inspection.drop is not None:
@@ -737,10 +746,17 @@ class SnapshotMethods:
             self._drop_unknown_fields(encoded, drop)
         if content is None:
             return state
+        is_changed = content.types.get(self._path) != schema.types
+        if (is_changed and schema.converts) or (differs and schema.validates):
+            self._refuse_rounding(state, encoded)
         state = with_details(state, placed(details, state, encoded))
         if differs and schema.validates and content.format >= LEVEL_FORMATS[2]:
             return self._as_stored(state, encoded, details)
         return state
+
+    def _refuse_rounding(self, state: Any, encoded: bytes | msgspec.Raw) -> None:
+        if problem := rounding_in(encoded, partial(self._encode_state, state)):
+            raise IncompatibleCode(f"the snapshot does not match {self._name}: {problem}")
 
     def _drop_unknown_fields(self, encoded: bytes | msgspec.Raw, drop: Drop) -> None:
         derived = cache(partial(self._derived_fields, encoded))

@@ -44,7 +44,7 @@ class Inspection:
     def __init__(self, detailed: bool, drop: Drop | None = None, strict: bool = False) -> None:
         self.detailed, self.drop, self.strict = detailed, drop, strict
         self.tags = self.omits_settings = False
-        self.items = Comparison()
+        self.items = Comparison(of_state=True)
         self.details: dict[str, list[msgspec.Raw]] = {}
         self.omissions: list[str] = []
         self.verified, self.uncopyable = True, False

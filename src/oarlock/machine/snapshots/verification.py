@@ -7,13 +7,14 @@ the original (`oarlock.machine.values.graph`). Decoding the snapshot would not b
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import inspect
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
 from oarlock.machine.snapshots.incremental import own_attributes
-from oarlock.machine.values.graph import Comparison, Difference, caches_of
+from oarlock.machine.values.graph import RETURNS, Comparison, Difference, attributes, caches_of
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.unordered_checksum import unordered
@@ -31,14 +32,26 @@ def distortion(stored: Any, restored: Any, found: Iterable[Difference]) -> str:
     for each in found:
         if each.classes and all(issubclass(cls, dict) for cls in each.classes):
             return str(each)
-    with suppress(TypeError, ValueError):  # arrays compare element-wise
+    with suppress(TypeError, ValueError, AttributeError):  # an array, or a record with a deleted field
         if stored == restored or type(stored) in (str, bytes):  # text may have the order of a set
             return ""
-    for each in Comparison().differences(stored, restored):
+    for each in Comparison(of_state=True).differences(stored, restored):
+        if each.what == RETURNS:
+            return str(each)
         if each.classes and each.classes[0] not in ATOMS:
             return f"{each.what}: annotate it as {each.classes[0].__name__}"
     same = unordered(encode_value(stored)) == unordered(encode_value(restored))
     return "" if same else "it has other values"
+
+
+def deleted_attributes(cls: type, state: Any, initial: Any, restored: Any, path: str) -> Iterator[Difference]:
+    """Yield the attributes of `__init__` that a command has deleted, and that a restore would bring back."""
+    own, back, absent = attributes(state), attributes(restored), object()
+    for name in attributes(initial):
+        if name in back and name not in own:
+            fallback = inspect.getattr_static(cls, name, absent)
+            if fallback is absent or Comparison().differences(fallback, back[name]):
+                yield Difference(f"{path}.{name}".lstrip("."), RETURNS)
 
 
 def own_state(battery: Any) -> SimpleNamespace:

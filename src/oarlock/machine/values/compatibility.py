@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.encoded import Encoded
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.rounding import rounding_of
 from oarlock.machine.values.tags import OPEN, TAG
 
 
@@ -31,6 +32,9 @@ class Local(NamedTuple):
     """The fields whose absence stands for no value, like those that a model excludes."""
     defaults: Mapping[str, bytes] = {}
     """The encoded defaults that have other values inside them."""
+    wrapped: Mapping[str, bytes | None] = {}
+    """The fields whose default is a `pydantic.Field`, which decoding would take for the value. Each has the
+    encoded default inside that, if it is a plain constant."""
 
 
 class Node(msgspec.Struct, omit_defaults=True, dict=True):
@@ -199,11 +203,20 @@ def _check_value(
         left += _field_values(value, _fields(node, reader), _fields(meant, writer))
     elif node.kind in ("enum", "flag", "literal"):
         yield from _check_member(value, node, meant)
+    elif node.kind == "float":
+        yield from _check_number(value, ours, meant, reader)
     elif node.kind == "tuple" and len(value) != len(node.inner):
         yield Mismatch(Problem.REJECTED, f"a tuple has {len(node.inner)} items, not {len(value)}")
     elif node.inner:
         items = [each for pair in value.items() for each in pair] if node.kind == "map" else value
         left += _item_values(items, _inner(node, reader), _inner(meant, writer))
+
+
+def _check_number(value: Any, ours: Node, meant: Node, reader: Types) -> Iterator[Mismatch]:
+    is_exact = ours.kind == "union" and any(reader[each].kind == "int" for each in ours.inner)
+    is_converted = type(value) is int and meant is not ANY and meant.kind != "float" and not is_exact
+    if is_converted and (problem := rounding_of(value)):
+        yield Mismatch(Problem.MISREAD, problem)
 
 
 def tag_in(value: Any, node: Node, types: Types) -> str | None:
@@ -300,6 +313,8 @@ def _check_missing_fields(value: Any, node: Node, meant: Node) -> Iterator[Misma
             yield Mismatch(Problem.REJECTED, f"{label} needs a value for {name!r}", name, label=label)
         elif name in node.fresh and meant.names and name not in meant.names:
             yield Mismatch(Problem.INVENTED, invented_default(node, name))
+        elif node.local.wrapped.get(name, b"") is None and meant.names and name not in meant.names:
+            yield Mismatch(Problem.MISREAD, wrapped_default(node, name))
 
 
 def _check_defaults(value: Any, node: Node, meant: Node, reader: Types, writer: Types) -> Iterator[Mismatch]:
@@ -363,7 +378,11 @@ def moves_names(meant: Node, node: Node) -> bool:
 def may_be_silent(reader: Types, writer: Types) -> bool:
     """Whether any value could have a `SILENT` problem. This is much faster than to look at a large one."""
     return reader != writer and any(
-        node.fresh or node.hidden or node.kind in ("array", "enum", "flag") or any(node.values)
+        node.fresh
+        or node.hidden
+        or node.kind in ("array", "enum", "flag", "float")
+        or any(node.values)
+        or node.local.wrapped
         for node in reader
     )
 
@@ -581,6 +600,14 @@ def invented_default(node: Node, name: str) -> str:
     return (
         f"each member would compute its own default for the new field {node.label}.{name}: give it a "
         "constant default, such as None, and set it in a command"
+    )
+
+
+def wrapped_default(node: Node, name: str) -> str:
+    """Describe a new field of a dataclass whose default is a `pydantic.Field`."""
+    return (
+        f"the new field {node.label}.{name} is not stored, and its `pydantic.Field` has no plain default: "
+        "give it one, such as None, or use a `dataclasses.field`"
     )
 
 

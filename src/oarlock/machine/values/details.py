@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.machine.values.graph import LEAF, MAP, OBJECT, SEQUENCE, attributes, layout
+from oarlock.machine.values.graph import LEAF, MAP, OBJECT, SEQUENCE, attributes, has_identity, layout
 from oarlock.machine.values.round_trip import ATOMS
 
 _MAPS: dict[str, Any] = {"Counter": Counter, "OrderedDict": OrderedDict}
@@ -60,19 +60,22 @@ _NONE = Details()
 decode_details = msgpack_decoder(Details).decode
 
 
-def details_of(value: Any, decoded: Any, *, containers: bool = False) -> Details | None:
+def details_of(
+    value: Any, decoded: Any, *, containers: bool = False, of_state: bool = False
+) -> Details | None:
     """Return what a decoded copy lacks, or None. Differences that details cannot express are ignored.
 
     Args:
         containers: Whether the annotation may have decoded a `deque`, `defaultdict`, `Counter` or
             `OrderedDict` as such. Oarlock 0.3 has no such annotations, and applies no details to these.
+        of_state: Whether an immutable record stays shared if its identity matters: see `Comparison`.
     """
     kind, _, read = layout(cls := type(value))
     if kind is OBJECT and read and cls is type(decoded):  # a shortcut for the most common case
         ours = read(value)
         if ATOMS.issuperset(map(type, ours.values())) and ours == read(decoded):
             return Details(unset=unset) if (unset := _unset(value)) else None
-    search = _Search(containers)
+    search = _Search(containers, of_state)
     found = search.visit(value, decoded)
     if not search.shared:
         return found
@@ -83,8 +86,8 @@ def details_of(value: Any, decoded: Any, *, containers: bool = False) -> Details
 class _Search:
     """Walks a value and its decoded copy side by side, and collects the details."""
 
-    def __init__(self, containers: bool) -> None:
-        self._containers = containers
+    def __init__(self, containers: bool, of_state: bool) -> None:
+        self._containers, self._of_state = containers, of_state
         self.shared: dict[int, int] = {}
         self.seen: dict[int, Any] = {}
         self._outer: set[int] = set()
@@ -96,7 +99,7 @@ class _Search:
         number = id(value)
         if number in self._outer or (cls is not type(decoded) and layout(type(decoded)).kind is not kind):
             return None
-        if mutable and number in self.seen:
+        if number in self.seen and (mutable or self._keeps_identity(value, decoded)):
             self.shared.setdefault(number, len(self.shared) + 1)
         self.seen[number] = value
         found, pairs = Details(shared=self.shared.get(number, 0)), []
@@ -114,6 +117,10 @@ class _Search:
             self._outer.remove(number)
             _add_keys(found, value)
         return None if found == _NONE else found
+
+    def _keeps_identity(self, value: Any, decoded: Any) -> bool:
+        is_record = layout(type(value)).kind is OBJECT and type(value) is type(decoded)
+        return self._of_state and is_record and has_identity(value, decoded)
 
     def _own_items(self, found: Details, value: Any, decoded: Any) -> list[Any]:
         """Fill in a container's own details, and return the items that may have more."""

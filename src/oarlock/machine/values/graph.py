@@ -17,6 +17,7 @@ import types
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import MISSING
 from decimal import Decimal
 from functools import cached_property, lru_cache
 from itertools import chain, count
@@ -209,17 +210,23 @@ class Difference(NamedTuple):
 
 _Columns = tuple[str, list[Any], list[Any]]
 _VALUE = "a value would change"
+RETURNS = "a deleted value would return"
 _SPLIT, _MERGED = "a shared object would become two", "two objects would become one"
 
 
 class Comparison:
     """Compares objects with their copies. Shared objects are recognized across calls, until `forget`.
 
+    Args:
+        of_state: Whether to also find deleted fields, and immutable objects whose identity matters. Only
+            snapshots do, because a new refusal at a gate would change what a logged command does.
+
     Attributes:
         unset_differs: Whether a model and its copy disagree on which fields were set explicitly.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, of_state: bool = False) -> None:
+        self._of_state = of_state
         self.unset_differs = False
         self._copies: dict[int, Any] = {}
         self._originals: dict[int, Any] = {}
@@ -277,7 +284,7 @@ class Comparison:
         if mutable or kind is OBJECT:
             ours, theirs = self._unseen(path, mutable, ours, theirs)
         if read is not None and ours:
-            yield from self._attributes(path, _read_all(cls, read, ours), _read_all(cls, read, theirs))
+            yield from self._attributes(path, cls, _read_all(cls, read, ours), _read_all(cls, read, theirs))
         if kind is not OBJECT:
             yield from self._items(path, cls, kind, ours, theirs)
         elif is_model(cls) and not self.unset_differs:
@@ -322,7 +329,8 @@ class Comparison:
             known = copies.get(id(one))
             if known is other or one is other:
                 continue
-            if mutable and (known is not None or id(other) in originals):
+            is_repeated = known is not None or id(other) in originals
+            if is_repeated and (mutable or (self._of_state and has_identity(one, other))):
                 self._found[Difference(path, _MERGED if known is None else _SPLIT)] = None
                 continue
             copies[id(one)], originals[id(other)] = other, one
@@ -330,17 +338,40 @@ class Comparison:
             others.append(other)
         return some, others
 
-    def _attributes(self, path: str, ours: list[Any], theirs: list[Any]) -> Iterator[_Columns]:
+    def _attributes(self, path: str, cls: type, ours: list[Any], theirs: list[Any]) -> Iterator[_Columns]:
         for name in dict.fromkeys(chain.from_iterable(chain(ours, theirs))):
             get, below = operator.itemgetter(name), _below(path, name)
             try:
                 yield below, list(map(get, ours)), list(map(get, theirs))
             except KeyError:
+                if self._of_state and _has_field(cls, name) and _is_added(name, ours, theirs):
+                    self._found[Difference(below, RETURNS)] = None
                 pairs = [(one, other) for one, other in zip(ours, theirs, strict=True) if name in one]
                 if all(name in other for _, other in pairs):
                     yield below, [one[name] for one, _ in pairs], [other[name] for _, other in pairs]
                 else:
                     self._found[Difference(below, "the value would be lost")] = None
+
+
+def _has_field(cls: Any, name: str) -> bool:
+    """Whether every new instance has a field, so that one without it has lost it."""
+    if is_model(cls):
+        return name in cls.model_fields
+    if (field := getattr(cls, "__dataclass_fields__", {}).get(name)) is not None:
+        return bool(field.init or field.default_factory is not MISSING)
+    return any(each.name == name and each.init for each in getattr(cls, "__attrs_attrs__", ()))
+
+
+def _is_added(name: str, ours: list[Any], theirs: list[Any]) -> bool:
+    return any(name in other and name not in one for one, other in zip(ours, theirs, strict=True))
+
+
+def has_identity(value: Any, copy: Any) -> bool:
+    """Whether a search for a record would not find its copy, as with `@dataclass(eq=False)`."""
+    try:
+        return bool(value != copy or hash(value) != hash(copy))
+    except Exception:  # It is equal but cannot be a key, or it holds an array, which compares element-wise.
+        return False
 
 
 def is_plainly_equal(original: Any, copy: Any, depth: int = 16) -> bool:

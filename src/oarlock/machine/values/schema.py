@@ -21,6 +21,7 @@ from oarlock.machine.values.pydantic_models import encode_value, is_model, is_se
 from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.type_info import info_of
 from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
+from oarlock.machine.values.wrapped_defaults import is_wrapped, plain_default
 
 Defaults = dict[str, list[int]]
 """Maps the name of each field or nested state machine to the checksums of its default values."""
@@ -85,6 +86,9 @@ class Schema:
         self._records: dict[Any, int] = {}
         self._subclasses = subclasses
         tree = tree_of(annotation)
+        outside = {each.cls for each in tree.walk(into_models=False)}
+        self._in_models = {each.cls for each in tree.records} - outside
+        """The classes that only Pydantic builds."""
         self.shape = crc32(self._visit(info_of(tree), Node("")).encode())
         self.has_details |= tree.native is None
         self.own_defaults = deepcopy(self.defaults) if subclasses else self.defaults
@@ -221,7 +225,7 @@ class Schema:
                 self.optional.setdefault(name, []).append(sums[0])
                 self.converts, self.ordered = True, False
         cls = get_origin(info.cls) or info.cls
-        node.local = _local(cls, fields)
+        node.local = _local(cls, fields, cls in self._in_models)
         if node.kind == "array":
             node.was = _previous_names(cls, node.names)
         return f"{{{','.join(shapes)}}}"
@@ -263,7 +267,7 @@ def _plain_fields(model: Any) -> list[tuple[str, Tree]]:
     return [("" if is_root else name, tree_of(model.model_fields[name].annotation)) for name in names]
 
 
-def _local(cls: Any, fields: Iterable[types.Field]) -> Local:
+def _local(cls: Any, fields: Collection[types.Field], is_in_model: bool) -> Local:
     transient = [name for name, each in getattr(cls, "__dataclass_fields__", {}).items() if not each.init]
     if is_model(cls):
         transient += [name for name, each in cls.model_fields.items() if each.exclude]
@@ -272,7 +276,24 @@ def _local(cls: Any, fields: Iterable[types.Field]) -> Local:
         if isinstance(each.default, tuple | frozenset | msgspec.Struct) or is_dataclass(each.default):
             with suppress(Exception):  # The default cannot be stored.
                 defaults[each.encode_name] = encode_value(each.default)
-    return Local(transient, defaults)
+    return Local(transient, defaults, {} if is_in_model else _wrapped_defaults(cls, fields))
+
+
+def _wrapped_defaults(cls: Any, fields: Iterable[types.Field]) -> dict[str, bytes | None]:
+    """Return `Local.wrapped`."""
+    found: dict[str, bytes | None] = {}
+    for each in fields:
+        if is_wrapped(each.default) and not _is_computed(cls, each):
+            found[each.encode_name] = None
+            with suppress(Exception):  # There is no plain default, or it cannot be stored.
+                found[each.encode_name] = encode_value(plain_default(each.default))
+    return found
+
+
+def _is_computed(cls: Any, field: types.Field) -> bool:
+    """Whether `__post_init__` replaces the default of a field that is no parameter of the constructor."""
+    tree = tree_of(cls)
+    return field.default.init is False and tree.kind is Kind.RECORD and field.name in tree.record.computed
 
 
 def _previous_names(cls: Any, names: Collection[str]) -> dict[str, str]:

@@ -35,6 +35,7 @@ from oarlock.machine.values.compatibility import (
     member_value,
     mismatches,
     moves_names,
+    wrapped_default,
 )
 from oarlock.machine.values.details import Details
 from oarlock.machine.values.encoded import Encoded, Step, header, tag_of
@@ -150,6 +151,8 @@ class Translation:
         ):
             return True
         if self._replicated and any(name not in meant.names for name in node.fresh):
+            return True
+        if any(name not in meant.names for name in node.local.wrapped):
             return True
         return any(changed_default(name, meant, node, self._writer, self._reader) for name in meant.names)
 
@@ -306,6 +309,11 @@ class Translation:
         for name in node.fresh if self._replicated else ():
             if name not in fields and name not in names.values():
                 raise Untranslatable(invented_default(node, name))
+        for name, default in node.local.wrapped.items():
+            if name not in fields:
+                if default is None:
+                    raise Untranslatable(wrapped_default(node, name))
+                fields[name] = _Value(default, _ANY, _ANY)
 
     def _omitted(self, name: str, own: str, meant: Node, node: Node) -> dict[str, _Value]:
         """Return a field that the writer has omitted as its default, unless that is the reader's, too."""
