@@ -7,7 +7,7 @@ import gc
 from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import cache
+from functools import cache, lru_cache
 from itertools import count, islice
 from typing import Any
 
@@ -105,7 +105,7 @@ class OutsideState:
         if type(value) is _CACHED_FUNCTION:
             results = _cached_results(value)
             is_plain = all(map(is_immutable, results)) or uses.only_reads_results(name, results)
-            return None if is_plain else object()
+            return None if is_plain and _sees_cached_results() else object()
         if type(value) is ContextVar:
             return uses.calls(name, "get") and self._adapter.context.has_changed(value)
         if (owner := owner_of(value)) is not None:
@@ -193,6 +193,17 @@ def _cached_results(function: Any) -> list[Any]:
     table = max((place for place, each in enumerate(held) if type(each) is dict), default=0)
     keys = set(map(id, held[table])) if table else set()
     return [each for each in held[:table] if id(each) not in keys]
+
+
+@cache
+def _sees_cached_results() -> bool:
+    """Whether `_cached_results` works on this interpreter. If not, any cache might hold state."""
+    for size in (None, 2):
+        probe = lru_cache(size)(lambda number: [number])
+        result = probe(1)
+        if not any(each is result for each in _cached_results(probe)):
+            return False
+    return True
 
 
 def _checksum(value: Any) -> object:

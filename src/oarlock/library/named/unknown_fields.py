@@ -88,8 +88,11 @@ class PartialValues:
         self._losses.clear()
 
     def _sweep(self) -> None:
-        unused = _references((object(), None))
-        for key in list(self._losses):  # A value comes before the objects in it, and so releases them.
+        unused, held = _references((object(), None)), object()
+        # If an interpreter's counts do not show one more reference, no value may be forgotten.
+        is_telling = _references((held, None)) > unused
+        # A value comes before the objects in it, and so releases them.
+        for key in list(self._losses) if is_telling else ():
             entry = self._losses.get(key)
             if entry is not None and type(entry[0]) is not weakref.ref and _references(entry) <= unused:
                 self._losses.pop(key, None)
