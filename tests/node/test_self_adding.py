@@ -46,6 +46,11 @@ def test_an_incomplete_request_is_refused(fields: dict) -> None:
     assert "needs a name" in refusal(cluster_at(LOCAL), replace(JOIN, **fields), Callers.LOCAL)
 
 
+def test_a_newcomer_that_was_removed_before_it_got_its_reply_is_told_so() -> None:
+    cluster = replace(cluster_at(LOCAL), removed=(JOIN.newcomer,))
+    assert "removed while it joined" in refusal(cluster, JOIN, Callers.LOCAL)
+
+
 def test_a_full_cluster_says_so() -> None:
     full = cluster_at(*(f"http://n{number}:1" for number in range(MEMBERS_MAX)))
     assert "at most 64 members" in refusal(full, JOIN, Callers.AUTHENTICATED)

@@ -20,7 +20,7 @@ from oarlock.node import rules, self_adding
 from oarlock.node.self_adding import Callers, has_added_itself
 from oarlock.raft.types import Change, Configuration, Member
 from oarlock.runtime import Runtime
-from oarlock.runtime.replacement import add_replacement
+from oarlock.runtime.replacement import add_replacement, predecessors
 from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, is_unknown, member_for
 from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 
@@ -141,6 +141,8 @@ class JoinHandler:
         if has_added_itself(found.id) and not configuration.is_voter(found.id):
             # Only the process that chose this ID gets it. Its successor may become a voter, as it might have.
             join = replace(join, lost=True, successor=join.newcomer or join.successor)
+        elif join.newcomer and predecessors(configuration, found.id):
+            join = replace(join, lost=True)  # an earlier process chose this ID, and may have used it
         if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):
             if not self._is_up_to_date(join):
                 return HelloRejected("this member is checking with the leader", RejectionCode.BUSY)

@@ -83,6 +83,8 @@ def refusal(configuration: Configuration, join: Join, callers: Callers) -> str:
         )
     if all(address.tls for address in others) and not all(address.tls for address in own):
         return "the peer URLs of this cluster begin with https://, so the new one has to as well"
+    if join.newcomer in configuration.removed:
+        return "this member was removed while it joined: start it again if it is to be added once more"
     for member in configuration.members:
         if member.name == join.name:
             return (
