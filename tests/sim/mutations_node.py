@@ -1,12 +1,15 @@
-"""Bugs planted in a member's life cycle. Only accidents reveal them: see `oarlock.sim.accidents`."""
+"""Bugs planted in a member's life cycle. Only accidents reveal most of them: see `oarlock.sim.accidents`."""
 
 from __future__ import annotations
 
 from oarlock.node import force_new_cluster, quarantine, rules
 from oarlock.node.admission import Admission
+from oarlock.node.instance import MemberInstance
+from oarlock.node.self_adding import SelfPromotion
+from oarlock.runtime.changes import ChangeRequests
 from oarlock.server.api.background.corruption_handler import CorruptionHandler
 from tests.raft.mutation import Mutation
-from tests.sim.planting import Planted
+from tests.sim.planting import Planted, has
 
 
 def _always(name: str, rule: str, function: object, result: str) -> Mutation:
@@ -24,7 +27,43 @@ _ANY_HISTORY = _always(
     "HistoryRelation.SAME",
 )
 
-NODE = tuple(
+_FLEET = (
+    Planted(
+        Mutation(
+            "newcomers_count_the_voters_at_the_same_time",
+            "a learner promotes itself only if the voters are still those that it has counted",
+            SelfPromotion.run,
+            "expected_index=runtime.committed_configuration_index",
+            "expected_index=0",
+        ),
+        "node",
+        has("add_self"),
+    ),
+    Planted(
+        Mutation(
+            "left_once_the_request_is_sent",
+            "a member has left only once its removal is committed",
+            ChangeRequests._append,
+            " and self.removed.done()",
+            "",
+        ),
+        "node",
+        has("leave"),
+    ),
+    Planted(
+        Mutation(
+            "member_without_a_disk_keeps_its_id",
+            "3.8: a member without a disk forgets its votes in a restart, so it returns with a new ID",
+            MemberInstance.open,
+            "skip=settings.skip_bootstrap_check",
+            "skip=directory is None",
+        ),
+        "node",
+        lambda plan: bool(plan.parameters.without_disk),
+    ),
+)
+
+NODE = _FLEET + tuple(
     Planted(mutation, "node", accident=accident, also=tuple(also))  # type: ignore[arg-type]
     for accident, mutation, *also in (
         ("late_volumes", _ANY_HISTORY),

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import count, islice
+from typing import get_args
 
 import pytest
 
 from oarlock.sim.campaigns.worker import run_plan
-from oarlock.sim.plan import ACCIDENTS, DRAWN_WORKLOADS, KINDS, Plan, draw
+from oarlock.sim.plan import ACCIDENTS, DRAWN_WORKLOADS, FaultKind, Plan, draw
 from tests.settings import scaled, seed_or
 from tests.sim.planting import quiet
 
@@ -54,7 +55,7 @@ def test_one_short_seed_passes(workload: str) -> None:
 def test_the_fixed_seeds_include_every_accident_and_every_kind_of_fault() -> None:
     plans = [plan for workload in WORKLOADS for plan in short_plans(workload, FIRST_SEED)]
     assert {plan.accident for plan in plans} == set(ACCIDENTS)
-    assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS)
+    assert {fault.kind for plan in plans for fault in plan.faults} == set(get_args(FaultKind))
 
 
 @pytest.mark.slow

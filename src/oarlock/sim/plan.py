@@ -44,8 +44,12 @@ FaultKind = Literal[
     "transfer",
     "change",
     "narrow_link",
+    "add_self",
+    "leave",
 ]
-KINDS: tuple[FaultKind, ...] = get_args(FaultKind)
+_COMING_AND_GOING: tuple[FaultKind, ...] = ("add_self", "leave")
+KINDS: tuple[FaultKind, ...] = tuple(kind for kind in get_args(FaultKind) if kind not in _COMING_AND_GOING)
+"""The kinds that any seed can draw. Only every fourth seed draws the others: see `_with_fleet`."""
 
 Accident = Literal["late_volumes", "rewind", "restore", "force_flag", "poison", "store_damage"]
 ACCIDENTS: tuple[Accident, ...] = get_args(Accident)
@@ -80,6 +84,17 @@ BANDWIDTH_KINDS: tuple[FaultKind, ...] = ("narrow_link",)
 SAFETY_SECONDS = (4.0, 8.0, 15.0)
 LEADER = "leader"
 """A placeholder target of a fault: the member that is the leader when the fault starts."""
+NEWCOMER = "newcomer"
+"""A placeholder target of a fault: one of the members that add themselves."""
+_AGAINST_NEWCOMERS: tuple[FaultKind, ...] = (
+    "kill",
+    "power",
+    "isolate",
+    "pause",
+    "lose_data",
+    "old_copy",
+    "leave",
+)
 _SHOWN_MAX = 40
 """Maximum number of faults listed in a description."""
 
@@ -91,7 +106,7 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     """Seconds from the start of the run."""
     kind: FaultKind
     targets: tuple[str, ...] = ()
-    """Hosts, or `LEADER`."""
+    """Hosts, `LEADER` or `NEWCOMER`."""
     seconds: Seconds = 0.0
     """Duration of the fault."""
     amount: Amount = 0.0
@@ -168,6 +183,11 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the leader renews leases without writing Raft log entries, in the `etcd` workload."""
     large_command_timeouts: Annotated[float, Meta(ge=0.0, le=100.0)] = 0.0
     """Election timeouts that the large command of the liveness phase takes to cross a link; 0 for none."""
+    max_voters: Annotated[int, Meta(ge=0, le=1_000)] = 5
+    """The number of voters at which members that add themselves stay learners."""
+    without_disk: tuple[int, ...] = ()
+    """The numbers of the machines whose members have no disk, unless the operator adds them. Workloads with
+    a key-value store ignore it."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -189,7 +209,35 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 def draw(seed: int, *, workload: str | None = None) -> Plan:
     """Generate the random parameters and fault schedule for a seed."""
-    workload = workload or _RECIPES.get(seed % 16)
+    plan = _draw_plan(seed, workload or _RECIPES.get(seed % 16))
+    if workload is None and seed % 4 == 3:  # a fixed rule leaves the other seeds' plans alone
+        return _with_fleet(plan, random.Random(f"{seed}/plan/fleet"))
+    return plan
+
+
+def _with_fleet(plan: Plan, rng: random.Random) -> Plan:
+    """Add members that add themselves, that leave, and that have no disk."""
+    parameters, seconds = plan.parameters, plan.parameters.safety_seconds
+    parameters = msgspec.structs.replace(parameters, max_voters=parameters.members + rng.choice((0, 1, 1, 2)))
+    first = rng.uniform(0.0, seconds / 2)
+    more = [_draw_fault("add_self", first, parameters, rng)]
+    for kind in _COMING_AND_GOING:
+        times = [rng.uniform(0.0, seconds) for _ in range(rng.randint(0, 2))]
+        more += [_draw_fault(kind, time, parameters, rng) for time in times]
+    for _ in range(rng.randint(0, 4)):
+        fault = _draw_fault(rng.choice(_AGAINST_NEWCOMERS), rng.uniform(first, seconds), parameters, rng)
+        more.append(msgspec.structs.replace(fault, targets=(NEWCOMER,)))
+    if parameters.workload == "sessions" and plan.seed % 16 != 3:  # the others keep their disks and accidents
+        share = rng.choice((0.4, 1.0))
+        numbers = tuple(number for number in range(1, parameters.members + 9) if rng.random() < share)
+        parameters = msgspec.structs.replace(parameters, without_disk=numbers)
+        more += [_draw_fault("kill", rng.uniform(0.0, seconds), parameters, rng) for _ in range(4)]
+    faults = tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at))
+    accident = None if parameters.without_disk else plan.accident  # all accidents are about disks
+    return msgspec.structs.replace(plan, parameters=parameters, faults=faults, accident=accident)
+
+
+def _draw_plan(seed: int, workload: str | None) -> Plan:
     rng, links = random.Random(f"{seed}/plan"), random.Random(f"{seed}/plan/links")
     election_timeout = rng.choice((0.15, 0.3, 0.5, 1.0))
     is_own = workload != "machine"  # the commands and snapshots of a user's class may need any bandwidth

@@ -23,6 +23,7 @@ from typing import Any, cast
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.runtime.startup import Step
 from oarlock.sim.checks.checkers import Checkers
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.checks.large_command import LargeCommandCheck
@@ -31,7 +32,9 @@ from oarlock.sim.engine.context import Observer, SimContext
 from oarlock.sim.engine.event_log import NOBODY, EventLog
 from oarlock.sim.engine.faults import LARGE_BYTES, Faults
 from oarlock.sim.engine.loop import ProcessLoop
+from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.network import Network
+from oarlock.sim.engine.operator import VOTERS_MIN
 from oarlock.sim.engine.scratch import ScratchDirectory
 from oarlock.sim.engine.world import Livelock, World
 from oarlock.sim.plan import DIVERGENCES_OF, DivergenceKind, Plan
@@ -114,6 +117,16 @@ class Report(msgspec.Struct, frozen=True):
 
 class _CheckFailed(Exception):
     """Ends a simulation because a check has failed."""
+
+
+def _is_still_joining(member: SimMember) -> bool:
+    """Whether a member that adds itself has no ID yet, or has yet to take a free place among the voters."""
+    if member.seed is None:
+        return False
+    configuration = member.runtime and member.runtime.committed_configuration
+    if member.runtime and configuration and member.runtime.leader_id and member.id in configuration.learners:
+        return not member.runtime.startup[Step.PROMOTION]()
+    return member.id == member.number
 
 
 class Simulation:
@@ -253,7 +266,8 @@ class Simulation:
 
         A recovered cluster has a leader, and no configuration change is in progress. All members, including
         learners and those that lost their data, must be running and caught up. A removed member may still be
-        running if no peer could notify it of its removal.
+        running if no peer could notify it of its removal. Members that add themselves must have got in, and
+        have become voters if there is room.
         """
         cluster = self.cluster
         leader = cluster.leader()
@@ -265,6 +279,8 @@ class Simulation:
         if configuration.joint or configuration.joining or len(members) != len(configuration.ids):
             return False
         if commit_index < max(leader.runtime.raft.configuration_index, self.checkers.commit_index):
+            return False
+        if any(_is_still_joining(member) for member in cluster.members.values()):
             return False
         return all(
             each.runtime is not None and each.runtime.applied_index >= commit_index for each in members
@@ -304,6 +320,9 @@ class Simulation:
                 member.kill()
                 member.start()
         self._demand(self._has_recovered, lambda: f"the cluster has not recovered: {self._state()};")
+        configuration = cluster.configuration()
+        if configuration and len(configuration.voters) < min(VOTERS_MIN, self.plan.parameters.members):
+            return  # members have left, and the others could not replace one of them
         self._begin("accident")
         if self.plan.accident:
             Accidents(cluster, self._fail, self._run_until, self._demand).run(self.plan.accident)

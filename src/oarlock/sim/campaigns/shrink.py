@@ -29,7 +29,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.sim.campaigns.failure import kind
 from oarlock.sim.campaigns.worker import Outcome
-from oarlock.sim.plan import LEADER, Parameters, Plan
+from oarlock.sim.plan import LEADER, NEWCOMER, Parameters, Plan
 
 OTHER_SEEDS = 3
 """Number of other seeds to try for each smaller simulation, once the original seed yields no progress."""
@@ -193,7 +193,7 @@ class Shrinker:
 def _with_parameter(plan: Plan, name: str, value: Any) -> Plan:
     """Change one parameter of a simulation plan, and drop the faults that no longer apply."""
     parameters = _replace(plan.parameters, **{name: value})
-    names = {LEADER, *(f"n{number}" for number in range(1, parameters.members + 1))}
+    names = {LEADER, NEWCOMER, *(f"n{number}" for number in range(1, parameters.members + 1))}
     faults = []
     for fault in plan.faults:
         targets = tuple(target for target in fault.targets if target in names)

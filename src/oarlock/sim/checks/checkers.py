@@ -19,7 +19,8 @@ from typing import TYPE_CHECKING, Any
 
 from oarlock.errors import InvariantViolated
 from oarlock.machine import Command, Machine
-from oarlock.raft import Index, Message, Role, trace
+from oarlock.node.self_adding import has_added_itself
+from oarlock.raft import Configuration, Index, Message, Role, trace
 from oarlock.raft.invariants import CoreState, check, check_step
 from oarlock.sim.checks.clock import ClockChecker
 from oarlock.sim.checks.durability import DurabilityChecker
@@ -179,10 +180,20 @@ class Checkers:
         runtime = member.runtime
         if runtime is not None and runtime.role is Role.LEADER:
             self.durability.configured(member.label, configuration, event.index)
+            self._check_voter_limit(member, runtime.raft.configurations.at(event.index - 1)[1], configuration)
         parts = [("voters", configuration.voters), ("outgoing", configuration.outgoing)]
         parts.append(("learners", configuration.learners))
         text = ", ".join(f"{what} {' '.join(f'n{each}' for each in ids)}" for what, ids in parts if ids)
         member.log("config", f"at {event.index}: {text}")
+
+    def _check_voter_limit(self, leader: SimMember, before: Configuration, after: Configuration) -> None:
+        limit = leader.parameters.max_voters
+        for voter in after.voters:
+            if has_added_itself(voter) and voter in before.learners and len(after.voters) > limit:
+                self._on_violation(
+                    f"membership: {leader.label} makes n{voter} one of {len(after.voters)} voters, although "
+                    f"it wants at most {limit}"
+                )
 
     def _snapshot_taken(self, member: SimMember, event: trace.SnapshotTaken) -> None:
         member.log("snap", f"written to {event.index}, {event.size} bytes")

@@ -39,6 +39,12 @@ class Cluster:
         self._add(number, None)
         return Member(number, "", (url_of(f"n{number}"),))
 
+    def add_newcomer(self, seed: SimMember) -> SimMember:
+        """Create a machine for a member that adds itself, at first through `seed`. The caller starts it."""
+        member = self.members[f"n{self.add().id}"]
+        member.seed = seed
+        return member
+
     def _add(self, number: int, initial: Configuration | None) -> None:
         name = f"n{number}"
         disk = Disk(self.parameters.disk, self.world.stream(f"{name}/disk"), lambda: self.world.now)

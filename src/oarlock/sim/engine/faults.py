@@ -31,11 +31,14 @@ drift          the targets' clocks run faster or slower, by at most a third
 jump           the targets' clocks jump ahead by up to two election timeouts
 transfer       the leader is asked to transfer its leadership to the first target
 change         a member joins, leaves, or is replaced
+add_self       one to three new members add themselves at once, through the first target; with an amount above
+               0.5, the first of them is killed while it joins
+leave          the first target leaves; with an amount above 0.5, it is then restarted with its old data
 =============  ==================================================================================
 
 A member whose data is lost, stale or corrupt rejoins with a new ID, and is unavailable until then. The faults
 that damage data (`rot`, `lose_data` and `old_copy`) are therefore injected only if a majority of the voters
-remains intact.
+remains intact. So are `leave`, and the crash of a member without a disk.
 """
 
 from __future__ import annotations
@@ -50,9 +53,9 @@ from oarlock.raft import Config
 from oarlock.sim.engine.bit_rot import last_batch, sealed
 from oarlock.sim.engine.event_log import NOBODY
 from oarlock.sim.engine.loop import ProcessLoop
-from oarlock.sim.engine.operator import Operator, can_lose
+from oarlock.sim.engine.operator import NEW_MACHINES_MAX, Operator, can_lose
 from oarlock.sim.engine.transport import OVERTAKING_PORT
-from oarlock.sim.plan import LEADER, Fault
+from oarlock.sim.plan import LEADER, NEWCOMER, Fault
 
 if TYPE_CHECKING:
     from oarlock.sim.engine.cluster import Cluster
@@ -73,6 +76,8 @@ _CRASH_AT_START_ABOVE = 0.6
 _STALL_ABOVE = 0.7
 _NO_RESTART_ABOVE = 0.6
 _LAST_RECORD_BELOW = 0.2
+_SECOND_HALF = 0.5
+_JOIN_SECONDS = 5.0
 _FREE_SEGMENTS = 4
 _START_OPERATIONS = 45
 """Typical number of file operations during startup."""
@@ -118,6 +123,10 @@ class Faults:
             "lose_data": self._lose_data,
             "old_copy": self._old_copy,
             "narrow_link": self._narrow_link,
+            "kill": self._crash,
+            "power": self._crash,
+            "add_self": self._add_self,
+            "leave": self._leave,
         }
         begin = methods.get(fault.kind) or _BEGIN[fault.kind]
         end = begin(self._cluster, fault, members)
@@ -137,12 +146,45 @@ class Faults:
         found: list[SimMember] = []
         for target in fault.targets:
             member = cluster.leader() if target == LEADER else cluster.members.get(target)
+            if target == NEWCOMER and (newcomers := [each for each in there if each.seed is not None]):
+                member = cluster.world.stream(f"newcomer/{fault.at}").choice(newcomers)
             if member is not None and member.removed and there:
                 # Plans name only initial members, so substitute another member for a removed one.
                 member = there[member.id % len(there)]
             if member is not None and member not in found:
                 found.append(member)
         return found
+
+    def _crash(self, cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
+        crashed = []
+        for member in members:
+            if not member.has_disk:
+                if not can_lose(cluster, self.operator.shrinking, member):
+                    continue
+                member.lost = True
+            crashed.append(member)
+            if fault.kind == "kill" and fault.amount < _SIGTERM_BELOW:
+                member.stop()
+            else:
+                member.kill(power=fault.kind == "power")
+        excess = (fault.amount - _CRASH_AT_START_ABOVE) / (1 - _CRASH_AT_START_ABOVE)
+        fuse = int(excess * _START_OPERATIONS) if excess > 0 else None
+        return _later(lambda member: member.start(fuse=fuse), crashed)
+
+    def _add_self(self, cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
+        rng = cluster.world.stream(f"add_self/{fault.amount}")
+        count = min(rng.randint(1, 3), cluster.parameters.members + NEW_MACHINES_MAX - len(cluster.members))
+        newcomers = [cluster.add_newcomer(seed) for seed in members[:1] * count]
+        for member in newcomers:
+            is_hit = member is newcomers[0] and fault.amount > _SECOND_HALF
+            member.start(fuse=rng.randrange(_START_OPERATIONS) if is_hit else None)
+            cluster.world.after(_JOIN_SECONDS, _give_all_addresses, member)
+        return None
+
+    def _leave(self, cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
+        if members and self._can_lose(members[0]):
+            self.operator.leave(members[0], restarts=fault.amount > _SECOND_HALF)
+        return None
 
     def _rot(self, cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
         member = members[0] if members else None
@@ -174,7 +216,7 @@ class Faults:
         return member.start
 
     def _old_copy(self, cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
-        if not members or members[0].damaged:
+        if not members or members[0].damaged or not members[0].has_disk:
             return None
         member = members[0]
         node_id, copy = member.id, member.disk.files.copy()
@@ -228,15 +270,11 @@ def _later(act: Callable[..., object], things: Iterable[Any]) -> Callable[[], No
     return end
 
 
-def _crash(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
-    for member in members:
-        if fault.kind == "kill" and fault.amount < _SIGTERM_BELOW:
-            member.stop()
-        else:
-            member.kill(power=fault.kind == "power")
-    excess = (fault.amount - _CRASH_AT_START_ABOVE) / (1 - _CRASH_AT_START_ABOVE)
-    fuse = int(excess * _START_OPERATIONS) if excess > 0 else None
-    return _later(lambda member: member.start(fuse=fuse), members)
+def _give_all_addresses(member: SimMember) -> None:
+    """Restart a new member that still has no ID, because the only member that it knows may have left."""
+    if member.starts == 1 and member.alive and member.id == member.number:
+        member.kill()
+        member.start()
 
 
 def _pause(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
@@ -324,8 +362,6 @@ def _jump(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
 
 
 _BEGIN: dict[str, Callable[[Cluster, Fault, list[SimMember]], _End]] = {
-    "kill": _crash,
-    "power": _crash,
     "pause": _pause,
     "isolate": _cut,
     "one_way": _cut,

@@ -9,6 +9,8 @@ like a real member. A process ends in one of these ways:
 - The process exits when its disk fails, and a simulated supervisor restarts it.
 - The process exits permanently when the member is removed from the cluster.
 
+A member without a disk loses its data whenever its process ends.
+
 Each process runs a `Node`, as a server does, so a member whose data is lost, stale or corrupt rejoins from
 the same machine with a new ID. A member learns of its data loss from its peers, not from the simulator.
 """
@@ -26,6 +28,7 @@ from oarlock.machine import Machine
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Bootstrap, Environment, NodeSettings, OnRoundTrip
 from oarlock.node.rules import LossCause, State
+from oarlock.node.self_adding import Callers
 from oarlock.node.suspect_data import SuspectDataError
 from oarlock.raft import Configuration, Member, NodeId
 from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits
@@ -64,6 +67,9 @@ class SimMember(Application):
         participated: whether the member has ever participated in its cluster.
         lost: whether the member's data is lost or stale. `lost` is cleared when the member rejoins with a new
             ID.
+        seed: if the member adds itself, the only member that its first process knows.
+        is_leaving: whether the member was asked to leave, which may take effect at any later time.
+        has_left: whether the member has left, and has only data from its time as a member.
         force_flag: whether its processes get `--force-new-cluster`.
         expected: the error types that are expected during the correlated failure that is being injected.
     """
@@ -91,6 +97,8 @@ class SimMember(Application):
         self.transport: SimTransport | None = None
         self.storage: DiskStorage | None = None
         self.lost = False
+        self.seed: SimMember | None = None
+        self.is_leaving = self.has_left = False
         self.force_flag = False
         self.expected: tuple[type[Exception], ...] = ()
         self.participated = False
@@ -139,6 +147,11 @@ class SimMember(Application):
     def damaged(self) -> bool:
         """Whether the member's data is lost, stale or corrupt, so that it must rejoin with a new ID."""
         return self.lost or bool(self.disk.flips and self.disk.rotten())
+
+    @property
+    def has_disk(self) -> bool:
+        may_lack_it = not self._setting.has_store and (self.founding is not None or self.seed is not None)
+        return not (may_lack_it and self.number in self.parameters.without_disk)
 
     @property
     def halted(self) -> bool:
@@ -213,7 +226,7 @@ class SimMember(Application):
 
     def replace_data(self, files: MemoryFiles) -> None:
         """Replace the files on the disk, and delete the store, which the member can always rebuild."""
-        self.lost = True
+        self.lost, self.has_left = True, False
         self.disk.replace(files)
         self._boots += 1
         self._store_synced = True
@@ -253,6 +266,7 @@ class SimMember(Application):
         self._clean_up()
 
     def _clean_up(self) -> None:
+        self.lost = self.lost or not self.has_disk
         self.host.process = None
         self.host.ports.clear()
         self.runtime = self.node = self._store_manager = None
@@ -322,17 +336,21 @@ class SimMember(Application):
     def _make_node(self, loop: ProcessLoop) -> Node:
         parameters, world, process = self.parameters, self.world, f"{self.name}/{self.starts}"
         founding, own_url = self.founding, url_of(self.name)
+        known = [url_of(self.seed.name)] if self.seed and self.starts == 1 else self._addresses()
         settings = NodeSettings(
             name=self.name,
             peer_urls=(own_url,),
-            data_dir=self.directory,
+            data_dir=self.directory if self.has_disk else None,
             bootstrap=None if founding is None else Bootstrap(CLUSTER_ID, self.number, founding),
-            join=tuple(url for url in self._addresses() if url != own_url and founding is None),
+            join=tuple(url for url in known if url != own_url and founding is None),
             config=self._setting.core_config(1),
             own=MemberAttributes(name=self.name, priority=self._setting.priority(self.number)),
             policy=self._setting.snapshot_policy,
             limits=RuntimeLimits(request_timeout=parameters.request_timeout),
             force_new_cluster=self.force_flag,
+            add_self=self.seed is not None,
+            max_voters=parameters.max_voters,
+            callers=Callers.AUTHENTICATED,
         )
         replica, storage = world.stream(f"{process}/replica"), world.stream(f"{process}/storage")
         environment = Environment(
@@ -450,8 +468,7 @@ class SimMember(Application):
     # ---- Application
 
     def open(self, directory: DataDir | None, parts: AsyncExitStack) -> Machine:
-        directory = cast(DataDir, directory)
-        if directory.store_discarded:
+        if directory is not None and directory.store_discarded:
             self.log("disk", "the store cannot be trusted: discarded")
         self._parts, self._store_synced = parts, False
         self.openings += 1
@@ -461,10 +478,10 @@ class SimMember(Application):
 
             self._store_manager = self._store_manager or StoreManager()
             open_store = cast("Callable[[Any], Store]", self._setting.make_machine)
-            machine: Machine = self._store_manager.open(directory, open_store)
+            machine: Machine = self._store_manager.open(cast(DataDir, directory), open_store)
             self._store = cast("Store", machine)
         else:
-            machine = self._setting.make_machine(directory.kv_dir)
+            machine = self._setting.make_machine(self.directory if directory is None else directory.kv_dir)
         self.machine = watched = self.observer.watch(self, machine)
         parts.callback(self._close_machine)
         return watched
@@ -493,6 +510,8 @@ class SimMember(Application):
     def _returned(self, member_id: NodeId) -> None:
         """Record a rejoining member's new ID, once the ID is durable and the old data is gone."""
         self.log("start", f"returns as n{member_id}")
+        if self.has_left:
+            self._on_bug(f"{self.name} has left its cluster, but returns with its old data")
         self._stored_id = member_id
         self.lost, self._newest = False, None
         self.disk.flips.clear()

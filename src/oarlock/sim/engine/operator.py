@@ -24,9 +24,11 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from oarlock.errors import OarlockError
+from oarlock.node.self_adding import has_added_itself
 from oarlock.raft import Configuration, Member, NodeId
 from oarlock.raft.types import NOBODY, Change
 from oarlock.runtime import Runtime
+from oarlock.runtime.leaving import leave
 from oarlock.runtime.replacement import replaced_voters
 from oarlock.sim.plan import LEADER, Fault
 
@@ -40,6 +42,7 @@ NEW_MACHINES_MAX = 8
 """Maximum number of machines added in one run."""
 _TIMEOUT_FACTOR = 2.0
 """How long the operator waits for a response, as a multiple of the request timeout."""
+_POLL_SECONDS = 0.05
 
 _PLACEHOLDER = Member(NOBODY, "")
 """Placeholder for a machine that has not been created yet."""
@@ -109,6 +112,31 @@ class Operator:
         request = partial(runtime.change_membership, change, timeout)
         self._ask(asked, _described(change), request, partial(self._start, change))
 
+    def leave(self, member: SimMember, *, restarts: bool) -> None:
+        """Let a member leave. Then either switch its machine off for good, or restart it with its data."""
+        cluster, runtime = self._cluster, member.runtime
+        if runtime is None or self._busy is not None:
+            self._log(f"leave: {member.name} cannot be asked now")
+            return
+        member.is_leaving = True
+        member_id = member.id
+
+        async def configuration() -> Configuration:
+            return runtime.committed_configuration
+
+        def dispose() -> None:
+            if member.removed and member.alive:  # it is still shutting down
+                cluster.world.after(_POLL_SECONDS, dispose)
+            elif member.id == member_id and not member.lost:
+                member.kill()
+                member.removed = not (restarts and member.has_disk)
+                member.has_left = True
+                member.start()
+
+        timeout = cluster.parameters.request_timeout
+        request = partial(leave, runtime.status, configuration, runtime.change_membership, timeout)
+        self._ask(member, "leave", request, partial(cluster.world.after, _POLL_SECONDS, dispose))
+
     def _start(self, change: Change) -> None:
         """Start the machines that a completed membership change has added."""
         new = [member.id for member in change.add]
@@ -116,7 +144,7 @@ class Operator:
             if machine.id in new:
                 machine.start()
 
-    def _ask(self, asked: SimMember, text: str, request: _Request, made: Callable[[], None]) -> None:
+    def _ask(self, asked: SimMember, text: str, request: _Request, made: Callable[[], object]) -> None:
         """Send a request to a member, and call `made` if the member reports success."""
         process, world = asked.host.process, self._cluster.world
         if self._busy is not None or process is None:
@@ -216,7 +244,9 @@ class ChangePicker:
     def _change(self, kind: str) -> Change | None:
         """Return a change of this kind, or None if it is not currently possible."""
         configuration, rng = self._configuration, self._rng
-        voters, learners = configuration.voters, configuration.learners
+        voters = configuration.voters
+        # The checkers take every promotion of a member that has added itself for its own request.
+        learners = tuple(each for each in configuration.learners if not has_added_itself(each))
         size = len(voters) + len(configuration.joining)
         match kind:
             case "add" if size < VOTERS_MAX and (new := self._machines(1)):
@@ -264,8 +294,11 @@ def voters_after(configuration: Configuration, change: Change) -> tuple[NodeId, 
 
 def can_run(cluster: Cluster, voters: tuple[NodeId, ...], without: NodeId) -> bool:
     """Whether a majority of these voters would still have intact data after one more member's data loss."""
-    intact = {member.id for member in cluster.members.values() if not member.damaged} - {without}
-    return len(intact.intersection(voters)) > len(voters) // 2
+    members = cluster.members.values()
+    intact = {member.id for member in members if not (member.damaged or member.is_leaving)} - {without}
+    # A learner that has added itself may have requested its promotion just before it lost its data.
+    doomed = {member.id for member in members if has_added_itself(member.id) and not member.removed} - intact
+    return len(intact.intersection(voters)) > len(doomed.union(voters)) // 2
 
 
 def can_lose(cluster: Cluster, shrinking: list[Change], member: SimMember) -> bool:
