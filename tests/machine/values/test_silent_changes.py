@@ -8,15 +8,16 @@ import msgspec
 import pydantic
 import pytest
 
-from oarlock import StateMachine
+from oarlock import StateMachine, command
 from oarlock.batteries import Dict
 from oarlock.errors import IncompatibleCode, UsageError
 from oarlock.library.named.values import Values
-from oarlock.machine import CaptureFailed
+from oarlock.machine import CaptureFailed, encode_call
+from oarlock.machine.values.calls import decode_call, encode_decoded
 from oarlock.machine.values.compatibility import may_be_silent
 from oarlock.machine.values.schema import Schema
 from tests.machine.snapshots.test_derived import enabled
-from tests.machine.snapshots.test_snapshot import copied
+from tests.machine.snapshots.test_snapshot import apply, copied
 from tests.machine.values.test_placement import machine_with, reread
 from tests.machine.values.test_translation import misread_in_the_log
 
@@ -230,6 +231,23 @@ def test_a_new_field_without_a_plain_default_is_refused(options: Any) -> None:
     with pytest.raises(UsageError, match=r"Order\.added"):
         read_by_name(old, old(1), new)
     assert replay_is_refused(old, old(1), new)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_an_entry_without_a_new_field_is_applied_with_its_default(is_nested: bool) -> None:
+    def shop(record: Any) -> Any:
+        def place(self: Any, order: Any) -> None:
+            self.last = order[0] if is_nested else order
+
+        place.__annotations__["order"] = list[record] if is_nested else record
+        return type("Shop", (StateMachine,), {"place": command(place)})
+
+    old, new = order(), order(added=(list[str], pydantic.Field(default_factory=list)))
+    entry = encode_call(shop(old).place, ([old(1)] if is_nested else old(1),), {})
+    without_shape = encode_decoded(msgspec.structs.replace(decode_call(entry), shape=0, defaults=None))
+    for each in (entry, without_shape):
+        apply(enabled(machine := shop(new)()), each)
+        assert machine.last == new(1, [])
 
 
 def test_a_model_fills_any_new_field_of_its_dataclasses() -> None:

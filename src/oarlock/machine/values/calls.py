@@ -10,6 +10,7 @@ import inspect
 import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from itertools import accumulate
 from types import GenericAlias
 from typing import Any
@@ -33,6 +34,7 @@ from oarlock.machine.values.results import Results
 from oarlock.machine.values.schema import Defaults, Schema
 from oarlock.machine.values.type_tree import with_subclasses
 from oarlock.machine.values.warnings import warn_once
+from oarlock.machine.values.wrapped_defaults import unwrap_defaults
 
 DEPTH_MAX = 200
 """Maximum nesting depth of an argument, so that copying or comparing it cannot overflow the stack."""
@@ -116,8 +118,6 @@ class MethodSignature:
         )
         self.parameter_types = given.types = [head, *given.types[1:]]
         self.shape = checksum(given.types) or 1
-        self.usual_call = len(parameters), None, False
-        """The number of arguments, `details` and `tagged` of a call that needs only `decoders`."""
         self._is_nameless = not any(each.names for each in given.types[1:])
         self._watched_calls = 0 if self.is_built_in else _WATCHED_CALLS
         self._has_code = any(each.codec.has_code for each in self._gates)
@@ -134,6 +134,15 @@ class MethodSignature:
         ]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
         self._exact_counts = self._plain_counts()
+
+    @cached_property
+    def usual_call(self) -> tuple[int, None, bool] | None:
+        """The number of arguments, `details` and `tagged` of a call that needs only `decoders`, or None."""
+        return None if self._has_wrapped else (len(self.names), None, False)
+
+    @cached_property
+    def _has_wrapped(self) -> bool:
+        return any(each.local.wrapped for each in self.parameter_types)
 
     def _plain_counts(self) -> tuple[int, ...]:
         """Return the argument counts with which a call needs no description of the omitted parameters."""
@@ -258,6 +267,8 @@ class MethodSignature:
             return gate.codec.load(raw, first) if call.stable and level > 2 else first(raw)
 
         arguments = self._decoded(call, decode)
+        if self._has_wrapped:  # The entry may be older than a field.
+            unwrap_defaults(arguments)
         if call.details is None or level < 2:
             return arguments
         return self._with_details(arguments, call, as_0_3=level < 3)
