@@ -12,7 +12,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts, Queue
-from oarlock.machine.snapshots import methods
+from oarlock.machine.snapshots import reader
 from oarlock.runtime.rollout import Rollout
 from oarlock.sim import StormFailed, storm
 from tests.deployments import banks
@@ -75,7 +75,7 @@ PLANTED = [
     Mutation(
         "newer_snapshot_at_an_older_member",
         "older code refuses a newer snapshot",
-        methods.check_header,
+        reader.check_header,
         "stored.version > declared.version",
         "False",
     ),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from oarlock.machine.built_in.sessions import Sessions, _Session
 from oarlock.machine.dispatcher import MachineAdapter
-from oarlock.machine.snapshots.methods import SnapshotMethods
+from oarlock.machine.snapshots.reader import StateReader
 from oarlock.node import quarantine, rules
 from oarlock.node.admission import Admission
 from oarlock.node.replacement import JoinHandler
@@ -309,7 +309,7 @@ MACHINE = (
     Mutation(
         "sessions_not_restored",
         "6.3: a restored member knows the sessions",
-        SnapshotMethods.decode,
+        StateReader.decode,
         "Sessions.from_records(stored.now, stored.sessions)",
         "Sessions()",
     ),

@@ -13,7 +13,7 @@ from pathlib import Path
 from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
 from oarlock.machine import CaptureFailed, MachineAdapter
-from oarlock.machine.snapshots.methods import OMISSION_ADVICE
+from oarlock.machine.snapshots.writer import OMISSION_ADVICE
 from oarlock.raft.types import Snapshot
 from oarlock.runtime import Runtime
 from oarlock.runtime.pacing import throttled

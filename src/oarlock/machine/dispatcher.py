@@ -311,7 +311,7 @@ class MachineAdapter:
         return backend.methods.all_keys() if isinstance(backend, ObjectBackend) and self.can_snapshot else []
 
     def capture(self, *, whole: bool = False) -> Capture:
-        """Capture the current state: see `SnapshotMethods.capture`. Raises `CaptureFailed`."""
+        """Capture the current state: see `StateWriter.capture`. Raises `CaptureFailed`."""
         if self.can_snapshot and not self.snapshots_enabled:
             level = self.backend.snapshot_level
             raise CaptureFailed(

@@ -20,8 +20,8 @@ from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
 from oarlock.machine.clock import QueryClock
-from oarlock.machine.snapshots.methods import WALKED_BYTES_MAX
 from oarlock.machine.snapshots.state_sums import comparable, parse_sums
+from oarlock.machine.snapshots.writer import WALKED_BYTES_MAX
 from oarlock.machine.values.calls import decode_call, encode_decoded
 from oarlock.machine.values.details import Details
 from oarlock.machine.values.schema import Schema

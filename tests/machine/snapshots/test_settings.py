@@ -23,8 +23,8 @@ from oarlock.library.consistency.code_identity import identify
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
-from oarlock.machine.snapshots.methods import WALKED_BYTES_MAX
 from oarlock.machine.snapshots.state_sums import LIVE, comparable, parse_sums
+from oarlock.machine.snapshots.writer import WALKED_BYTES_MAX
 from tests.machine.snapshots.test_caches import call, member
 from tests.machine.snapshots.test_snapshot import apply, copied
 

@@ -26,8 +26,8 @@ from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAda
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED
 from oarlock.machine.ports import Steps, TakesLong, UnreadableSnapshot, run_steps
-from oarlock.machine.snapshots.methods import OMISSION_ADVICE
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
+from oarlock.machine.snapshots.writer import OMISSION_ADVICE
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.datadir import DataDir, unusable

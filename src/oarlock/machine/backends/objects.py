@@ -16,6 +16,7 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.methods import SnapshotMethods
+from oarlock.machine.snapshots.reader import StateReader
 from oarlock.machine.snapshots.state_sums import (
     LIVE,
     LIVE_VALUES_MAX,
@@ -25,6 +26,7 @@ from oarlock.machine.snapshots.state_sums import (
     columns_of,
     parse_key,
 )
+from oarlock.machine.snapshots.writer import StateWriter
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.graph import caches_of
 from oarlock.machine.values.round_trip import ATOMS
@@ -47,18 +49,19 @@ class ObjectBackend(Backend):
             what = f"the class {machine.__name__}" if isinstance(machine, type) else repr(machine)[:100]
             raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
         super().__init__(machine, machine)
-        self._loader = SnapshotMethods.of(machine)
-        """The methods that load a snapshot."""
+        methods = SnapshotMethods.of(machine)
         self._initial_sums: dict[str, int] = {}
-        if self._loader is None:
+        if methods is None:
             try:
-                self._loader = SnapshotMethods.derive(machine)
+                methods = SnapshotMethods.derive(machine)
             except UsageError as error:
                 self.no_snapshots = str(error)
-        if self._loader is not None and self._loader.derived is not None:
-            self.no_snapshots = self._loader.derived.doubt
-        self._methods = None if self.no_snapshots else self._loader
-        """The same methods, if they may also write one."""
+        if methods is not None and methods.derived is not None:
+            self.no_snapshots = methods.derived.doubt
+        self._loader = None if methods is None else StateReader(methods)
+        self._writer = None if self._loader is None or self.no_snapshots else StateWriter(self._loader)
+        self._methods = None if self._writer is None else methods
+        """The methods, if they may also write a snapshot."""
         self._derived = None if self._methods is None else self._methods.derived
         self._has_loaded = False
         if self._derived is not None:
@@ -82,8 +85,12 @@ class ObjectBackend(Backend):
 
     @property
     def methods(self) -> SnapshotMethods:
+        return self.writer.methods
+
+    @property
+    def writer(self) -> StateWriter:
         invariant(self.can_snapshot, "snapshot requested from a state machine without snapshot support")
-        return self._methods  # type: ignore[return-value]
+        return self._writer  # type: ignore[return-value]
 
     @property
     def can_snapshot(self) -> bool:
@@ -145,7 +152,7 @@ class ObjectBackend(Backend):
         self._originals.check()
         if problem := self.veto():
             raise CaptureFailed(problem) from ValueError(problem)
-        return self.methods.capture(
+        return self.writer.capture(
             sessions, version, extensions, whole=whole, provisional=self.provisional, decimal=decimal
         )
 
@@ -155,7 +162,7 @@ class ObjectBackend(Backend):
         if self._methods is None or is_beside_0_3:
             return self._live_sums()
         try:
-            return self._methods.capture_state(level)
+            return self.writer.capture_state(level)
         except CaptureFailed as error:  # without snapshots, a replay needs checksums all the more
             if error.__cause__ is None or (sums := self._live_sums()) is None:
                 raise
@@ -169,7 +176,7 @@ class ObjectBackend(Backend):
         return KnownSums(lambda: {f"|{name}": each for name, each in columns.items()} | {LIVE: 1})
 
     @property
-    def loader(self) -> SnapshotMethods:
+    def loader(self) -> StateReader:
         invariant(self.can_restore, "snapshot given to a state machine without snapshot support")
         return self._loader  # type: ignore[return-value]
 
@@ -184,7 +191,7 @@ class ObjectBackend(Backend):
             )
         stale = self.loader.restore(prepared, used=used or self._queried)
         self._has_loaded |= bool(applied_index)
-        if (derived := self.loader.derived) is None:
+        if (derived := self.loader.methods.derived) is None:
             return
         self.changed_settings = derived.changed_settings(prepared.settings)
         for name in stale:

@@ -1,8 +1,9 @@
 """Snapshots and checksums of a `StateMachine`'s state.
 
-`methods` encodes and restores the state, with the class's own methods or with `derived` ones, in the `format`
-that is stored. `verification` makes the trial restore. `incremental` and `state_capture` freeze large
-batteries for a worker thread, and `state_sums` names the checksums that members compare.
+The `writer` encodes the state in the `format` that is stored, and the `reader` restores it. Both use the
+class's own `methods`, or `derived` ones. `verification` judges the trial restore. `incremental` and
+`state_capture` freeze large batteries for a worker thread, and `state_sums` names the checksums that members
+compare.
 
 `initial` provides the fresh instance into which a snapshot is loaded. It makes `copies`, with `stand_ins` for
 connections, resets the caches, and keeps their `anchors` in the state. `settings` decides what commands could

@@ -22,7 +22,7 @@ Drop = Callable[[str, Any], None]
 
 
 class _Encoder(typing.Protocol):
-    """See `SnapshotMethods`."""
+    """See `StateWriter`."""
 
     def encoded(self, state: bytes | FrozenState, inspection: Inspection) -> Iterator[bytes]: ...
     def add_checksums(
@@ -53,7 +53,7 @@ class Inspection:
 class CapturedPart(typing.NamedTuple):
     """The captured state of one root or nested state machine: encoded bytes, or a copy-on-write view."""
 
-    methods: _Encoder
+    writer: _Encoder
     state: bytes | FrozenState
     reading: list[bool]
     twin: Any = None
@@ -107,14 +107,14 @@ class StateCapture:
 
     def _encoded(self, piece: Piece) -> Iterable[bytes]:
         if isinstance(piece, CapturedPart):
-            return self._in_context(piece.methods.encoded(piece.state, self._inspection))
+            return self._in_context(piece.writer.encoded(piece.state, self._inspection))
         return [piece] if isinstance(piece, bytes) else piece
 
     def add_checksums(self, sums: StateSums) -> Iterator[None]:
         """Compute the checksums incrementally, yielding between steps. Raises `CaptureFailed`."""
         for piece in self._open():
             if isinstance(piece, CapturedPart):
-                yield from self._in_context(piece.methods.add_checksums(piece, sums, self._inspection))
+                yield from self._in_context(piece.writer.add_checksums(piece, sums, self._inspection))
         if self.omissions or self._inspection.uncopyable:
             sums[LOSSY] = 1
 
@@ -147,6 +147,15 @@ def joined(pieces: Iterable[Piece]) -> list[Piece]:
     ]
     count = next((place for place, each in enumerate(left) if not isinstance(each, bytes)), len(left))
     return [b"".join(typing.cast("list[bytes]", left[:count])), *left[count:]]
+
+
+def ignore_drop(name: str, value: Any) -> None:
+    """A `Drop` that allows any field to be dropped."""
+
+
+def frozen_header(state: FrozenState, size: int) -> bytes:
+    """Encode the start of a captured collection's state, up to its first item."""
+    return array_header(len(state.head) + 1) + b"".join(map(encode_value, state.head)) + array_header(size)
 
 
 def array_header(size: int) -> bytes:

@@ -1,0 +1,274 @@
+"""`StateReader`: decodes the snapshot of a `StateMachine`, and restores the state from it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+from functools import cache, partial
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
+from oarlock.machine.built_in.sessions import Sessions
+from oarlock.machine.parts import Parts, keeping_parts
+from oarlock.machine.snapshots.format import (
+    LEVEL_FORMATS,
+    DecodedSnapshot,
+    SnapshotContent,
+    check_header,
+)
+from oarlock.machine.snapshots.incremental import FrozenState
+from oarlock.machine.snapshots.initial import run_hooks
+from oarlock.machine.snapshots.methods import SnapshotMethods
+from oarlock.machine.snapshots.part_details import details_of_part
+from oarlock.machine.snapshots.stand_ins import Endless, Trial
+from oarlock.machine.snapshots.state_capture import (
+    Drop,
+    array_header,
+    frozen_header,
+    ignore_drop,
+)
+from oarlock.machine.values.compatibility import (
+    checksum,
+    names_in,
+    rewritten_field,
+)
+from oarlock.machine.values.details import Details, with_details
+from oarlock.machine.values.placement import placed
+from oarlock.machine.values.pydantic_models import Incomplete, encode_value
+from oarlock.machine.values.rounding import rounding_in
+from oarlock.machine.values.translation import Translation
+from oarlock.machine.values.unordered_checksum import unordered
+from oarlock.machine.values.warnings import warn_once
+from oarlock.machine.versions import at_version
+
+_SLICE_ITEMS = 1024
+
+
+class StateReader:
+    """Loads snapshots into one state machine, and into its parts."""
+
+    def __init__(self, methods: SnapshotMethods) -> None:
+        self.methods = methods
+        self.parts = {name: StateReader(part) for name, part in methods.parts.items()}
+        self._stored = msgpack_decoder(SnapshotContent)
+
+    def blank(self) -> DecodedSnapshot:
+        """Return the initial state."""
+        state = self.decode_state(self.methods.blank, ignore_drop)
+        return DecodedSnapshot(Sessions(), {} if self.methods.is_derived else state)
+
+    def decode(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
+        """Decode a snapshot. Raises `IncompatibleCode` if the snapshot does not match the class."""
+        data = bytearray()
+        for chunk in chunks:
+            data += chunk
+        try:
+            stored = self._stored.decode(data)
+            check_header(stored, self.methods.name, self.methods.declared)
+            with at_version(stored.version):
+                state = self.decode_state(
+                    stored.state, self.methods.dropping(stored.version, stored.defaults), stored
+                )
+                if self._would_misread(stored, state):
+                    state = self._from_attributes(data)
+        except DECODE_ERRORS as error:
+            reader = self.methods.name + ("" if self.methods.is_derived else ".restore")
+            raise IncompatibleCode(
+                f"the snapshot does not match {reader}: {error}. "
+                "Run the code that wrote it, or let the annotation accept it"
+            ) from error
+        sessions = Sessions.from_records(stored.now, stored.sessions)
+        written = {name for *_, name in names_in(stored.types)} | stored.defaults.keys()
+        added = frozenset(name for *_, name in self.methods.names() if stored.types and name not in written)
+        more = (stored.extensions, added, stored.settings, stored.decimal)
+        return DecodedSnapshot(sessions, state, stored.version, stored.defaults, *more)
+
+    def _would_misread(self, stored: SnapshotContent, state: Any) -> bool:
+        """Whether a new `restore` would take the attributes of a derived snapshot for its own data."""
+        if (
+            self.methods.is_derived
+            or not (written := stored.types.get(""))
+            or written == self.methods.schema.types
+        ):
+            return False
+        root, classes = written[0], [base.__name__ for base in type(self.methods.machine).__mro__]
+        if root.kind != "record" or root.required or root.label not in classes or type(state) is not dict:
+            return False
+        if not {*self.methods.fields, *self.methods.schema.types[0].names}.isdisjoint(root.names):
+            return False  # its own snapshots are dictionaries of attributes, too
+        try:
+            twin, _ = self.methods.restored_twin(
+                partial(self.methods.codec.load, stored.state), len(stored.state)
+            )
+            return bool(state) and twin is not None and bool(twin.snapshot() == state)
+        except Exception:  # the real restore reports it
+            return False
+
+    def _from_attributes(self, snapshot: bytearray) -> Any:
+        """Convert a derived snapshot to what the class's own `snapshot` would have returned."""
+        try:
+            twin = self.methods.initial.twin(Trial(len(snapshot)))
+            derived = StateReader(SnapshotMethods.derive(twin))
+        except UsageError as error:
+            raise IncompatibleCode(
+                f"the snapshot has the attributes of {self.methods.name}, but its `restore` expects "
+                f"something else, and they cannot be set without it: {error}. Let `restore` accept a "
+                "dictionary of attributes"
+            ) from None
+        derived.restore(derived.decode([bytes(snapshot)]), used=False)
+        return twin.snapshot()
+
+    def outdated_settings(self, restored: DecodedSnapshot) -> list[str]:
+        """Return the annotated attributes that were stored with an initial value that they no longer have."""
+        state, written = restored.state if self.methods.is_derived else {}, restored.defaults
+        return [
+            name
+            for name, initial in self.methods.fields.items()
+            if name in state
+            and initial not in written.get(name, ())
+            and checksum(state[name]) in written.get(name, ())
+            and state[name] != self.methods.codec.load(self.methods.blank)[name]  # the order of a set varies
+        ]
+
+    def restore(self, restored: DecodedSnapshot, *, used: bool = True) -> list[str]:
+        """Set the state, and return the caches that may be stale: see `InitialState.reset_caches`.
+
+        Raises `StorageError` if `restore` fails or drops a field.
+        """
+        state = restored.state
+        given = dict(state) if self.methods.fields and not self.parts and isinstance(state, dict) else {}
+        try:
+            stale = self._load(state, used)
+            kept = self.methods.snapshot() if given else None
+        except (Exception, Endless) as error:
+            raise StorageError(
+                f"{self.methods.name}.restore failed: {type(error).__name__}: {error}"
+            ) from error
+        # If new keys appeared as well, `restore` has migrated an old state on purpose.
+        if isinstance(kept, dict) and kept.keys() < given.keys():
+            drop = self.methods.dropping(restored.version, restored.defaults)
+            for name in [name for name in given if name not in kept]:
+                drop(str(name), given[name])
+        return stale
+
+    def _load(self, state: Any, used: bool) -> list[str]:
+        """Give the state machine what a fresh instance would have after a restore."""
+        stale, initial_states = [], self.methods.initial_states()
+        for each in initial_states if used else ():  # an unused machine has no stale caches
+            stale += each.reset_caches()
+        with ExitStack() as restoring:
+            for each in initial_states:
+                restoring.enter_context(each.restoring())
+            with keeping_parts(self.methods.machine):
+                self.methods.pair.restore(self.methods.machine, state)
+        run_hooks(self.methods.machine)
+        return stale
+
+    def decode_state(
+        self, encoded: bytes | msgspec.Raw, drop: Drop, content: SnapshotContent | None = None
+    ) -> Any:
+        if not self.parts:
+            return self._decode_own_state(encoded, drop, content)
+        stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
+        for name in [name for name in stored if name not in self.parts]:
+            drop(name, stored[name])
+        return {
+            name: part.decode_state(stored[name], drop, content) if name in stored else part.blank().state
+            for name, part in self.parts.items()
+            if name in stored or type(self.methods.machine).restore is Parts.restore  # type: ignore[attr-defined]
+        }
+
+    def _decode_own_state(
+        self, encoded: bytes | msgspec.Raw, drop: Drop, content: SnapshotContent | None
+    ) -> Any:
+        """Decode the state of a state machine that has no parts."""
+        details = None
+        if content is not None:
+            encoded, details = self._translated(encoded, content)
+        state, schema = self.methods.codec.load(encoded), self.methods.schema
+        may_differ = (schema.has_fields or schema.validates) and drop is not ignore_drop
+        differs = may_differ and not self._is_complete(state, encoded)
+        if differs:
+            self._drop_unknown_fields(encoded, drop)
+        if content is None:
+            return state
+        is_changed = content.types.get(self.methods.path) != schema.types
+        if (is_changed and schema.converts) or (differs and schema.validates):
+            self._refuse_rounding(state, encoded)
+        state = with_details(state, placed(details, state, encoded))
+        if differs and schema.validates and content.format >= LEVEL_FORMATS[2]:
+            return self._as_stored(state, encoded, details)
+        return state
+
+    def _refuse_rounding(self, state: Any, encoded: bytes | msgspec.Raw) -> None:
+        if problem := rounding_in(encoded, partial(self.methods.encode_state, state)):
+            raise IncompatibleCode(f"the snapshot does not match {self.methods.name}: {problem}")
+
+    def _drop_unknown_fields(self, encoded: bytes | msgspec.Raw, drop: Drop) -> None:
+        derived = cache(partial(self._derived_fields, encoded))
+        for name, value in self.methods.schema.unknown_fields(encoded):
+            try:
+                drop(name, value)
+            except IncompatibleCode:
+                if (name, unordered(encode_value(value))) not in derived():
+                    raise
+
+    def _translated(
+        self, encoded: bytes | msgspec.Raw, content: SnapshotContent
+    ) -> tuple[bytes | msgspec.Raw, Details | None]:
+        """Return a stored state and its details as this code would have stored them. Raises `ValueError`."""
+        declared, written = self.methods.declared, content.types.get(self.methods.path, [])
+        retired = [name for name in declared.retired if declared.is_retired(name, content.version)]
+        translation = Translation(self.methods.schema.types, written, replicated=True)
+        return translation.rewrite(encoded, details_of_part(content, self.methods.path), retired)
+
+    def _as_stored(self, state: Any, encoded: bytes | msgspec.Raw, details: Details | None) -> Any:
+        """Undo what validators have changed in a decoded state. Raises `IncompatibleCode`."""
+        if not (field := rewritten_field(encoded, self.methods.encode_state(state))):
+            return state
+        where = f"{self.methods.path}.{field}".strip(".")[:100]
+        with suppress(Incomplete, *DECODE_ERRORS):
+            state = self.methods.codec.rebuild(encoded)
+            state = with_details(state, placed(details, state, encoded))
+            if not rewritten_field(encoded, self.methods.encode_state(state)):
+                warn_once(self, f"{where} keeps its stored value, although its class would now change it")
+                return state
+        raise IncompatibleCode(
+            f"this code would change the stored value of {where} while it reads the snapshot. Validators and "
+            "`__post_init__` also run on stored values: first convert those with a command or an upgrade, "
+            "and then deploy this code"
+        )
+
+    def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
+        """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
+        try:
+            twin, _ = self.methods.restored_twin(partial(self.methods.codec.load, encoded), len(encoded))
+            if twin is None:
+                return set()
+            again = encode_value(self.methods.pair.snapshot(twin))
+        except Exception:  # the caller reports the field
+            return set()
+        return {
+            (name, unordered(encode_value(value)))
+            for name, value in self.methods.schema.unknown_fields(again)
+        }
+
+    def _is_complete(self, state: Any, encoded: bytes | msgspec.Raw) -> bool:
+        """Whether decoding is certain to have kept every field.
+
+        This check is faster than searching for unknown fields.
+        """
+        if self.methods.codec.is_extended:
+            return False
+        if not self.methods.incremental:
+            return memoryview(encoded) == encode_value(state)
+        *head, items = msgspec.structs.astuple(state)
+        total = crc32(frozen_header(FrozenState(tuple(head), 0, ()), len(items)))
+        for start in range(0, len(items), _SLICE_ITEMS):  # in slices, to save memory
+            some = items[start : start + _SLICE_ITEMS]
+            total = crc32(encode_value(some)[len(array_header(len(some))) :], total)
+        return total == crc32(encoded)

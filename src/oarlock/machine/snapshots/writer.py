@@ -1,0 +1,411 @@
+"""`StateWriter`: captures the state of a `StateMachine` for a snapshot or for checksums, and verifies it.
+
+The result of `snapshot` is encoded on the event loop, and is immediately decoded again for verification. A
+worker thread would not help, because the encoder does not release the GIL. Only the built-in collections are
+encoded in a worker thread, a small batch of items at a time (`oarlock.machine.snapshots.incremental`).
+Encoding in batches produces the same bytes as encoding all at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
+from itertools import islice
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from oarlock.machine.built_in.extensions import Extensions
+from oarlock.machine.built_in.sessions import Sessions
+from oarlock.machine.context import DecimalSettings
+from oarlock.machine.ports import CaptureFailed
+from oarlock.machine.snapshots import verification
+from oarlock.machine.snapshots.anchors import replace_all
+from oarlock.machine.snapshots.format import (
+    ANY_VALUE,
+    FORMAT,
+    LEVEL_FORMATS,
+    VERSIONED_FORMAT,
+)
+from oarlock.machine.snapshots.incremental import FrozenState, freeze
+from oarlock.machine.snapshots.methods import VALUES_MAX
+from oarlock.machine.snapshots.reader import StateReader
+from oarlock.machine.snapshots.stand_ins import Endless, StandIn
+from oarlock.machine.snapshots.state_capture import (
+    CapturedPart,
+    Inspection,
+    Piece,
+    StateCapture,
+    array_header,
+    frozen_header,
+    ignore_drop,
+    joined,
+    map_header,
+)
+from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
+from oarlock.machine.values.compatibility import (
+    checksum,
+)
+from oarlock.machine.values.details import Details, details_of, with_details
+from oarlock.machine.values.graph import (
+    LEAF,
+    Checksums,
+    Comparison,
+    Difference,
+    TooLarge,
+    attributes,
+    layout,
+)
+from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.schema import Defaults
+from oarlock.machine.values.unordered_checksum import in_order, unordered
+
+_SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
+"""Size limits of the batches in which a large collection is encoded.
+
+Encoding one batch holds the GIL for about a millisecond.
+"""
+
+WALKED_BYTES_MAX = 1 << 20
+"""Above this size, a state's checksum covers only its encoding: restoring a twin blocks the event loop."""
+_SHARED_MAX = 20_000
+"""How many objects in batteries are remembered, to find those that several items share."""
+_OMISSIONS_MAX = 5
+OMISSION_ADVICE = (
+    "Annotate it with its type, or store it in `snapshot` and `restore`. If commands still work when it is "
+    'reset at any time, list it in the class statement, as in caches=["name"]'
+)
+
+
+class StateWriter:
+    """Captures one state machine, and its parts.
+
+    Args:
+        reader: Decodes what was encoded, for the verification.
+    """
+
+    def __init__(self, reader: StateReader) -> None:
+        self.methods = methods = reader.methods
+        self._reader = reader
+        self._parts = {name: StateWriter(part) for name, part in reader.parts.items()}
+        self._label = f"{methods.name}.snapshot" + (f" of the part {methods.path}" if methods.path else "")
+        self._needs_details = False
+
+    def capture(
+        self,
+        sessions: Sessions,
+        version: int,
+        extensions: Extensions,
+        *,
+        whole: bool = False,
+        provisional: Sequence[str] = (),
+        decimal: DecimalSettings | None = None,
+    ) -> StateCapture:
+        """Capture the state for a snapshot, and verify that it can be restored.
+
+        Args:
+            whole: Whether to fail if a restore would lose anything, instead of listing it in `omissions`.
+            provisional: The fields and parts that older code may drop, because the majority lacks them too.
+            decimal: The decimal context, if commands have changed it.
+
+        Raises:
+            CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
+        """
+        level = extensions.level
+        head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.stored(level)]
+        tail: list[Any] = []
+        built_in: list[Piece] = []
+        if self.methods.declared.version > 1 or level or provisional:
+            defaults = self._defaults()
+            tail = [version, defaults | {name: [*defaults.get(name, ()), ANY_VALUE] for name in provisional}]
+        if level:
+            head[0] = LEVEL_FORMATS[level]
+            built_in = [*extensions.capture(), encode_value(self.methods.types())]
+        # A derived snapshot never loses anything, because the class would be right without one.
+        inspection = Inspection(
+            level > 1, self.methods.dropping(version, {}), whole or self.methods.is_derived
+        )
+        inspection.tags = inspection.omits_settings = level > 2
+        state = self._pieces(inspection)
+        settings = self._omitted_settings(state[0]) if inspection.omits_settings else {}
+        end = [settings, decimal] if settings or decimal else []
+        fields = len(head) + 1 + len(tail) + (2 if built_in else 0) + inspection.detailed + len(end)
+        first = array_header(fields) + b"".join(map(encode_value, head))
+        pieces = [first, *state, *map(encode_value, tail), *built_in]
+        return StateCapture(joined(pieces), inspection, b"".join(map(encode_value, end)))
+
+    def _omitted_settings(self, state: Piece) -> dict[str, int]:
+        """Return `SnapshotContent.settings`."""
+        if self.methods.derived is None or not isinstance(state, CapturedPart):
+            return {}
+        omitted = {*state.omitted, *self.methods.derived.constants}
+        return {name: each for name, each in self.methods.derived.checksums.items() if name in omitted}
+
+    def capture_state(self, level: int) -> StateCapture:
+        """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
+        inspection = Inspection(level > 1 or self.methods.is_derived)
+        inspection.tags = inspection.omits_settings = level > 2
+        return StateCapture(self._pieces(inspection), inspection)
+
+    def encoded_state(self) -> bytes:
+        """Encode only the state. Raises `CaptureFailed`."""
+        inspection = Inspection(False)
+        with closing(StateCapture(self._pieces(inspection), inspection)) as capture:
+            return b"".join(capture.chunks())
+
+    def _pieces(self, inspection: Inspection) -> list[Piece]:
+        self.methods.checked.clear()
+        if self.methods.incremental:
+            own, blank = (
+                verification.own_state(each) for each in (self.methods.machine, self.methods.initial.copy)
+            )
+            self._omit(Comparison().differences(own, blank, self.methods.path), inspection)
+            deleted = verification.deleted_attributes(
+                type(self.methods.machine), own, blank, blank, self.methods.path
+            )
+            self._omit(deleted, inspection)
+            return [CapturedPart(self, *freeze(self.methods.machine))]
+        if not self._parts:
+            return [self._encode_whole(inspection)]
+        pieces: list[Piece] = [map_header(len(self._parts))]
+        try:
+            for name, part in self._parts.items():
+                pieces += [encode_value(name), *part._pieces(inspection)]
+        except CaptureFailed:
+            StateCapture(pieces, inspection).close()
+            raise
+        return pieces
+
+    def _encode_whole(self, inspection: Inspection) -> CapturedPart:
+        try:
+            state, omitted = self._state_for(inspection)
+            encoded = self.methods.encode_state(state, tags=inspection.tags)
+        except Exception as error:
+            raise self._failed(error) from error
+        for_snapshot, twin, found = inspection.drop is not None, None, list[Difference]()
+        try:
+            if for_snapshot or len(encoded) <= WALKED_BYTES_MAX:
+                twin, found = self._read_back(state, encoded, inspection)
+            if found and for_snapshot and not self.methods.is_derived:
+                self._refuse(verification.distortion(state, self.methods.pair.snapshot(twin), found))
+        except CaptureFailed:
+            raise
+        except Exception as error:
+            if for_snapshot:
+                raise self._unreadable(f"{type(error).__name__}: {error}") from error
+            found = [
+                Difference(self.methods.path, f"the restore would fail with {type(error).__name__}: {error}")
+            ]
+        inspection.verified &= twin is not None
+        inspection.uncopyable |= not self.methods.initial.has_twins
+        self._omit(found, inspection)
+        self._omit(self.methods.initial.detached(twin), inspection)
+        for initial in self.methods.nested:
+            self._omit(initial.detached(), inspection)
+        changed = {each.path.removeprefix(self.methods.path).lstrip(".") for each in found}
+        local = [
+            name
+            for name, each in attributes(twin).items()
+            if name in changed and layout(type(each)).kind is LEAF
+        ]
+        return CapturedPart(self, encoded, [], twin, local, omitted)
+
+    def _state_for(self, inspection: Inspection) -> tuple[Any, list[str]]:
+        """Return the state that a capture has to encode, and the settings that it omits."""
+        state = self.methods.snapshot()
+        if self.methods.derived is None or not inspection.omits_settings:
+            return state, []
+        kept = self.methods.derived.without_settings(state, for_snapshot=inspection.drop is not None)
+        return kept, sorted(state.keys() - kept.keys())
+
+    def _read_back(self, state: Any, encoded: bytes, inspection: Inspection) -> tuple[Any, list[Difference]]:
+        """Restore a twin, and return it with its differences. Details are added if it needs them."""
+        if not inspection.tags and self.methods.codec.tree.has_code:
+            self.methods.codec.decode(encoded)  # Oarlock 0.3 could not load a value that a validator rejects.
+        detailed = inspection.detailed and (self._needs_details or inspection.drop is None)
+
+        def decode() -> Any:
+            decoded = self._reader.decode_state(encoded, inspection.drop or ignore_drop)
+            if detailed and (details := self._details_of(state, decoded)):
+                inspection.details[self.methods.path] = [msgspec.Raw(encode_value(details))]
+                return with_details(decoded, details, as_0_3=not inspection.tags)
+            return decoded
+
+        twin, trial = self.methods.restored_twin(decode, len(encoded))
+        if twin is None:
+            self._reader.decode_state(encoded, inspection.drop or ignore_drop)  # the only check that is left
+            if inspection.strict:
+                raise TypeError("the state machine cannot be copied for a trial restore")
+            return None, []
+        found, unset_differs = self._differences(twin)
+        if any(StandIn in (each.classes or ()) for each in found):  # `restore` has passed on a connection
+            replace_all(twin, trial.connections)
+            found, unset_differs = self._differences(twin)
+        if (found or unset_differs) and inspection.detailed and not detailed:
+            self._needs_details = True  # finding them is slow, and most states have none
+            return self._read_back(state, encoded, inspection)
+        return twin, found
+
+    def _details_of(self, value: Any, decoded: Any) -> Details | None:
+        return details_of(value, decoded, containers=self.methods.codec.is_extended, of_state=True)
+
+    def _differences(self, twin: Any) -> tuple[list[Difference], bool]:
+        """Return how a restored twin differs, and `Comparison.unset_differs`."""
+        comparison = Comparison(of_state=True)
+        try:
+            found = comparison.differences(self.methods.machine, twin, self.methods.path)
+            found += verification.deleted_attributes(
+                type(self.methods.machine),
+                self.methods.machine,
+                self.methods.initial.copy,
+                twin,
+                self.methods.path,
+            )
+            found += self.methods.pair.lost_properties(twin)
+        except (Exception, Endless) as error:  # for example, another thread changes an attribute
+            found = [Difference(self.methods.path, f"it cannot be compared: {error!r}")]
+        return found, comparison.unset_differs
+
+    def _omit(self, found: Iterable[Difference], inspection: Inspection) -> None:
+        for text in map(str, found):
+            if inspection.strict:
+                raise CaptureFailed(
+                    f"a snapshot would not restore {self.methods.name}: {text}. {OMISSION_ADVICE}"
+                ) from ValueError(text)
+            if text not in inspection.omissions and len(inspection.omissions) < _OMISSIONS_MAX:
+                inspection.omissions.append(text)
+
+    def _refuse(self, distortion: str) -> None:
+        if distortion:
+            raise self._unreadable(distortion) from ValueError(distortion)
+
+    def encoded(self, state: bytes | FrozenState, inspection: Inspection) -> Iterator[bytes]:
+        """Yield a captured state as bytes, checking that the items of a large collection round-trip.
+
+        Raises `CaptureFailed`.
+        """
+        if isinstance(state, bytes):
+            yield state
+            return
+        yield frozen_header(state, state.size)
+        first = 0
+        for items, encoded, decoded in self._slices(state, inspection.tags):
+            if found := self._check_items(first, items, decoded, inspection):
+                self._refuse(verification.distortion(items, decoded, found))
+                self._omit(found, inspection)
+            first += len(items)
+            yield encoded
+
+    def _check_items(
+        self, first: int, items: list[Any], decoded: list[Any], inspection: Inspection
+    ) -> list[Difference]:
+        """Give decoded items their details, and return how they still differ."""
+        comparison = inspection.items
+        comparison.forget(_SHARED_MAX)
+        if not (inspection.detailed and self._needs_details):
+            seen = comparison.seen
+            found = comparison.differences(items, decoded, self.methods.path)
+            if not (inspection.detailed and (found or comparison.unset_differs)):
+                return found
+            self._needs_details = True
+            comparison.rewind(seen)
+        inner: dict[str | int, Details] = {}
+        for place, item in enumerate(items):  # one by one, because items must not share objects
+            if details := self._details_of(item, decoded[place]):
+                inner[first + place] = details
+                decoded[place] = with_details(decoded[place], details, as_0_3=not inspection.tags)
+        if inner and inspection.drop is not None:
+            inspection.details.setdefault(self.methods.path, []).append(
+                msgspec.Raw(encode_value(Details(inner)))
+            )
+        return comparison.differences(items, decoded, self.methods.path)
+
+    def add_checksums(self, part: CapturedPart, sums: StateSums, inspection: Inspection) -> Iterator[None]:
+        """Add the checksums of what a restore would yield, in steps. Raises `CaptureFailed`."""
+        state, columns = part.state, dict[str, int]()
+        try:
+            if isinstance(state, bytes):
+                typed = state
+                if self.methods.schema.has_decimals:
+                    typed = encode_value(
+                        self.methods.codec.tagged(self.methods.codec.load(state), tags=inspection.tags)
+                    )
+                # A version of the class with other settings omits others, and so cannot compare this sum.
+                key = (
+                    f"{self.methods.path}:{checksum((self.methods.key, part.omitted)):08x}"
+                    if part.omitted
+                    else self.methods.key
+                )
+                sums[key] = unordered(typed, self.methods.schema.optional)
+                yield
+                if part.twin is not None:
+                    columns = columns_of(
+                        self.methods.pair.fill(part.twin), self.methods.initial_sums, VALUES_MAX
+                    ) | {BYTES: crc32(state)}
+            else:
+                walk, whole = Checksums(VALUES_MAX), checksum(state.head)
+                walk.add([raw := whole])
+                for items, encoded, decoded in self._slices(state, inspection.tags):
+                    if not inspection.detailed:
+                        whole = self._add_whole(decoded, whole)
+                    self._omit(self._check_items(0, items, decoded, inspection), inspection)
+                    walk.add(decoded)
+                    raw = crc32(encoded, raw)
+                    yield
+                if not inspection.detailed:
+                    sums[self.methods.key] = whole
+                columns = walk.by_column() | {BYTES: raw}
+        except TooLarge:
+            pass
+        except CaptureFailed:
+            raise
+        except Exception as error:
+            raise self._failed(error) from error
+        sums |= {
+            f"{self.methods.path}|{name}": each for name, each in columns.items() if name not in part.local
+        }
+
+    def _add_whole(self, decoded: list[Any], total: int) -> int:  # compat: 0.2
+        if self.methods.schema.ordered:
+            return crc32(encode_value(decoded)[len(array_header(len(decoded))) :], total)
+        sums = in_order(encode_value(decoded), self.methods.schema.optional)
+        return crc32(b"".join(each.to_bytes(4) for each in sums), total)
+
+    def _slices(self, state: FrozenState, tags: bool) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
+        """Yield a captured collection's items in batches, each with its encoding and a decoded copy."""
+        left, count = iter(state.items), 1
+        while items := list(islice(left, count)):
+            header = frozen_header(state, len(items))
+            try:
+                whole = self.methods.encode_state((*state.head, items), tags=tags)
+            except Exception as error:
+                raise self._failed(error) from error
+            try:
+                decoded = msgspec.structs.astuple(
+                    (self.methods.codec.load if tags else self.methods.codec.decode)(whole)
+                )[-1]
+            except Exception as error:
+                raise self._unreadable(f"{type(error).__name__}: {error}") from error
+            yield items, whole[len(header) :], decoded
+            count = min(4 * count, _SLICE_ITEMS_MAX, count * _SLICE_BYTES // len(whole) + 1)
+
+    def _defaults(self) -> Defaults:
+        found = {name: [each] for name, each in self.methods.fields.items()}
+        for more in (self.methods.schema.defaults, *(part._defaults() for part in self._parts.values())):
+            for name, values in more.items():
+                found[name] = [*found.get(name, ()), *values]
+        return found
+
+    def _failed(self, error: Exception) -> CaptureFailed:
+        return CaptureFailed(f"{self.methods.name}.snapshot failed: {type(error).__name__}: {error}")
+
+    def _unreadable(self, why: str) -> CaptureFailed:
+        """Return the error for a snapshot that cannot be restored.
+
+        If the error is raised with a `__cause__`, the member backs off before its next snapshot.
+        """
+        return CaptureFailed(
+            f"the result of {self._label} cannot be restored as it is: {why}. Correct the value, `restore` "
+            "or its annotation"
+        )
