@@ -1,4 +1,4 @@
-"""Tunes glibc's malloc to keep freed memory for reuse."""
+"""Tunes glibc's malloc to keep freed memory for reuse, and to give it back after a large deletion."""
 
 from __future__ import annotations
 
@@ -24,3 +24,14 @@ def keep_freed_memory() -> None:
         return  # another system or C library
     for number, value in _OPTIONS.items():
         set_option(number, value)
+
+
+def return_freed_memory() -> None:
+    """Give the free pages in the middle of the heap back to the system, if the C library is glibc. Blocks."""
+    import ctypes
+
+    try:
+        trim = ctypes.CDLL(None).malloc_trim
+    except (OSError, AttributeError, TypeError):
+        return  # another system or C library
+    trim(ctypes.c_size_t(0))
