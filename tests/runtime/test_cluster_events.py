@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import msgspec
 
 from oarlock.raft import Configuration, trace
-from oarlock.runtime.cluster_events import EVENTS_MAX, TEXT_CHARACTERS_MAX, ClusterEvents
+from oarlock.runtime.cluster_events import EVENTS_MAX, SNAPSHOTS_MAX, TEXT_CHARACTERS_MAX, ClusterEvents
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Node
 
 SECRET = b"swordfish"
@@ -87,3 +87,18 @@ def test_a_configuration_is_told_with_names() -> None:
     assert remembering.since().points[0].text == (
         "m1 uses the configuration of entry 7: voters m1, m2; outgoing voters m1, m3; learners m4"
     )
+
+
+def test_routine_snapshots_evict_no_election() -> None:
+    remembering = points()
+    remembering.add("leader", "was elected leader in term 2")
+    for index in range(EVENTS_MAX):
+        remembering.traced(trace.SnapshotTaken(1, index, 100))
+    remembering.add("leader", "stepped down in term 2")
+    kept = [point.text for point in remembering.since().points]
+    assert kept[0] == "m1 was elected leader in term 2"
+    assert kept[-2:] == [
+        f"m1 wrote a snapshot up to entry {EVENTS_MAX - 1}, 100 bytes",
+        "m1 stepped down in term 2",
+    ]
+    assert len(kept) == SNAPSHOTS_MAX + 2

@@ -13,7 +13,9 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable
+from heapq import merge
 from itertools import islice
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -23,6 +25,8 @@ from oarlock.raft.types import NOBODY
 
 EVENTS_MAX: Final = 2_000
 """Maximum number of events in the history."""
+SNAPSHOTS_MAX: Final = 20
+"""Maximum number of events about the member's own snapshots. They are routine, so they evict no others."""
 TEXT_CHARACTERS_MAX: Final = 500
 """Event texts are truncated to this length, because names and error messages are untrusted input."""
 _DEDUPLICATION_WINDOW: Final = 8
@@ -80,21 +84,27 @@ class ClusterEvents:
         self._process = f"{int(clock() * 1000):x}"
         """Identifies this process in each cursor, so that cursors from before a restart are recognized."""
         self._points: deque[ClusterEvent] = deque(maxlen=EVENTS_MAX)
+        self._snapshots: deque[ClusterEvent] = deque(maxlen=SNAPSHOTS_MAX)
         self._changed = 0
         self._leader = NOBODY
 
     def add(self, kind: str, text: str, term: int = 0, peer: NodeId = NOBODY) -> None:
         """Record an event whose description is this member's name followed by `text`."""
+        self._add_to(self._points, kind, text, term, peer)
+
+    def _add_to(
+        self, points: deque[ClusterEvent], kind: str, text: str, term: int = 0, peer: NodeId = NOBODY
+    ) -> None:
         now = self._clock()
         text = f"{self._name(self._node_id)} {text}"[:TEXT_CHARACTERS_MAX]
         self._changed += 1
-        for point in islice(reversed(self._points), _DEDUPLICATION_WINDOW):
+        for point in islice(reversed(points), _DEDUPLICATION_WINDOW):
             if point.text == text:
                 point.times += 1
                 point.last = now
                 point.changed = self._changed
                 return
-        self._points.append(
+        points.append(
             ClusterEvent(
                 number=self._changed,
                 time=now,
@@ -111,11 +121,12 @@ class ClusterEvents:
         """Return the events after a cursor, or all events if this process did not issue the cursor."""
         process, _, number = mark.partition(".")
         known = int(number) if process == self._process and number.isdecimal() and len(number) < 20 else 0
+        points = merge(self._points, self._snapshots, key=attrgetter("number"))
         return EventHistory(
             id=f"{self._node_id:x}",
             now=self._clock(),
             mark=f"{self._process}.{self._changed}",
-            points=tuple(point for point in self._points if point.changed > known),
+            points=tuple(point for point in points if point.changed > known),
         )
 
     # ---- Event sources
@@ -137,7 +148,9 @@ class ClusterEvents:
                 members = self._members(configuration)
                 self.add("configuration", f"uses the configuration of entry {index}: {members}")
             case trace.SnapshotTaken(index=index, size=size):
-                self.add("snapshot", f"wrote a snapshot up to entry {index}, {size} bytes")
+                self._add_to(
+                    self._snapshots, "snapshot", f"wrote a snapshot up to entry {index}, {size} bytes"
+                )
             case trace.SnapshotInstalled(index=index):
                 self.add("snapshot", f"installed a snapshot up to entry {index}")
             case trace.TransferBegan(target=target):
