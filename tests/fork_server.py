@@ -305,6 +305,7 @@ if __name__ == "__main__":
     if "PYTHONPATH" not in os.environ:  # earlier releases keep their defaults
         importlib.import_module("oarlock.storage.space").SEGMENT_BYTES = SEGMENT_BYTES
         importlib.import_module("oarlock.monitoring.doctor")._SLOW_WRITE_SHARE = float("inf")  # see conftest
+        importlib.import_module("oarlock.monitoring.pause_findings").RECENT_SECONDS = 0.0
     gc.freeze()
     gc.enable()
     with Connection(os.dup(0)) as control:

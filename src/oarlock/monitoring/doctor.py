@@ -2,7 +2,7 @@
 
 `oarlock doctor` collects the statuses and prints the findings; this module has no side effects. The checks
 run in the order in which an operator would investigate: reachability and quorum, leadership and rejected
-votes, uncommitted entries, disks, membership, and lagging members.
+votes, uncommitted entries, disks, pauses, membership, and lagging members.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from oarlock.host.lookups import HANGS
 from oarlock.monitoring.findings import Finding as Finding
 from oarlock.monitoring.findings import Severity as Severity
 from oarlock.monitoring.findings import critical, info, warning
+from oarlock.monitoring.pause_findings import pause_findings
 from oarlock.monitoring.ready_findings import member_findings, usage_findings
 from oarlock.raft.reasons import Reason
 from oarlock.runtime.status import (
@@ -63,6 +64,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _blocked_commits,
         _slow_links,
         _disks,
+        _pauses,
         _membership,
         _lagging,
         _lookups,
@@ -547,6 +549,11 @@ def _disks(view: _ClusterView) -> Iterator[Finding]:
                 "this is normal after a start. Otherwise, its disk or processor is too slow",
                 status.id,
             )
+
+
+def _pauses(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.participating:
+        yield from pause_findings(status, view.name(status.id))
 
 
 # ---- Membership and connections

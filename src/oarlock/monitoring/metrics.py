@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
+from typing import get_args
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -16,8 +17,9 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
+from oarlock.host.pauses import Cause
 from oarlock.rpc.http2.exchange import Exchange
-from oarlock.runtime.metrics import Histogram
+from oarlock.runtime.metrics import PAUSE_BOUNDS, Histogram
 from oarlock.runtime.status import PeerReport, Status
 
 gauge, counter = GaugeMetricFamily, CounterMetricFamily
@@ -80,6 +82,12 @@ def member_metrics(status: Status) -> Iterator[Metric]:
     yield histogram_family(name, "Time to apply a batch, in one transaction.", [], {(): measured.applies})
     name = "etcd_debugging_snap_save_total_duration_seconds"
     yield histogram_family(name, "Time to write a snapshot.", [], {(): measured.snapshots})
+    yield histogram_family(
+        "oarlock_pause_duration_seconds",
+        "Pauses of the event loop that took half of the election timeout or more.",
+        ["cause"],
+        {(cause,): measured.pauses.get(cause) or Histogram(PAUSE_BOUNDS) for cause in get_args(Cause)},
+    )
 
 
 def _machine(status: Status) -> Iterator[Metric]:

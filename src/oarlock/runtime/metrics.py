@@ -11,15 +11,18 @@ from typing import Final
 
 import msgspec
 
+from oarlock.host.pauses import Cause, note_activity
 from oarlock.raft import NodeId
 from oarlock.raft.messages import PreVoteReply, RequestVoteReply
 from oarlock.raft.types import NOBODY
 
 _RECENT_WRITES = 512
+_RECENT_PAUSES = 20
 BOUNDS: Final = tuple(0.001 * 2**power for power in range(14))
 """Upper bounds of a histogram's buckets, in seconds: the ones that etcd uses for disks."""
 _ROUND_TRIP_BOUNDS: Final = tuple(0.0001 * 2**power for power in range(16))
 """The buckets that etcd uses for round trips."""
+PAUSE_BOUNDS: Final = (0.5, 1.0, 2.0, 4.0, 8.0)
 SLOW_APPLY: Final = 0.1
 """Threshold in seconds for a slow apply, as in etcd."""
 
@@ -58,6 +61,9 @@ class RuntimeMetrics:
         applies: how long the state machine took to apply each batch of committed entries.
         slow_applies: number of batches that took longer than `SLOW_APPLY` to apply.
         snapshots: how long it took to write each snapshot.
+        committed_bytes: total size of the entries that were passed on to be applied.
+        pauses: by cause, how long the event loop paused: see `oarlock.runtime.pauses`.
+        recent_pauses: the cause, the duration and the end of each of the latest pauses.
         leader: ID of the current leader, or `NOBODY` if none is known.
         leader_changes: how often this member learned of a new leader.
         votes: by member ID, the member's latest vote reply, and when it arrived.
@@ -72,6 +78,9 @@ class RuntimeMetrics:
         self.applies = Histogram()
         self.slow_applies = 0
         self.snapshots = Histogram()
+        self.committed_bytes = 0
+        self.pauses: defaultdict[str, Histogram] = defaultdict(lambda: Histogram(PAUSE_BOUNDS))
+        self.recent_pauses: deque[tuple[str, float, float]] = deque(maxlen=_RECENT_PAUSES)
         self.leader: NodeId = NOBODY
         self.leader_changes = 0
         self.votes: dict[NodeId, tuple[PreVoteReply | RequestVoteReply, float]] = {}
@@ -86,6 +95,12 @@ class RuntimeMetrics:
         """Record how long the state machine took for a batch."""
         self.applies.add(seconds)
         self.slow_applies += seconds > SLOW_APPLY
+        note_activity("command", seconds)
+
+    def paused(self, cause: Cause, seconds: float, now: float) -> None:
+        """Record a long pause of the event loop, which has just ended."""
+        self.pauses[cause].add(seconds)
+        self.recent_pauses.append((cause, seconds, now))
 
     def round_trip(self, peer: NodeId, seconds: float) -> None:
         """Record how long a round trip to another member took."""

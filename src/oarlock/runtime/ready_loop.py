@@ -207,6 +207,7 @@ class ReadyLoop:
             self._storing[-1][1].extend(ready.messages_after_stored)
         elif ready.messages_after_stored:
             self.send(ready.messages_after_stored)
+        self.observations.committed_bytes += ready.committed_bytes
         self.applier.add(ready)
         for reply in ready.rejected_batches:
             self.proposals.refused(reply.batch, reply.busy)

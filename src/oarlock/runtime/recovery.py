@@ -22,6 +22,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import DataLost, StorageError, UsageError, with_code
+from oarlock.host.pauses import activity
 from oarlock.machine import InThread, Machine
 from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
@@ -154,7 +155,8 @@ def prepare(
                 raise StorageError("the snapshot is no longer needed")
             yield chunk
 
-    return machine.prepare(chunks())
+    with activity("loading"):
+        return machine.prepare(chunks())
 
 
 async def _append(

@@ -33,6 +33,7 @@ from oarlock.errors import (
     WireError,
     invariant,
 )
+from oarlock.host.pauses import activity
 from oarlock.machine import Machine
 from oarlock.raft import Raft
 from oarlock.raft.messages import InstallSnapshot
@@ -124,7 +125,8 @@ class SnapshotFetcher:
             f"the core installs a snapshot up to index {snapshot.index} that was not fetched",
         )
         if prepared is not None and stored is not None:
-            self.machine.install(prepared[1], snapshot.index)
+            with activity("loading"):
+                self.machine.install(prepared[1], snapshot.index)
             self.on_installed(stored)
             _log.info("installed a snapshot of %d bytes up to index %d", stored.size, snapshot.index)
 

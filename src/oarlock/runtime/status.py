@@ -155,6 +155,15 @@ class DiskStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds without a finished write, if that is long enough to say that the disk hangs; otherwise 0."""
 
 
+class Pause(msgspec.Struct, frozen=True):
+    """A period in which a member's event loop did not run, and that came near the election timeout."""
+
+    cause: str
+    """One of: snapshot, checksum, loading, command, garbage_collection or application."""
+    seconds: float
+    age: float
+
+
 class Measurements(msgspec.Struct, frozen=True, kw_only=True):
     """A member's counters and histograms since startup, for metrics."""
 
@@ -169,6 +178,10 @@ class Measurements(msgspec.Struct, frozen=True, kw_only=True):
     """How long it took to write each snapshot."""
     round_trips: dict[str, Histogram] = {}
     """How long round trips to each other member took, by member ID."""
+    pauses: dict[str, Histogram] = {}
+    """How long the pauses took that came near the election timeout, by cause."""
+    recent_pauses: tuple[Pause, ...] = ()
+    """The latest of these pauses, oldest first."""
 
 
 class AlarmStatus(msgspec.Struct, frozen=True):
@@ -487,6 +500,10 @@ def member_status(
             slow_applies=observations.slow_applies,
             snapshots=observations.snapshots.copy(),
             round_trips={hexadecimal(peer): way.copy() for peer, way in observations.round_trips.items()},
+            pauses={cause: each.copy() for cause, each in observations.pauses.items()},
+            recent_pauses=tuple(
+                Pause(cause, seconds, now - ended) for cause, seconds, ended in observations.recent_pauses
+            ),
         ),
         **known,
     )

@@ -42,6 +42,7 @@ from oarlock.runtime import (
     SnapshotPolicy,
 )
 from oarlock.runtime.metrics import Histogram
+from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.settings import SERVER_CLOCK_INTERVAL
 from oarlock.runtime.status import AlarmStatus
 from oarlock.server import api, certificates
@@ -234,6 +235,7 @@ class Server(Application):
         settings, directory, store = self.settings, self._directory, self._store
         identity = DataDir.identity(directory.path, self._files)
         warn_of_mismatch(settings, runtime, "" if identity is None else identity.token)
+        parts.callback(runtime.spawn(watch_pauses(runtime)).cancel)
         await self._serve_clients(store, runtime, parts)
         if not settings.unsafe_no_fsync:  # not earlier: repairing the store needs the services
             lost = partial(_lost_pages, directory, store)

@@ -30,6 +30,7 @@ from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTr
 from oarlock.node.self_adding import Callers
 from oarlock.raft import Config, Member
 from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy, Status
+from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.storage import DataDir
 from oarlock.tls import Certificates, client_context, server_context
@@ -230,6 +231,7 @@ class _Embedded(Application):
         self._check_identity(runtime)
         loop = asyncio.get_running_loop()
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
+        parts.callback(runtime.spawn(watch_pauses(runtime)).cancel)
         if self._assembly.tie_breaker:
             parts.callback(runtime.spawn(pass_leadership_on(runtime)).cancel)
 

@@ -1,0 +1,85 @@
+"""Remembers what this process has recently been busy with, so that a pause of an event loop gets a cause.
+
+The record belongs to the process, because work in any thread can hold the GIL, and so pause every loop.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from threading import get_ident
+from typing import Any, Literal, NamedTuple
+
+from oarlock.host.clock import monotonic
+
+Cause = Literal["snapshot", "checksum", "loading", "command", "garbage_collection", "application"]
+
+_NOTED_SECONDS = 0.005
+"""Shorter work is forgotten, so that it does not evict the work that explains a pause."""
+_SPANS_MAX = 1000
+
+
+class _Span(NamedTuple):
+    cause: Cause
+    thread: int
+    began: float
+    ended: float
+
+
+_finished: deque[_Span] = deque(maxlen=_SPANS_MAX)
+_running: dict[object, _Span] = {}
+_collection_began = 0.0
+
+
+@contextmanager
+def activity(cause: Cause) -> Iterator[None]:
+    """Name the work inside the block, in any thread. The block must not `await`."""
+    key = object()
+    _running[key] = span = _Span(cause, get_ident(), monotonic(), float("inf"))
+    try:
+        yield
+    finally:
+        note_activity(cause, monotonic() - span.began)
+        del _running[key]
+
+
+def note_activity(cause: Cause, seconds: float) -> None:
+    """Name the work that this thread has just finished, if the caller has measured it anyway."""
+    if seconds >= _NOTED_SECONDS:
+        now = monotonic()
+        _finished.append(_Span(cause, get_ident(), now - seconds, now))
+
+
+def watch_collections() -> None:
+    """Note the garbage collections from now on. Idempotent."""
+    if _on_collection not in gc.callbacks:
+        gc.callbacks.append(_on_collection)
+
+
+def _on_collection(phase: str, info: dict[str, Any]) -> None:
+    global _collection_began
+    if phase == "start":
+        _collection_began = monotonic()
+    elif _collection_began:
+        note_activity("garbage_collection", monotonic() - _collection_began)
+
+
+def cause_of_pause(began: float, ended: float) -> Cause:
+    """Return what has kept this thread from its event loop for most of a period.
+
+    A collection interrupts other work, and so comes first. Work in another thread comes last, because that
+    thread may have been waiting, too.
+    """
+    collecting, here, elsewhere = (defaultdict[Cause, float](float) for _ in range(3))
+    for span in (*_finished.copy(), *_running.copy().values()):
+        if span.cause == "garbage_collection":
+            seconds = collecting
+        else:
+            seconds = here if span.thread == get_ident() else elsewhere
+        seconds[span.cause] += max(min(span.ended, ended) - max(span.began, began), 0.0)
+    for seconds in (collecting, here, elsewhere):
+        if sum(seconds.values()) >= (ended - began) / 2:
+            return max(seconds, key=seconds.__getitem__)
+    return "application"

@@ -1,0 +1,44 @@
+"""The findings of `oarlock doctor` about members whose event loop has paused."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from oarlock.monitoring.findings import Finding, warning
+from oarlock.runtime.status import Status
+
+RECENT_SECONDS = 300.0
+"""For how long a pause is reported."""
+_SMALLER = "keep the state smaller, or raise the election timeout on all members"
+_CAUSES = {
+    "snapshot": ("a snapshot", _SMALLER),
+    "checksum": ("a checksum of its state", _SMALLER),
+    "loading": ("the loading of a snapshot", "make `restore` and its hooks quicker, or " + _SMALLER),
+    "command": ("a command", "divide the work among several commands, because each one blocks every member"),
+    "garbage_collection": (
+        "Python's garbage collector",
+        "keep fewer objects in the process, or call gc.freeze() once they are loaded",
+    ),
+    "application": (
+        "the application's own code, unless the system had suspended the process",
+        "move blocking calls and long computations to a thread. If there are none, check the machine for "
+        "swapping and for a limit on its processor time",
+    ),
+}
+"""The description of each cause, and the advice."""
+
+
+def pause_findings(status: Status, name: str) -> Iterator[Finding]:
+    """Yield a finding for each cause that has recently paused a member."""
+    recent = [pause for pause in status.measured.recent_pauses if pause.age < RECENT_SECONDS]
+    for cause in dict.fromkeys(pause.cause for pause in recent):
+        pauses = [pause for pause in recent if pause.cause == cause]
+        longest = max(pause.seconds for pause in pauses)
+        times = f"{len(pauses)} times for up to" if len(pauses) > 1 else "for"
+        description, advice = _CAUSES.get(cause, (cause, ""))  # A later release may know more causes.
+        yield warning(
+            f"{name} was paused {times} {longest:.1f} s, last {pauses[-1].age:.0f} s ago, with an election "
+            f"timeout of {status.election_timeout:g} s. The cause was {description}",
+            advice,
+            status.id,
+        )

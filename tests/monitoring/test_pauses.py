@@ -1,0 +1,99 @@
+"""A pause of the event loop that comes near the election timeout is reported, with its cause."""
+
+from __future__ import annotations
+
+import gc
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+import oarlock
+from oarlock.host import pauses
+from oarlock.host.clock import monotonic
+from oarlock.host.pauses import Cause, activity, cause_of_pause
+from oarlock.monitoring import pause_findings
+from oarlock.monitoring.doctor import diagnose
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import until
+
+PAUSE_SECONDS = 0.3
+
+
+class Sleeper(oarlock.StateMachine):
+    @oarlock.command
+    def sleep(self) -> None:
+        time.sleep(PAUSE_SECONDS)
+
+
+@pytest.fixture
+def now(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[float]]:
+    """A clock for the record of activities, which the test advances."""
+    clock = [monotonic()]
+    monkeypatch.setattr(pauses, "monotonic", lambda: clock[0])
+    pauses._finished.clear()
+    yield clock
+    pauses._finished.clear()
+
+
+def work(now: list[float], cause: Cause, seconds: float) -> None:
+    with activity(cause):
+        now[0] += seconds
+
+
+def test_the_work_that_took_most_of_a_pause_is_its_cause(now: list[float]) -> None:
+    began = now[0]
+    work(now, "checksum", 0.2)
+    work(now, "snapshot", 0.7)
+    assert cause_of_pause(began, now[0]) == "snapshot"
+    assert cause_of_pause(began, began + 0.25) == "checksum"
+    assert cause_of_pause(began, began + 2) == "application"
+
+
+def test_work_on_the_loop_counts_before_work_in_another_thread(now: list[float]) -> None:
+    began = now[0]
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(work, now, "loading", 1.0).result()
+    assert cause_of_pause(began, now[0]) == "loading"
+    pauses.note_activity("command", 0.6)
+    assert cause_of_pause(began, now[0]) == "command"
+
+
+def test_a_collection_counts_before_the_work_that_it_interrupts(now: list[float]) -> None:
+    class Slow:
+        def __del__(self) -> None:
+            now[0] += 1.0
+
+    pauses.watch_collections()
+    began = now[0]
+    with activity("command"):
+        cycle: list[object] = [Slow()]
+        cycle.append(cycle)
+        del cycle
+        gc.collect(1)
+    assert cause_of_pause(began, now[0]) == "garbage_collection"
+
+
+@pytest.mark.slow
+async def test_doctor_and_the_metrics_name_the_cause_of_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pause_findings, "RECENT_SECONDS", 300.0)
+    with closing(PortReservation()) as ports:
+        peers = {"a": f"http://{HOST}:{ports.take()}"}
+        replica = oarlock.Replica(
+            Sleeper(), name="a", data_dir=None, initial_cluster=peers, election_timeout=0.5
+        )
+        async with replica:
+            await replica.submit(Sleeper.sleep)
+            await until(lambda: "The cause was a command" in str(diagnose({"a": replica.status()})))
+            time.sleep(PAUSE_SECONDS)  # noqa: ASYNC251
+            await until(
+                lambda: "The cause was the application's own" in str(diagnose({"a": replica.status()}))
+            )
+            registry = CollectorRegistry()
+            registry.register(replica.collector())
+            name = "oarlock_pause_duration_seconds_count"
+            assert registry.get_sample_value(name, {"cause": "command"}) == 1
+            assert registry.get_sample_value(name, {"cause": "snapshot"}) == 0
