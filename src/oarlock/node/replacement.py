@@ -138,7 +138,7 @@ class JoinHandler:
             )
         if found.id == join.newcomer:
             return JoinResponse(history.cluster_id, found.id, configuration.members, history)
-        if has_added_itself(found.id) and not configuration.is_voter(found.id):
+        if has_added_itself(found.id) and found.id in configuration.learners:
             # Only the process that chose this ID gets it. Its successor may become a voter, as it might have.
             join = replace(join, lost=True, successor=join.newcomer or join.successor)
         elif join.newcomer and predecessors(configuration, found.id):
