@@ -16,6 +16,8 @@ from oarlock.server.processes import PortReservation
 
 
 class Counter(oarlock.StateMachine):
+    value: int
+
     def __init__(self) -> None:
         self.value = 0
 
