@@ -18,6 +18,7 @@ from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.admin_requests import serve_requests
+from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
@@ -28,7 +29,7 @@ _log = logging.getLogger("oarlock.library")
 
 _MAINTENANCE_SECONDS = 2.0
 PAUSE_SECONDS = 0.5
-"""A small state gets a snapshot once it has been unchanged for this long."""
+"""A small state gets a snapshot once it has been unchanged for this long, if its budget allows that."""
 PEER_SECONDS = 3.0
 """How long a starting member with changed code waits for a leader, or for a peer whose state it can take."""
 _FETCH_SECONDS = 30.0
@@ -157,8 +158,10 @@ class Safeguards:
         return self._machine.adapter.snapshots_enabled and not self._machine.adapter.backend.provisional
 
     async def _snapshot_in_pauses(self) -> None:
-        """Write a snapshot of a small state when writes pause, so that a killed member replays little."""
+        """Write a snapshot of a small state when writes pause, and of any state that has shrunk."""
         runtime, adapter, seen = self._runtime, self._machine.adapter, 0
+        budget = SnapshotBudget(runtime)
+        shrinking = ShrinkWatch(runtime, adapter, budget)
         while True:
             await asyncio.sleep(PAUSE_SECONDS)
             newest, before, seen = runtime.raft.snapshots.newest, seen, adapter.changed_at
@@ -169,10 +172,12 @@ class Safeguards:
             # A snapshot of 0.2 has no types, which protect it from a later class.
             changed |= adapter.last_run.get(ENABLE, 0) > covered > 0
             sound = self._machine.is_verified and self._check.trusted.is_set() and self._peers.known
-            if changed and sound and seen == before == self._check.restorable and self._may_snapshot():
+            may_snapshot, is_pause = sound and self._may_snapshot(), seen == before == self._check.restorable
+            if changed and is_pause and may_snapshot and budget.allows_snapshot():
                 self._check.restorable = 0  # A failed attempt is not repeated until the state changes.
                 with suppress(StorageError, Stopped):  # The runtime has logged the error.
-                    await runtime.write_snapshot()
+                    budget.spend((await runtime.write_snapshot()).size)
+            await shrinking.check(may_snapshot)
 
     def _prepare_close(self) -> None:
         self._machine.closing = True

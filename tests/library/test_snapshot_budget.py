@@ -1,0 +1,85 @@
+"""The snapshots that a member writes in pauses, and after its state has shrunk."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.polling import until
+
+import oarlock
+from oarlock.batteries import Dict
+from oarlock.library.consistency import replica_check
+from oarlock.library.member import safeguards, snapshot_budget
+from oarlock.library.named.structures import Structures
+from oarlock.server.processes import HOST, PortReservation
+
+pytestmark = pytest.mark.slow
+TICK_SECONDS = 0.01
+
+
+@pytest.fixture(autouse=True)
+def _quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", TICK_SECONDS)
+    monkeypatch.setattr(replica_check, "INTERVAL", TICK_SECONDS)
+    monkeypatch.setattr(replica_check, "_STATE_SHARE", 0)
+    monkeypatch.setattr(snapshot_budget, "_BYTES_PER_SECOND", 0)
+    monkeypatch.setattr(snapshot_budget, "SHRUNK_BYTES_MIN", 100_000)
+
+
+@asynccontextmanager
+async def member(machine: Any, path: Path) -> AsyncIterator[oarlock.Replica[Any]]:
+    with closing(PortReservation()) as ports:
+        peers = {"a": f"http://{HOST}:{ports.take()}"}
+        async with oarlock.Replica(machine, name="a", data_dir=path, initial_cluster=peers) as replica:
+            yield replica
+
+
+async def test_small_writes_rewrite_the_state_only_once_they_add_up_to_its_size(tmp_path: Path) -> None:
+    store = Dict[str, bytes]()
+    async with member(store, tmp_path) as replica:
+        await replica.submit(store.set, "large", os.urandom(600_000))
+        await until(lambda: replica.status().snapshot.size > 600_000)
+        first = replica.status().snapshot.index
+        for beat in range(5):
+            await replica.submit(store.set, "beat", bytes([beat]))
+            await asyncio.sleep(10 * TICK_SECONDS)  # a pause
+        assert replica.status().snapshot.index == first
+        await replica.submit(store.set, "large", os.urandom(600_000))
+        await until(lambda: replica.status().snapshot.index > first)
+
+
+async def test_a_long_pause_pays_for_a_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_budget, "_BYTES_PER_SECOND", 500_000)
+    store = Dict[str, bytes]()
+    async with member(store, tmp_path) as replica:
+        await replica.submit(store.set, "large", os.urandom(600_000))
+        await until(lambda: replica.status().snapshot.size > 600_000)
+        first = replica.status().snapshot.index
+        await replica.submit(store.set, "beat", b"")
+        await until(lambda: replica.status().snapshot.index > first)
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+async def test_a_state_that_has_shrunk_gets_a_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_named: bool
+) -> None:
+    monkeypatch.setattr(replica_check, "_SMALL_SECONDS", -1)  # No state is small enough for the pauses.
+    items = {str(number): bytes(100) for number in range(3000)}
+    machine: Any = Structures() if is_named else Dict[str, bytes]()
+    async with member(machine, tmp_path) as replica:
+        await (
+            replica.submit(machine.dict_update, "d", items)
+            if is_named
+            else replica.submit(machine.update, items)
+        )
+        await replica.snapshot()
+        await asyncio.sleep(2 * TICK_SECONDS)  # The member looks at its state.
+        assert replica.status().snapshot.size > 300_000
+        await (replica.submit(machine.dict_clear, "d") if is_named else replica.submit(machine.clear))
+        await until(lambda: replica.status().snapshot.size < 10_000)
