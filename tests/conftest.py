@@ -21,7 +21,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from oarlock.monitoring import doctor
+from oarlock.monitoring import doctor, pause_findings
 from oarlock.server import processes
 from oarlock.server.processes import ProcessCluster
 from oarlock.storage import dirty_marker, space
@@ -74,6 +74,7 @@ def _no_disk_is_slow(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if not any(request.path.is_relative_to(_TESTS / each) for each in ("runtime", "sim")):
             patch.setattr(doctor, "_SLOW_WRITE_SHARE", math.inf)
+        patch.setattr(pause_findings, "RECENT_SECONDS", 0.0)  # A busy machine also pauses processes.
         yield
 
 
