@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -76,7 +77,7 @@ def documented_codes() -> list[tuple[str, str]]:
 
 @pytest.mark.slow
 def test_the_reference_lists_every_code() -> None:
-    of_classes = {(each.code, each.__name__) for each in error_classes() if "code" in vars(each)}
+    of_classes = {(each._code, each.__name__) for each in error_classes() if "_code" in vars(each)}
     assert len(dict(of_classes)) == len(of_classes), "two classes have the same code"
     assert {name for _, name in of_classes} >= {
         name
@@ -113,3 +114,18 @@ async def test_a_class_that_cannot_restore_its_snapshot_is_told_why(tmp_path: Pa
             await replica.snapshot()
         with pytest.raises(oarlock.IncompatibleCode, match="`restore`, because it annotates no attribute"):
             await oarlock.Replica(Unannotated(), **settings).start()
+
+
+def test_the_code_of_a_programs_own_subclass_is_left_alone() -> None:
+    @dataclass
+    class Declined(oarlock.Reject):
+        code: int
+        detail: str
+
+    class Http:
+        code = 404
+
+    class NotFound(oarlock.UsageError, Http):
+        pass
+
+    assert (Declined(402, "no funds").code, NotFound().code) == (402, 404)

@@ -55,12 +55,24 @@ from __future__ import annotations
 import enum
 import math
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
 DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError, OverflowError)
 """All exceptions that msgspec raises for invalid data. Text that is not UTF-8 causes a `ValueError`."""
+
+
+class _DefaultCode:
+    """Provides `OarlockError.code`, and yields to a `code` that a program's own subclass has.
+
+    A plain class attribute would become the default of a dataclass's field, and would hide that of a mixin.
+    """
+
+    def __get__(self, error: OarlockError | None, owner: type) -> str:
+        if error is None:
+            raise AttributeError("an error has a code, but its class has none")
+        return getattr(super(OarlockError, error), "code", error._code)
 
 
 class OarlockError(Exception):
@@ -71,7 +83,8 @@ class OarlockError(Exception):
             public class has its own code, and some errors have a more specific one: see the reference.
     """
 
-    code: str = "oarlock_error"
+    code = cast(str, _DefaultCode())
+    _code = "oarlock_error"
 
 
 _Error = TypeVar("_Error", bound=OarlockError)
@@ -86,7 +99,7 @@ def with_code(error: _Error, code: str) -> _Error:
 class InvariantViolated(OarlockError):
     """A bug in Oarlock has violated a safety invariant. The process must not continue."""
 
-    code = "invariant_violated"
+    _code = "invariant_violated"
 
 
 class LogForked(InvariantViolated):
@@ -98,7 +111,7 @@ class LogForked(InvariantViolated):
         same_term: Whether the conflicting entries have the same term, which thus had two leaders.
     """
 
-    code = "log_forked"
+    _code = "log_forked"
 
     def __init__(self, *args: object, same_term: bool = False) -> None:
         super().__init__(*args)
@@ -114,13 +127,13 @@ def invariant(condition: object, message: str) -> None:
 class UsageError(OarlockError):
     """The caller made a mistake. The message is one line that says what to do."""
 
-    code = "usage_error"
+    _code = "usage_error"
 
 
 class NotAvailable(UsageError):
     """A resource named in the settings, such as a DNS record, does not exist yet. A retry may succeed."""
 
-    code = "not_available"
+    _code = "not_available"
 
 
 class ResultTooLarge(OarlockError):
@@ -129,13 +142,13 @@ class ResultTooLarge(OarlockError):
     This is neither a `UsageError` nor a `RequestError`, whose handlers may assume that nothing has happened.
     """
 
-    code = "result_too_large"
+    _code = "result_too_large"
 
 
 class StorageError(OarlockError):
     """Base class of problems with stored data, such as damage, a locked directory or a full disk."""
 
-    code = "storage_error"
+    _code = "storage_error"
 
 
 _AFTER_DAMAGE = (
@@ -153,7 +166,7 @@ class CorruptLog(StorageError):
         reason: What is wrong at this position.
     """
 
-    code = "corrupt_log"
+    _code = "corrupt_log"
 
     def __init__(self, path: Path | str, offset: int, reason: str) -> None:
         self.path = Path(path)
@@ -173,7 +186,7 @@ class CorruptSnapshot(StorageError):
         reason: What is wrong with the file.
     """
 
-    code = "corrupt_snapshot"
+    _code = "corrupt_snapshot"
 
     def __init__(self, path: Path | str, reason: str) -> None:
         self.path = Path(path)
@@ -184,7 +197,7 @@ class CorruptSnapshot(StorageError):
 class DataDirError(StorageError):
     """The data directory is in use, is not writable, or belongs to another member, cluster or version."""
 
-    code = "data_dir_error"
+    _code = "data_dir_error"
 
 
 class DataLost(DataDirError):
@@ -194,7 +207,7 @@ class DataLost(DataDirError):
         peer_urls: Peer URLs of members that are known to be running, in addition to those in the settings.
     """
 
-    code = "data_lost"
+    _code = "data_lost"
 
     def __init__(self, message: str, peer_urls: tuple[str, ...] = ()) -> None:
         self.peer_urls = peer_urls
@@ -211,13 +224,13 @@ class DiskFailure(StorageError):
     Failed writes are never retried, because the contents of the disk are unknown afterwards.
     """
 
-    code = "disk_failure"
+    _code = "disk_failure"
 
 
 class DiskFull(DiskFailure):
     """The disk is full. The writes that failed for lack of disk space were never acknowledged."""
 
-    code = "disk_full"
+    _code = "disk_full"
 
 
 class IncompatibleCode(StorageError):
@@ -227,37 +240,37 @@ class IncompatibleCode(StorageError):
     version of the state machine.
     """
 
-    code = "incompatible_code"
+    _code = "incompatible_code"
 
 
 class WireError(OarlockError):
     """A peer sent bytes that break the protocol. Only the connection to that peer is closed."""
 
-    code = "wire_error"
+    _code = "wire_error"
 
 
 class Lost(OarlockError):
     """Base class of `LockLost`, `LeaseLost` and `LeadershipLost`: another process may have taken over."""
 
-    code = "lost"
+    _code = "lost"
 
 
 class LeadershipLost(Lost):
     """This member has stepped down, or can no longer confirm that it is the leader."""
 
-    code = "leadership_lost"
+    _code = "leadership_lost"
 
 
 class LockLost(Lost):
     """The lease on a lock, a semaphore or a task may have expired, so another process may be the holder."""
 
-    code = "lock_lost"
+    _code = "lock_lost"
 
 
 class SnapshotUnavailable(OarlockError):
     """The peer does not have the requested snapshot."""
 
-    code = "snapshot_unavailable"
+    _code = "snapshot_unavailable"
 
 
 class RequestError(OarlockError):
@@ -267,7 +280,7 @@ class RequestError(OarlockError):
         outcome_unknown: Whether the command may still be applied.
     """
 
-    code = "request_error"
+    _code = "request_error"
     outcome_unknown = False
 
 
@@ -278,7 +291,7 @@ class NotLeader(RequestError):
         leader_id: The ID of the leader, or 0 if it is unknown.
     """
 
-    code = "not_leader"
+    _code = "not_leader"
 
     def __init__(self, leader_id: int = 0) -> None:
         self.leader_id = leader_id
@@ -291,7 +304,7 @@ class Busy(RequestError):
     The request had no effect: try again later.
     """
 
-    code = "busy"
+    _code = "busy"
     _lasting = False
     """Whether a retry may never succeed, as at the limits on waiting callers and on disk space. This is no
     subclass, because clients of 0.2 would not recognize one."""
@@ -300,7 +313,7 @@ class Busy(RequestError):
 class OutOfSpace(Busy):
     """This member's disk is full, or the members' disks have no room for more data. Nothing was done."""
 
-    code = "out_of_space"
+    _code = "out_of_space"
 
 
 NoRoom = OutOfSpace  # compat: 0.1
@@ -309,7 +322,7 @@ NoRoom = OutOfSpace  # compat: 0.1
 class RequestTimeout(RequestError):
     """The request timed out. `outcome_unknown` says whether the command may still be applied."""
 
-    code = "request_timeout"
+    _code = "request_timeout"
     _what = "no answer"
 
     def __init__(self, seconds: float, outcome_unknown: bool, why: str = "") -> None:
@@ -324,14 +337,14 @@ class RequestTimeout(RequestError):
 class LockHeld(RequestTimeout):
     """The cluster has responded, but others held the lock or all permits until the timeout."""
 
-    code = "lock_held"
+    _code = "lock_held"
     _what = "not acquired"
 
 
 class QueueEmpty(RequestTimeout):
     """The cluster has responded, but the queue had no available item until the timeout."""
 
-    code = "queue_empty"
+    _code = "queue_empty"
     _what = "no item"
 
 
@@ -341,7 +354,7 @@ class OutcomeUnknown(RequestError):
     The command may have been applied already, or may be applied later.
     """
 
-    code = "outcome_unknown"
+    _code = "outcome_unknown"
     outcome_unknown = True
 
 
@@ -352,7 +365,7 @@ class CommandFailed(RequestError):
     if the exception is `Full`.
     """
 
-    code = "command_failed"
+    _code = "command_failed"
 
 
 class SessionExpired(RequestError):
@@ -362,7 +375,7 @@ class SessionExpired(RequestError):
     dissertation, 6.3).
     """
 
-    code = "session_expired"
+    _code = "session_expired"
 
 
 class WrongVersion(RequestError):
@@ -372,7 +385,7 @@ class WrongVersion(RequestError):
         needed: The later version of the state machine that would allow the request, or 0.
     """
 
-    code = "wrong_version"
+    _code = "wrong_version"
 
     def __init__(self, message: str, needed: int = 0) -> None:
         self.needed = needed
@@ -418,7 +431,7 @@ class ChangeRefused(RequestError):
         reason: The reason as a `ChangeReason`, so that a program need not parse the message.
     """
 
-    code = "change_refused"
+    _code = "change_refused"
 
     def __init__(self, reason: ChangeReason, message: str) -> None:
         self.reason = reason
@@ -432,7 +445,7 @@ class Stopped(RequestError):
         outcome_unknown: Whether the command may still be applied.
     """
 
-    code = "stopped"
+    _code = "stopped"
 
     def __init__(self, message: str = "the replica has stopped", outcome_unknown: bool = False) -> None:
         self.outcome_unknown = outcome_unknown
@@ -446,7 +459,7 @@ class ConditionFailed(OarlockError):
         condition: The first such condition, as `require`, `require_absent` or `acknowledge` has returned it.
     """
 
-    code = "condition_failed"
+    _code = "condition_failed"
 
     def __init__(self, message: str, condition: Any = None) -> None:
         self.condition = condition
@@ -460,7 +473,7 @@ class MessagesMissed(OarlockError):
         channels: The names of the channels.
     """
 
-    code = "messages_missed"
+    _code = "messages_missed"
 
     def __init__(self, channels: list[str]) -> None:
         self.channels = channels
@@ -484,7 +497,7 @@ class Retry(OarlockError):
         delay: The delay in seconds. None: the worker's `retry_delay` applies, as after any failure.
     """
 
-    code = "retry"
+    _code = "retry"
 
     def __init__(self, reason: str = "", *, delay: float | _Timedelta | None = None) -> None:
         self.delay: float | None = None
@@ -498,4 +511,4 @@ class Retry(OarlockError):
 class Reject(OarlockError):
     """Raised by a job's handler to make the job a dead letter, without further attempts."""
 
-    code = "reject"
+    _code = "reject"

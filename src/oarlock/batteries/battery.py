@@ -30,7 +30,7 @@ _COPY_HOOKS = frozenset(
 class Full(OarlockError):
     """A replicated collection has reached its limit. Nothing was changed."""
 
-    code = "full"
+    _code = "full"
 
 
 class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):

@@ -14,7 +14,7 @@ class Compacted(OarlockError):
         revision: The oldest revision at which a watch can still start.
     """
 
-    code = "compacted"
+    _code = "compacted"
 
     def __init__(self, revision: int) -> None:
         self.revision = revision
@@ -32,7 +32,7 @@ class ClusterRestored(Compacted):
         revision: The next revision of the restored cluster.
     """
 
-    code = "cluster_restored"
+    _code = "cluster_restored"
 
     def __init__(self, revision: int, why: str) -> None:
         super().__init__(revision)
@@ -50,4 +50,4 @@ class LeaseLost(Lost):
     client might already hold the lock.
     """
 
-    code = "lease_lost"
+    _code = "lease_lost"

@@ -41,7 +41,7 @@ class HistoryError(UsageError):
         message: what is wrong, without the line number.
     """
 
-    code = "history_error"
+    _code = "history_error"
 
     def __init__(self, message: str, line: int = 0, *, what: str = "line") -> None:
         self.line = line

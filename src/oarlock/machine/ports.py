@@ -18,7 +18,7 @@ from oarlock.errors import IncompatibleCode, OarlockError
 class CaptureFailed(OarlockError):
     """The state could not be captured for a snapshot. The member keeps its log and retries later."""
 
-    code = "capture_failed"
+    _code = "capture_failed"
 
 
 class UnreadableSnapshot(IncompatibleCode):

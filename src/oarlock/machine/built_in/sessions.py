@@ -137,7 +137,7 @@ def check_timeout(timeout_ms: int) -> None:
 class Refused(Busy):
     """A cached rejection: the command was not executed and never will be, even if retried."""
 
-    code = "refused"
+    _code = "refused"
 
 
 class Outcome(msgspec.Struct, frozen=True, gc=False):

@@ -42,7 +42,7 @@ _UPGRADE_CHANGES = 2
 class StormFailed(OarlockError, AssertionError):
     """A user's state machine failed its test in the simulator. The message explains why."""
 
-    code = "storm_failed"
+    _code = "storm_failed"
 
 
 class Storm(msgspec.Struct, frozen=True):
