@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 
 import msgspec
@@ -133,6 +134,25 @@ async def test_the_events_of_a_removed_member_end(team: Team) -> None:
     assert (await anext(events)).leader is None
     with pytest.raises(oarlock.Stopped, match="removed"):
         await anext(events)
+
+
+@pytest.mark.slow
+async def test_a_leader_that_leaves_hears_that_it_no_longer_leads(team: Team) -> None:
+    await team.start("a", "b", "c")
+    leader = await team.leader()
+    heard = []
+
+    async def listen() -> None:
+        with contextlib.suppress(oarlock.Stopped):
+            async for event in leader.events():
+                heard.append((event.leader, event.is_leader))  # noqa: PERF401 - the loop ends with an error
+
+    listening = asyncio.create_task(listen())
+    await until(lambda: heard)
+    await leader.leave()
+    await listening
+    assert heard[-1] == (None, False)
+    assert (None, True) not in heard
 
 
 @pytest.mark.processes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import traceback
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from tests.library import test_replica
 from tests.library.test_leadership import Work
 from tests.library.test_replica import Counter, Team
 from tests.library.test_secret import Book, warnings_in
-from tests.polling import PATIENCE, comes_true, until
+from tests.polling import PATIENCE, comes_true, until, until_started
 
 import oarlock
 import oarlock.sync
@@ -132,3 +133,37 @@ def test_a_tie_breaker_has_no_priority_and_runs_no_job(team: Team) -> None:
         oarlock.Replica(**alone(team), tie_breaker=True).leadership()
     with pytest.raises(oarlock.UsageError, match="run the job on the other members"):
         oarlock.sync.Replica(**alone(team), tie_breaker=True).leadership().run(print)
+
+
+@pytest.mark.slow
+async def test_a_tie_breaker_does_not_return_the_leadership_to_the_member_that_gave_it_up(team: Team) -> None:
+    team.members = {name: team.make(name, tie_breaker=name == "c") for name in "abc"}
+    await asyncio.gather(*(member.start() for member in team.members.values()))
+    await until_started(team.members.values())
+
+    async def is_passed_on() -> None:
+        giver = await team.leader()
+        assert giver.name != "c"
+        await giver.transfer_leadership("c")
+        await until(lambda: giver.leader not in (None, "c"))
+        returned.append(giver.is_leader)
+
+    returned: list[bool] = []
+    for _ in range(4):
+        await comes_true(is_passed_on, oarlock.RequestError)
+    assert sum(returned) <= 1  # On a busy machine, a transfer may end in an ordinary election.
+
+
+@pytest.mark.slow
+async def test_a_tie_breaker_without_the_class_of_its_cluster_stops_and_says_so(team: Team) -> None:
+    first = await team.start("a", initial_cluster={"a": team.peers["a"]})
+    await first.submit(Counter.add, 1)
+    await first.add_member("c", team.peers["c"], learner=True)
+    place = {"data_dir": team.directory / "c", "join": team.peers["a"], "peer_url": team.peers["c"]}
+    try:
+        async with oarlock.Replica(name="c", **place, tie_breaker=True) as tie_breaker:
+            error = await asyncio.wait_for(tie_breaker.failed, PATIENCE)
+    except oarlock.IncompatibleCode as at_start:
+        error = at_start
+    assert isinstance(error, oarlock.IncompatibleCode)
+    assert "was started without one" in "".join(traceback.format_exception_only(error))

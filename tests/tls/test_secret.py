@@ -56,6 +56,7 @@ def test_a_secret_is_the_same_however_it_was_saved(saved: Any) -> None:
         ([None], "not NoneType"),
         (Path(SECRET), "read_text"),
         (os.path.abspath(__file__), "path of a file"),
+        (os.path.relpath(__file__), "path of a file"),
     ],
     ids=lambda value: ascii(value)[:20],
 )

@@ -71,7 +71,7 @@ class ClusterChanges:
         try:
             return await self._access.present_view()
         except Stopped:
-            if self._reported is None or self._reported.leader is None:
+            if self._reported is None or self._reported == self._reported.without_leader():
                 raise
             # A program that acts on being the leader has to hear that this has ended.
             return self._reported.without_leader()

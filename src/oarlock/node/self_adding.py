@@ -138,10 +138,11 @@ class SelfPromotion:
                 continue
             change = Change(promote=(runtime.node_id,), expected_index=runtime.committed_configuration_index)
             try:
+                runtime.check_state()  # A member that cannot apply the log should not vote.
                 await runtime.change_membership(change)
-            except Stopped:
-                return
             except RequestError as error:
+                if isinstance(error, Stopped) and runtime.halted is None:
+                    return
                 _log.debug("this member cannot become a voter yet: %s", error)
             await asyncio.sleep(pause)
 

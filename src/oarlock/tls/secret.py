@@ -150,6 +150,6 @@ def _normalized(secret: object, name: str) -> bytes:
             f"{name} must have {SECRET_LENGTHS[0]} to {SECRET_LENGTHS[-1]} characters, because whoever can "
             f"connect to a member can test guesses offline: {HOW_TO_CREATE}"
         )
-    if text.startswith(("/", "./")) and os.path.isfile(text):
+    if os.path.isfile(os.path.expanduser(text)):
         raise UsageError(f"{name} is the path of a file, which is easy to guess: pass Path(…).read_text()")
     return text.encode()

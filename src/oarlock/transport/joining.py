@@ -22,6 +22,7 @@ from oarlock.host.advice import wording
 from oarlock.host.connecting import connect_to_first
 from oarlock.host.lookups import look_up
 from oarlock.raft.types import Configuration, Member, NodeId
+from oarlock.tls.secret import SecretMismatch
 from oarlock.transport.dialing import explained
 from oarlock.wire.framing import FRAME_HEADER_BYTES, PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, FrameReader
 from oarlock.wire.handshake import (
@@ -106,6 +107,7 @@ async def ask_to_join(
         raise UsageError("no member's address to ask: give at least one peer URL of the cluster")
     codes: list[int] = []
     answers = []
+    mismatches = 0
     for address in [parse_peer_url(url) for url in addresses]:
         if address.tls and ssl_client is None:
             raise UsageError(f"peer URL {address}: https needs peer certificates, and none are configured")
@@ -115,6 +117,7 @@ async def ask_to_join(
         except TimeoutError as error:
             answers.append(f"{address}: {str(error) or f'no answer within {timeout:g} s'}")
         except (OSError, WireError) as error:
+            mismatches += isinstance(error, SecretMismatch)
             answers.append(f"{address}: {explained(error, address)}")
         else:
             if isinstance(answer, JoinResponse):
@@ -126,8 +129,10 @@ async def ask_to_join(
         raise RetryLater(line)
     if RejectionCode.RUNNING in codes:
         raise AddressTaken(line)
-    # An unreachable member may be the only one that can replace a lost one.
-    final = len(codes) == len(addresses) if lost else bool(codes)
+    # An unreachable member may be the only one that can replace a lost one. Whoever lacks the secret is no
+    # member, and so does not speak for the other addresses.
+    all_refuse = len(codes) + mismatches == len(addresses)
+    final = all_refuse or (bool(codes) and not lost)
     raise UsageError(line) if final else ConnectionError(line)
 
 

@@ -34,10 +34,8 @@ from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.storage import DataDir
 from oarlock.tls import Certificates, client_context, server_context
-from oarlock.tls.secret import SecretMismatch, Secrets
+from oarlock.tls.secret import Secrets
 from oarlock.transport import Address, TcpTransport
-from oarlock.transport.joining import ask_member
-from oarlock.wire.handshake import HelloRejected, Join, JoinResponse
 
 _log = logging.getLogger("oarlock.library")
 
@@ -161,7 +159,6 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         environment = Environment(
             make_transport=partial(self._make_transport, ssl_server, ssl_client),
             ssl_client=ssl_client,
-            ask=partial(_ask_member, ssl_client),
             host=partial(Host, clock=monotonic),
             probes_disk=True,
             watches_former_peers=True,
@@ -199,14 +196,6 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             ssl_server=ssl_server,
             ssl_client=ssl_client,
         )
-
-
-async def _ask_member(context: ssl.SSLContext, address: Address, join: Join) -> JoinResponse | HelloRejected:
-    """Send a join request. A wrong secret counts as a rejection, so that it is not retried like an outage."""
-    try:
-        return await ask_member(address, join, context)
-    except SecretMismatch as mismatch:
-        return HelloRejected(str(mismatch))
 
 
 class _Embedded(Application):

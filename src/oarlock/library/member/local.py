@@ -33,6 +33,7 @@ from oarlock.library.member.features import Restored
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.reachability import Reachability
 from oarlock.library.methods import Methods
+from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
 from oarlock.machine.clock import QueryClock
@@ -108,6 +109,10 @@ class LocalAccess(MemberAccess):
             if self._closed and not cast(asyncio.Task[None], asyncio.current_task()).cancelling():
                 raise Stopped(CLOSED) from None
             raise
+        except IncompatibleCode as error:
+            if isinstance(self._machine.backend.machine, NoState):
+                error.add_note(NEEDS_CLASS)
+            raise
 
     async def _start(self) -> None:
         async with AsyncExitStack() as parts:
@@ -137,6 +142,8 @@ class LocalAccess(MemberAccess):
             self.frontend = components.frontend
             self._reachability = Reachability(runtime)
             components.safeguards.spawn(parts, self._reachability.run)
+            if isinstance(self._machine.backend.machine, NoState):
+                components.safeguards.spawn(parts, partial(stop_if_cluster_has_state, runtime))
             if components.service is not None:
                 await components.service.listen(parts)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
@@ -314,7 +321,7 @@ class LocalAccess(MemberAccess):
         runtime = self.started()
         leader = runtime.configuration.member(runtime.leader_id)
         view = ClusterView(
-            leads=runtime.role is Role.LEADER,
+            leads=runtime.role is Role.LEADER and leader is not None,  # A leader may be removing itself.
             leader=None if leader is None else leader.name,
             configuration=runtime.committed_configuration,
             leader_term=0 if leader is None else runtime.term,

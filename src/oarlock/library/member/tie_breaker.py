@@ -24,9 +24,17 @@ _log = logging.getLogger("oarlock.library")
 async def pass_leadership_on(runtime: Runtime) -> None:
     """Transfer the leadership whenever this member has it. Runs until the member stops."""
     config, target = runtime.raft.config, NOBODY
+
+    def has_new_leader() -> bool:
+        return runtime.role is Role.LEADER or runtime.leader_id not in (NOBODY, target)
+
     with suppress(Stopped):
         while True:
-            await runtime.until(lambda: runtime.role is Role.LEADER)
+            await runtime.until(has_new_leader)
+            if runtime.role is not Role.LEADER:
+                # That member gets its turn last, because it may be handing over in order to shut down.
+                target = runtime.leader_id
+                continue
             if not (ready := _ready_voters(runtime)):
                 await asyncio.sleep(config.heartbeat_interval)
                 continue
