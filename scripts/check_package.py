@@ -30,6 +30,8 @@ IS_OLDEST_PYTHON = sys.version_info[:2] == (3, 11)
 PREVIOUS_RELEASE = "5949400d"
 INDEPENDENT = ("lab", "linearizability", "model", "raft", "runtime", "sim", "test_architecture.py")
 """The lanes leave out these tests, whose code uses a dependency only in ways that the others cover."""
+FOREIGN_STUBS = ("integration/test_clients.py",)
+"""These tests of another tier import etcd clients whose generated code needs the pinned protobuf."""
 
 
 def run(*command: str | Path, cwd: Path) -> str:
@@ -179,7 +181,7 @@ def run_tests(python: Path) -> None:
     imported = run(python, "-c", "import oarlock; print(oarlock.__file__)", cwd=ROOT)
     if not imported.startswith(str(packages)):
         sys.exit(f"the tests would import {imported.strip()} instead of the wheel")
-    ignored = [f"--ignore=tests/{each}" for each in INDEPENDENT]
+    ignored = [f"--ignore=tests/{each}" for each in (*INDEPENDENT, *FOREIGN_STUBS)]
     options = ("-q", "-n", "3", "--dist", "worksteal", "-p", "no:cacheprovider", "--tier", "first")
     print(run(python, "-m", "pytest", *options, *ignored, cwd=ROOT).splitlines()[-1])
 

@@ -75,9 +75,11 @@ def test_importing_oarlock_is_fast_because_it_loads_no_other_module() -> None:
 
 @pytest.mark.parametrize("adapter", ["celery", "django"])
 def test_an_adapter_imports_only_the_public_api(adapter: str) -> None:
+    """The one exception has nothing to do with a cluster: it keeps tokens out of messages."""
+    public = ("oarlock.batteries", "oarlock.errors", "oarlock.sync")
     for path in (Path(oarlock.__file__).parent / adapter).rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             module = node.module if isinstance(node, ast.ImportFrom) else ""
             if module.startswith("oarlock.") and not module.startswith(f"oarlock.{adapter}"):
-                assert module in ("oarlock.batteries", "oarlock.errors", "oarlock.sync"), path
+                assert module in (*public, "oarlock.host.redaction"), path
                 assert not [each.name for each in node.names if each.name.startswith("_")], path

@@ -7,6 +7,7 @@ can move there without a change here.
 from __future__ import annotations
 
 import lzma
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
@@ -69,7 +70,9 @@ def named_machine() -> Any:
     [found] = {
         each
         for each in _subclasses(oarlock.StateMachine)
-        if each.__name__ == "Structures" and each.__module__.startswith("oarlock.")
+        # A client derives a class of the same name, which no module has.
+        if each.__module__.startswith("oarlock.")
+        and vars(sys.modules[each.__module__]).get("Structures") is each
     }
     return found
 

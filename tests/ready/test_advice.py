@@ -96,7 +96,9 @@ def test_advice_is_worded_where_it_is_made_and_leaves_the_user_s_text_alone() ->
 
 def test_the_reference_lists_every_command_and_key() -> None:
     page = (ROOT / "docs/reference/ready-member.md").read_text()
-    assert set(re.findall(r"^\| `oarlock replica (\w+)", page, re.MULTILINE)) == set(replica_command.commands)
+    assert set(re.findall(r"^\| `oarlock replica ([\w-]+)", page, re.MULTILINE)) == set(
+        replica_command.commands
+    )
     keys = re.findall(r"^\| `([a-z_]+)` \|", page, re.MULTILINE)
     assert keys == [*MemberFile.__struct_fields__, *ClientFile.__struct_fields__]
 
