@@ -37,6 +37,8 @@ FORMAT_VERSION = 2
 SEGMENT_HEADER_BYTES = 64
 ZEROS_AHEAD = 1 << 20
 """Maximum number of bytes beyond the write position that are filled with zeros in advance."""
+FIRST_SEGMENT_BYTES = 2 << 20
+"""The size of the segments of a short log. Those of a longer one are a multiple of it."""
 PREPARED_NAME = "next.tmp"
 """Name of the next segment until it is complete. Recovery deletes this file."""
 
@@ -105,27 +107,26 @@ class SegmentAllocator:
         space: holds reserved disk space, which is released if a new file does not fit. None: no reserve.
     """
 
-    def __init__(
-        self, files: Files, directory: Path, segment_bytes: int, space: DiskSpace | None = None
-    ) -> None:
+    def __init__(self, files: Files, directory: Path, space: DiskSpace | None = None) -> None:
         self._space = space
         self._files = files
         self._directory = directory
-        self._segment_bytes = segment_bytes
         self._file: File | None = None
         """The preallocated next segment: durable and zeroed at the start, but without a header."""
+        self._size = 0
 
     @property
-    def prepared(self) -> bool:
-        return self._file is not None
+    def prepared_bytes(self) -> int:
+        """The size of the preallocated next segment, or 0 if there is none."""
+        return 0 if self._file is None else self._size
 
-    def prepare(self) -> File:
-        """Preallocate the next segment. Raises OSError, for instance on a full disk."""
+    def prepare(self, size: int) -> File:
+        """Preallocate the next segment, unless it exists. Raises OSError, for instance on a full disk."""
         if self._file is None:
-            self._file = self._files.create(self._directory / PREPARED_NAME)
+            self._file, self._size = self._files.create(self._directory / PREPARED_NAME), size
             try:
-                self._file.preallocate(self._segment_bytes)
-                write_zeros(self._file, 0, min(ZEROS_AHEAD, self._segment_bytes))
+                self._file.preallocate(size)
+                write_zeros(self._file, 0, min(ZEROS_AHEAD, size))
                 self._file.fdatasync()
             except OSError:
                 self.close()  # frees the space that was reserved so far
@@ -133,7 +134,7 @@ class SegmentAllocator:
         return self._file
 
     def make(self, header: SegmentHeader, first_record: bytes) -> File:
-        """Create a durable segment of `header.size` bytes, which is at least the usual size.
+        """Create a durable segment of `header.size` bytes, which is at least `prepared_bytes`.
 
         Raises OSError. The call can be retried after ENOSPC, because the segment has no records yet.
         """
@@ -145,9 +146,9 @@ class SegmentAllocator:
         return self._make(header, first_record)
 
     def _make(self, header: SegmentHeader, first_record: bytes) -> File:
-        file = self.prepare()
+        file = self.prepare(header.size)
         try:
-            if header.size > self._segment_bytes:
+            if header.size > self._size:
                 file.preallocate(header.size)
             file.pwrite(encode_segment_header(header) + first_record, 0)
             file.fdatasync()

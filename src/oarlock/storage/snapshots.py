@@ -294,6 +294,8 @@ class DiskSnapshots:
             self._files.rename(temporary, self._path(index))
             self._files.sync_dir(self._directory)
             self._stored[index] = stored, self._block_bytes
+        if self._space is not None:
+            self._space.grow_reserve(stored.size)
 
     def _discard(self, path: Path) -> None:
         """Try to delete an unfinished file, to free its space. On failure, `load` deletes the file later."""

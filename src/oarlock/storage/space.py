@@ -2,7 +2,8 @@
 
 A member must be able to write even on a full disk: deletions and compactions go through the log, and the log
 shrinks only after a new snapshot. A ballast file, the *reserve*, therefore holds some space. The reserve is
-deleted when an essential write fails with ENOSPC, and recreated once there is enough space.
+deleted when an essential write fails with ENOSPC, and recreated once there is enough space. It starts
+small, and grows with the log and the snapshots.
 
 ::
 
@@ -17,6 +18,7 @@ The log usually takes about an eighth of the disk, or 1 GiB if that is less.
 from __future__ import annotations
 
 import logging
+from contextlib import closing, suppress
 from pathlib import Path
 
 from oarlock.host.file_system import is_remote, kind_of
@@ -27,7 +29,7 @@ _log = logging.getLogger(__name__)
 RESERVE_NAME = "ffffffffffffffff.tmp"
 """The ballast file is named like an unfinished snapshot, so that older versions delete it at startup."""
 SEGMENT_BYTES = 64 << 20
-"""Segment size, as in etcd.
+"""The size to which segments grow, as in etcd.
 
 The log is deleted in whole segments. Creating a segment takes a few fsyncs, which is negligible compared with
 the thousand or so writes that fill it.
@@ -41,6 +43,8 @@ LONG_LOG_SEGMENTS = 4
 SEGMENTS_MIN = 64
 """Minimum number of segments per disk. Small disks get smaller segments."""
 RESERVE_BYTES_MAX = 64 << 20
+_FIRST_RESERVE_BYTES = 8 << 20
+"""The reserve of a small member, which is enough for two of its segments and a snapshot."""
 _GROWTH_BYTES = 128 << 20
 """How much a state may grow between two calls of `make_room`."""
 _USABLE = 0.9
@@ -52,7 +56,7 @@ class DiskSpace:
 
     Args:
         snapshots: the directory of the snapshots. It must exist.
-        segment_bytes: size of each log segment; None: 64 MiB, or less on a small disk.
+        segment_bytes: the size to which log segments grow; None: 64 MiB, or less on a small disk.
     """
 
     def __init__(self, files: Files, snapshots: Path, segment_bytes: int | None = None) -> None:
@@ -74,7 +78,11 @@ class DiskSpace:
         usual = max(min(SEGMENT_BYTES, total // SEGMENTS_MIN >> 20 << 20), SEGMENT_BYTES_MIN)
         self.segment_bytes = usual if segment_bytes is None else segment_bytes
         self.reserve_bytes = min(2 * self.segment_bytes, RESERVE_BYTES_MAX)
+        """The size to which the reserve grows."""
         self.has_reserve = RESERVE_NAME in files.list_dir(snapshots)
+        self._file_bytes = self._measure_reserve() if self.has_reserve else 0
+        """The size of the ballast file, if it exists."""
+        self._wanted_bytes = min(max(self._file_bytes, _FIRST_RESERVE_BYTES), self.reserve_bytes)
         self.writing = False
         """Whether a snapshot is being written."""
         self._lacking = False
@@ -85,6 +93,18 @@ class DiskSpace:
     def free(self) -> int:
         """Free bytes on the disk, not counting the space that the ballast file holds. Raises OSError."""
         return self._files.space(self._directory).free
+
+    @property
+    def _spare(self) -> int:
+        """Free bytes on the disk, once the ballast file is deleted. Raises OSError."""
+        return self.free + self._file_bytes * self.has_reserve
+
+    def _measure_reserve(self) -> int:
+        try:
+            with closing(self._files.open(self._path)) as file:
+                return file.size()
+        except OSError:
+            return 0
 
     def lacks(self, snapshot: int, log: int) -> bool:
         """Return whether the disk is too small for the next snapshot plus log growth and the ballast file.
@@ -100,7 +120,7 @@ class DiskSpace:
             # The log grows until the snapshot is durable, even if it is already longer than usual.
             growth = max(self._usual_log + 2 * self.segment_bytes - log, self._usual_log // 2)
             self._lacking = not self.refill() or self.free < snapshot + growth
-            free = self.free + self.reserve_bytes * self.has_reserve
+            free = self._spare
             long = log > LONG_LOG_SEGMENTS * self.segment_bytes
             self.awaits_snapshot = long and snapshot <= free < snapshot + self._usual_log // 2
         return self._lacking
@@ -118,7 +138,7 @@ class DiskSpace:
             log: current size of the log.
         """
         short_log = min(self._usual_log + 2 * self.segment_bytes, LONG_LOG_SEGMENTS * SEGMENT_BYTES)
-        spare = self.free + self.reserve_bytes * self.has_reserve
+        spare = self._spare
         for_next = spare + log - short_log - self.reserve_bytes
         # A snapshot's file is sparse, so deleting it may free less than its size.
         for_both = min(for_next + snapshot, 2 * self._half - short_log - self.reserve_bytes)
@@ -144,19 +164,33 @@ class DiskSpace:
         """
         if not self.has_reserve:
             try:
-                if self.free < 2 * self.reserve_bytes:
+                size = self._wanted_bytes
+                if self.free < 2 * size:
                     return False
                 file = self._files.create(self._path)
                 try:
-                    file.preallocate(self.reserve_bytes)
+                    file.preallocate(size)
                 finally:
                     file.close()
-                self.has_reserve = True
+                self._file_bytes, self.has_reserve = size, True
             except OSError as error:
                 remove_reserve(self._files, self._directory)
                 if error.errno not in FULL:
                     raise
         return self.has_reserve
+
+    def grow_reserve(self, needed: int) -> None:
+        """Let the reserve hold twice the size of the log or of a snapshot, if the disk has room for that.
+
+        A reserve that was released stays so, because an essential write may be using its space.
+        """
+        self._wanted_bytes = size = min(max(self._wanted_bytes, 2 * needed), self.reserve_bytes)
+        if self.has_reserve and self._file_bytes < size:
+            with suppress(OSError):  # The smaller reserve stays, and the next write notices a failed disk.
+                if self._spare >= 2 * size:
+                    with closing(self._files.open(self._path)) as file:
+                        file.preallocate(size)
+                    self._file_bytes = size
 
     def release(self) -> bool:
         """Delete the ballast file to make space for an essential write, and return whether it existed."""

@@ -18,6 +18,7 @@ from oarlock.storage.log_state import SUMMARY_BYTES, encode_base, encode_summary
 from oarlock.storage.record import PAYLOAD_BYTES_MAX, RecordKind, encode_record, record_bytes
 from oarlock.storage.recovery import Log, LogTail
 from oarlock.storage.segment import (
+    FIRST_SEGMENT_BYTES,
     SEGMENT_HEADER_BYTES,
     ZEROS_AHEAD,
     SegmentAllocator,
@@ -41,6 +42,7 @@ class LogWriter:
     other `OSError`, the log's state on disk is unknown, and the writer must not be used again.
 
     Args:
+        segment_bytes: the size to which segments grow.
         space: limits how much of the disk the log may use; None: no limit.
     """
 
@@ -57,7 +59,7 @@ class LogWriter:
         self._files = files
         self._directory = directory
         self._space = space
-        self._allocator = SegmentAllocator(files, directory, segment_bytes, space)
+        self._allocator = SegmentAllocator(files, directory, space)
         self._segment_bytes = segment_bytes
         self._random = random
         self._state = log.state
@@ -75,7 +77,7 @@ class LogWriter:
         self._zeroed: int
         """Offset up to which the segment is zero-filled, rather than just preallocated."""
         if tail is None:
-            self._number = 0
+            self._number = self._offset = self._capacity = 0
             self._begin_segment(0)
         else:
             self._number = tail.header.number
@@ -83,6 +85,7 @@ class LogWriter:
             self._offset, self._capacity = tail.offset, tail.header.size
             self._zeroed = tail.offset
             self._write_zeros_ahead()
+            self._grow_reserve()
 
     @property
     def size(self) -> int:
@@ -162,11 +165,12 @@ class LogWriter:
                 if error.errno not in FULL:
                     raise
                 lacks_zeros = True  # some file systems do not guarantee reserved space; no data is lost
-        if not (self._tried_preallocating or self._allocator.prepared or self._offset < self._capacity // 2):
+        is_due = self._offset >= self._capacity // 2
+        if is_due and not (self._tried_preallocating or self._allocator.prepared_bytes):
             self._tried_preallocating = True
             try:
-                self._check_size(self._segment_bytes)
-                self._allocator.prepare()
+                self._check_size(size := self._next_segment_bytes())
+                self._allocator.prepare(size)
                 self._lacks_segment = False
             except OSError as error:
                 # Not fatal: retried when the segment is needed.
@@ -174,6 +178,11 @@ class LogWriter:
                     _log.warning("cannot reserve the next log segment in advance: %s", error)
                 self._lacks_segment = True
         self.full = lacks_zeros or self._lacks_segment
+
+    def _next_segment_bytes(self) -> int:
+        """Return a size in proportion to what the log holds, so that a small member takes little space."""
+        used = self.size - self._capacity + self._offset
+        return min(max(used // FIRST_SEGMENT_BYTES, 1) * FIRST_SEGMENT_BYTES, self._segment_bytes)
 
     def retry_preallocation(self) -> None:
         """Make the next `prepare` retry a preallocation that failed."""
@@ -253,7 +262,7 @@ class LogWriter:
         self._erase_fragments()
         state, number, salt = self._state, self._number + 1, self._random.getrandbits(64)
         begin = SEGMENT_HEADER_BYTES + _SUMMARY_RECORD_BYTES
-        capacity = max(self._segment_bytes, begin + record_size)
+        capacity = max(self._allocator.prepared_bytes or self._next_segment_bytes(), begin + record_size)
         if not reset:
             self._check_size(capacity)
         header = SegmentHeader(salt, number, state.next_sequence, state.last.index + 1, capacity)
@@ -267,6 +276,11 @@ class LogWriter:
         state.add_segment(number, capacity)
         self.full = self._tried_preallocating = self._lacks_segment = False
         self._offset, self._zeroed = begin, ZEROS_AHEAD
+        self._grow_reserve()
+
+    def _grow_reserve(self) -> None:
+        if self._space is not None:
+            self._space.grow_reserve(self.size)
 
     def _check_size(self, more: int) -> None:
         """Raise OSError if the log would exceed its limit with this many additional bytes."""
