@@ -9,7 +9,8 @@ Log and snapshot are written separately, so after a crash one may be ahead of th
   fails.
 
 If the state machine is empty, or lacks entries that were removed from the log, it is restored from the
-snapshot.
+snapshot. A log may have left out later entries too, to save memory. Those are applied from its files, before
+the core starts.
 """
 
 from __future__ import annotations
@@ -21,14 +22,15 @@ from typing import Any
 
 import msgspec
 
-from oarlock.errors import DataLost, StorageError, UsageError, with_code
+from oarlock.errors import DataLost, IncompatibleCode, StorageError, UsageError, with_code
 from oarlock.host.pauses import activity
-from oarlock.machine import InThread, Machine
+from oarlock.machine import Command, InThread, Machine, TakesLong
 from oarlock.machine.ports import UnreadableSnapshot
+from oarlock.machine.snapshots.cursor import Chunks
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
-from oarlock.raft.types import NOBODY, CompactedPrefix, Recovered, SkippedEntries, StoredSnapshot
+from oarlock.raft.types import COMMAND, NOBODY, CompactedPrefix, Recovered, SkippedEntries, StoredSnapshot
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
-from oarlock.runtime.proposals import settle
+from oarlock.runtime.proposals import TAG_BYTES, settle
 
 
 class InitialState(msgspec.Struct, frozen=True, gc=False):
@@ -44,8 +46,8 @@ class InitialState(msgspec.Struct, frozen=True, gc=False):
     """Configuration entries up to `base` that are still on the disk."""
     bytes_before: int = 0
     """Size of the entries up to `base` that no snapshot covers."""
-    unreadable: UnreadableSnapshot | None = None
-    """Why the state machine has not got the snapshot. The member must then apply nothing."""
+    unreadable: IncompatibleCode | None = None
+    """Why the state machine lacks the state at `applied_index`. The member must then apply nothing."""
 
 
 async def recover(
@@ -81,12 +83,38 @@ async def recover(
     # An empty state machine is restored faster from the snapshot, even if the log has all entries.
     index = machine.applied_index
     if index < start.base.index or index == 0:
-        index = stored.snapshot.index
+        left_out = range(stored.snapshot.index + 1, start.base.index + 1)
+        index = max(stored.snapshot.index, start.base.index)
         try:
-            await _install(snapshots, machine, index, in_thread)
+            await _install(snapshots, machine, stored.snapshot.index, in_thread)
         except UnreadableSnapshot as error:
             start = msgspec.structs.replace(start, unreadable=error)
+        else:
+            start = msgspec.structs.replace(
+                start, unreadable=await _replay(log, machine, left_out, in_thread)
+            )
     return msgspec.structs.replace(start, applied_index=index)
+
+
+async def _replay(log: Any, machine: Machine, wanted: range, in_thread: InThread) -> IncompatibleCode | None:
+    """Apply committed entries that are only on the disk. Return the error if the machine's code cannot."""
+    if not wanted:
+        return None
+    batches: Iterator[list[Entry]] = log.read_entries(wanted)
+    while entries := await in_thread(next, batches, None):
+        commands = [
+            Command(each.index, each.term, each.data[TAG_BYTES:], None, each.time)
+            for each in entries
+            if each.kind is COMMAND
+        ]
+        try:
+            try:
+                machine.apply(commands, entries[-1].index)
+            except TakesLong as long:
+                await long.beside(in_thread)
+        except IncompatibleCode as error:
+            return error
+    return None
 
 
 async def _first_start(log: LogStorage, recovered: Recovered, initial: Configuration | None) -> InitialState:
@@ -156,7 +184,7 @@ def prepare(
             yield chunk
 
     with activity("loading"):
-        return machine.prepare(chunks())
+        return machine.prepare(Chunks(chunks))
 
 
 async def _append(

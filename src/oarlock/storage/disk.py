@@ -24,7 +24,9 @@ from oarlock.errors import DataDirError, DiskFailure, DiskFull, invariant
 from oarlock.raft.types import CompactedPrefix, Entry, HardState, Index, Recovered
 from oarlock.storage.entry_cache import ENTRIES_KEPT
 from oarlock.storage.files import FULL, DirectoryReplaced, Files, RealFiles
-from oarlock.storage.recovery import recover
+from oarlock.storage.recovery import Truncation, recover
+from oarlock.storage.replay import read_entries
+from oarlock.storage.segment import segment_name
 from oarlock.storage.space import SEGMENT_BYTES, DiskSpace
 from oarlock.storage.worker import ThreadWorker, Worker
 from oarlock.storage.writer import LogWriter
@@ -68,8 +70,10 @@ class DiskStorage:
         snapshot_index: index of the newest snapshot. The log may end before this index, if a crash
             interrupted the installation of a snapshot from another member.
         entries_kept: number of trailing entries to keep in memory at startup, for slightly lagging followers.
-            Unapplied entries are always kept.
-        segment_bytes: size of each new segment. None: 64 MiB, or less on a small disk.
+            Unapplied entries are kept too, unless `rereads` is set.
+        rereads: whether `load` may leave out committed entries after a snapshot. The caller gets them from
+            `read_entries`.
+        segment_bytes: the size to which segments grow. None: 64 MiB, or less on a small disk.
         space: limits how much of the disk the log may use; None: no limit.
         files: the file system; None for the real one.
         worker: runs the blocking writes and syncs; None for a new thread.
@@ -83,6 +87,7 @@ class DiskStorage:
         durable_index: Index = 0,
         snapshot_index: Index = 0,
         entries_kept: int = ENTRIES_KEPT,
+        rereads: bool = False,
         segment_bytes: int | None = None,
         space: DiskSpace | None = None,
         files: Files | None = None,
@@ -93,6 +98,10 @@ class DiskStorage:
         self._durable_index = durable_index
         self._snapshot_index = snapshot_index
         self._entries_kept = entries_kept
+        self._rereads = rereads
+        self._truncations: list[Truncation] = []
+        self._paths: list[Path] = []
+        """The segments that `load` has found."""
         self._compact_to: Index = 0
         """The index up to which the log may be compacted. Only the worker accesses this index.
 
@@ -135,8 +144,15 @@ class DiskStorage:
             # A killed process may have left directory entries that are not durable yet.
             self._files.sync_dir(self._directory)
             log, tail = recover(
-                self._files, self._directory, self._durable_index, self._snapshot_index, self._entries_kept
+                self._files,
+                self._directory,
+                self._durable_index,
+                self._snapshot_index,
+                self._entries_kept,
+                rereads=self._rereads,
             )
+            self._truncations = log.truncations
+            self._paths = [self._directory / segment_name(each.number) for each in log.state.segments]
             self._writer = LogWriter(
                 self._files, self._directory, self._segment_bytes, log, tail, self._random, self._space
             )
@@ -147,6 +163,17 @@ class DiskStorage:
                 raise disk_failure(error, self._directory) from error
             raise DataDirError(f"{self._directory}: cannot use the log: {error.strerror or error}") from None
         return log.recovered
+
+    def read_entries(self, wanted: range) -> Iterator[list[Entry]]:
+        """Yield, in batches, entries that `load` has left out. Blocks, and must precede any `compact`.
+
+        Raises:
+            CorruptLog, DiskFailure: the entries can no longer be read.
+        """
+        try:
+            yield from read_entries(self._files, self._paths, self._truncations, wanted)
+        except OSError as error:
+            raise disk_failure(error, self._directory) from error
 
     @property
     def size(self) -> int:

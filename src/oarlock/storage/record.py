@@ -162,15 +162,19 @@ def _header_crc(checked: bytes, salt: int, offset: int) -> int:
     return checksum
 
 
-def decode_header(data: bytes, offset: int, salt: int) -> RecordHeader | str:
-    """Return the header at `offset`, or the reason why it is invalid."""
+def decode_header(data: bytes, offset: int, salt: int, start: int = 0) -> RecordHeader | str:
+    """Return the header at `offset` of `data`, or the reason why it is invalid.
+
+    Args:
+        start: the offset of `data` in its segment.
+    """
     if len(data) - offset < HEADER_BYTES:
         return "a truncated record header"
     magic, header_crc = _PREFIX.unpack_from(data, offset)
     if magic != _MAGIC:
         return "not the beginning of a record"
     checked = data[offset + _PREFIX.size : offset + HEADER_BYTES]
-    if header_crc != _header_crc(checked, salt, offset):
+    if header_crc != _header_crc(checked, salt, start + offset):
         return "a record header with a wrong checksum"
     return RecordHeader._make(_CHECKED.unpack(checked))
 

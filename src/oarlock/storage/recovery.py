@@ -22,9 +22,11 @@ The following also count as corruption:
 from __future__ import annotations
 
 import logging
+import sys
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
+from typing import NamedTuple
 
 from oarlock.errors import CorruptLog, WireError
 from oarlock.raft.types import CompactedPrefix, Index, Recovered
@@ -56,12 +58,20 @@ _log = logging.getLogger(__name__)
 _ZEROS = bytes(1 << 20)
 
 
+class Truncation(NamedTuple):
+    """A record that has replaced the stored entries from an index on."""
+
+    sequence: int
+    index: Index
+
+
 @dataclass
 class Log:
     """The content of a stored log, as far as its records have been read."""
 
     state: LogState = field(default_factory=LogState)
     kept: EntryCache = field(default_factory=EntryCache)
+    truncations: list[Truncation] = field(default_factory=list)
     begun: bool = False
     """Whether the summary record at the start of the first segment has been read."""
     closed: bool = False
@@ -104,6 +114,7 @@ def recover(
     entries_kept: int = ENTRIES_KEPT,
     *,
     repair: bool = True,
+    rereads: bool = False,
 ) -> tuple[Log, LogTail | None]:
     """Read all segments, remove a torn write, and return what is stored.
 
@@ -116,6 +127,8 @@ def recover(
         entries_kept: number of unneeded entries that are kept in memory.
         repair: whether to remove a torn write and obsolete files. If `repair` is False, nothing is modified,
             and the caller must not append.
+        rereads: whether the committed entries after a snapshot are unneeded, because the caller reads them
+            again with `oarlock.storage.replay`.
 
     Raises:
         CorruptLog: the log is corrupt. Nothing was changed.
@@ -126,7 +139,8 @@ def recover(
     numbers = sorted(number for name in names if (number := segment_number(name)) is not None)
     last, begin = _last_segment(files, directory / segment_name(numbers[-1])) if numbers else (None, 1)
     paths = _segments(directory, [number for number in numbers if number >= begin])
-    log = Log(kept=EntryCache(max(durable_index, snapshot_index), entries_kept, snapshot_index))
+    unneeded = sys.maxsize if rereads and snapshot_index else max(durable_index, snapshot_index)
+    log = Log(kept=EntryCache(unneeded, entries_kept, snapshot_index))
     if durable_index <= snapshot_index:
         durable_index = 0
     if not paths and (durable_index or snapshot_index):
@@ -339,6 +353,10 @@ def _add_batch(record: RecordHeader, base: CompactedPrefix | None, payload: byte
         return "entries that do not match the record header"
     if problem := log.state.problem(entries, base):
         return problem
+    if base is not None:
+        log.truncations.append(Truncation(record.sequence, 0))
+    elif entries and entries[0].index <= log.state.last.index:
+        log.truncations.append(Truncation(record.sequence, entries[0].index))
     log.state.add(hard_state, entries, base)
     if base is not None:
         log.kept.begin(base)

@@ -156,7 +156,11 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             callers=Callers.of(self.address.host, authenticated=self.authenticates_peers),
         )
         ssl_server, ssl_client = await self._peer_contexts()
+        # The core of a derived class keeps the entries after its snapshot, so it needs them at the start.
+        backend = machine.adapter.backend
+        rereads = backend.can_snapshot and not backend.is_derived and backend.stage is None
         environment = Environment(
+            log_options=lambda: {"rereads": rereads},
             make_transport=partial(self._make_transport, ssl_server, ssl_client),
             ssl_client=ssl_client,
             host=partial(Host, clock=monotonic),
