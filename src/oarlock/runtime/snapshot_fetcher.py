@@ -11,6 +11,10 @@ One snapshot is fetched at a time, and a newer InstallSnapshot request supersede
 stay on the disk, so that an interrupted transfer resumes where it ended, even from another member that offers
 the same snapshot. Slow work is done in worker threads, so this member keeps voting and responding to
 heartbeats.
+
+The old state is served until the new one is complete, and is then freed in steps. To save memory, a state
+machine may have a function `unload`, which gives up its state. A large snapshot is then *deferred*: it is
+only prepared once the core has decided to install it, and the member serves nothing meanwhile.
 """
 
 from __future__ import annotations
@@ -33,6 +37,8 @@ from oarlock.errors import (
     WireError,
     invariant,
 )
+from oarlock.host.garbage import free_some
+from oarlock.host.malloc_tuning import return_freed_memory
 from oarlock.host.pauses import activity
 from oarlock.machine import Machine
 from oarlock.raft import Raft
@@ -57,6 +63,12 @@ _NEXT_OFFER_SECONDS = 1.0
 """How long to wait after a failed download before accepting another InstallSnapshot request."""
 _NEXT_OFFER_SECONDS_DISK = 5.0
 """How long to wait before the next download after a state machine error or a disk error, such as ENOSPC."""
+DEFERRED_BYTES_MIN = 16 << 20
+"""A smaller snapshot fits into memory beside the old state."""
+_DEFERRED = object()
+"""Takes the place of a prepared snapshot."""
+_TRIM_STEPS = 20
+"""Freed memory is returned after this many steps. Returning all at once would stall every allocation."""
 
 
 @dataclass(eq=False)
@@ -86,6 +98,10 @@ class SnapshotFetcher:
         """The latest snapshot that arrived completely."""
         self._prepared: tuple[Snapshot, Any] | None = None
         self._then: Callable[[Snapshot], None] | None = None
+        self._unload: Callable[[], list[Any]] | None = getattr(self.machine, "unload", None)
+        self._garbage: list[Any] = []
+        """What is left of the states that snapshots have replaced."""
+        self._freeing: asyncio.Task[None] | None = None
         self._closed = False
 
     def fetch(self, offer: InstallSnapshot, then: Callable[[Snapshot], None] | None = None) -> None:
@@ -116,6 +132,29 @@ class SnapshotFetcher:
         self._prepared = None
         self._task = asyncio.get_running_loop().create_task(self._run(self.storage, offer, running))
 
+    @property
+    def is_deferred(self) -> bool:
+        """Whether `load_deferred` has to precede `install`."""
+        return self._prepared is not None and self._prepared[1] is _DEFERRED
+
+    async def load_deferred(self, snapshot: Snapshot, abandoned: Callable[[], bool]) -> None:
+        """Free the state, and prepare the fetched snapshot. Nothing may use the state until `install`.
+
+        An error leaves the member without a state, so it has to stop. Its next start loads that snapshot.
+        """
+        if self._unload is not None:
+            self._garbage += self._unload()
+            await self._free_garbage()
+        prepared = await self._in_thread(prepare, self.storage, self.machine, snapshot.index, abandoned)
+        self._prepared = snapshot, prepared
+
+    async def _free_garbage(self) -> None:
+        while self._garbage:
+            for _ in range(_TRIM_STEPS):
+                free_some(self._garbage)
+                await asyncio.sleep(0)
+            await self.host.in_thread(return_freed_memory)
+
     def install(self, snapshot: Snapshot) -> None:
         """Restore the state machine from the prepared snapshot."""
         prepared, self._prepared = self._prepared, None
@@ -127,15 +166,20 @@ class SnapshotFetcher:
         if prepared is not None and stored is not None:
             with activity("loading"):
                 self.machine.install(prepared[1], snapshot.index)
+            self._garbage += getattr(prepared[1], "take_replaced", list)()
+            free_some(self._garbage)
+            if self._garbage and (self._freeing is None or self._freeing.done()):
+                self._freeing = asyncio.get_running_loop().create_task(self._free_garbage())
             self.on_installed(stored)
             _log.info("installed a snapshot of %d bytes up to index %d", stored.size, snapshot.index)
 
     async def close(self) -> None:
         """Stop. A partial download is kept on disk, so that it can resume after a restart. Idempotent."""
         self._closed = True
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        for task in (self._task, self._freeing):
+            if task is not None:
+                task.cancel()
+                await asyncio.wait([task])
 
     async def _run(
         self, storage: SnapshotStorage, offer: InstallSnapshot, previous: asyncio.Task[None] | None
@@ -170,6 +214,9 @@ class SnapshotFetcher:
             fetched = self._stored is not None and _content(self._stored) == _content(offer)
             if not fetched and (problem := await self._fetch(storage, offer)):
                 return problem, _NEXT_OFFER_SECONDS
+            if self._unload is not None and self._then is None and offer.size >= DEFERRED_BYTES_MIN:
+                self._prepared = offer.snapshot, _DEFERRED
+                return "", 0.0
             prepared = await self._in_thread(
                 prepare, storage, self.machine, index, lambda: self._stale(offer)
             )
