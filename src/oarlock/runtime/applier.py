@@ -171,6 +171,9 @@ class Applier:
 
     def _process(self, ready: Ready) -> None:
         if ready.install is not None:
+            if self.fetching.is_deferred:
+                self._task = asyncio.get_running_loop().create_task(self._install_later(ready, ready.install))
+                return
             self._install(ready.install)
         if ready.committed:
             if ready.committed[-1].term != self._term:
@@ -256,6 +259,24 @@ class Applier:
                 self.events.add("disk", "resumed after disk space was freed")
             return results
         return []
+
+    async def _install_later(self, ready: Ready, snapshot: Snapshot) -> None:
+        """Load a snapshot in the place of the state, then process its `Ready` and the queued ones."""
+        try:
+            self.halted = Busy("it is loading a snapshot")
+            await self.fetching.load_deferred(snapshot, lambda: self._stopped)
+            self._task = None
+            if self._stopped:
+                return
+            self.halted = None
+            self._waiting.appendleft(ready)
+            while self._waiting and self._task is None:
+                self._process(self._waiting.popleft())
+            self.reads.applied(self.raft.applied_index)
+        except Exception as error:
+            self._task = None
+            self.host.fail(error)
+        self.host.wake()
 
     def _install(self, snapshot: Snapshot) -> None:
         """Install a snapshot.

@@ -55,6 +55,7 @@ class CheckedMachine:
             strictly.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
         omissions: What a snapshot would not restore, as of the latest look at the state.
+        unload: If set, it takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
         new_logic: The commands that have changed since the last start, without a declared version.
     """
 
@@ -70,6 +71,7 @@ class CheckedMachine:
         self.halted = halted
         self._is_suspect = is_suspect
         self.closing = False
+        self.unload: Callable[[], list[Any]] | None = None
         self.new_logic: list[str] = []
         self.snapshot_problem = ""
         self._data_dir = data_dir

@@ -121,6 +121,7 @@ class LocalAccess(MemberAccess):
             parts.callback(self._machine.unguard)
             data_dir = self._assembly.data_dir
             had_data = data_dir is not None and DataDir.in_use_before(data_dir)
+            parts.callback(Watchdog(self._machine).close)
             try:
                 runtime = await self._open(parts)
             except DataLost:
@@ -129,7 +130,6 @@ class LocalAccess(MemberAccess):
                 self._machine.reset()  # It has loaded a snapshot of the data that is now quarantined.
                 runtime = await self._open(parts)
             runtime.startup[Step.OPEN] = lambda: self._runtime is not None
-            parts.callback(Watchdog(self._machine).close)
             components = self._components
             await components.start(
                 runtime,

@@ -190,18 +190,28 @@ def _items(container: Any) -> list[Any]:
     )
 
 
-def with_details(decoded: Any, details: Details | None, *, trusted: bool = True, as_0_3: bool = False) -> Any:
+def with_details(
+    decoded: Any,
+    details: Details | None,
+    *,
+    trusted: bool = True,
+    as_0_3: bool = False,
+    shared: dict[int, Any] | None = None,
+) -> Any:
     """Return a decoded value with its details. Details that do not fit the value's class are ignored.
 
     Args:
         trusted: If False, the details can neither replace a field nor share an object, which would bypass
             validation.
         as_0_3: Whether to ignore the details of an inherited slot, as members do before feature level 3.
+        shared: Collects the shared objects by number, for a value that is decoded in several pieces.
 
     Raises:
         ValueError: This host does not know a time zone.
     """
-    return decoded if details is None else _apply(decoded, details, _Pass({}, trusted, as_0_3))
+    if details is None:
+        return decoded
+    return _apply(decoded, details, _Pass({} if shared is None else shared, trusted, as_0_3))
 
 
 class _Pass(NamedTuple):
