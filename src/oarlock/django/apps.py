@@ -1,10 +1,19 @@
-"""The Django app that provides the management command."""
+"""The Django app that provides the management command, and keeps tokens off the debug page."""
 
 from __future__ import annotations
 
+import re
+
 from django.apps import AppConfig
+from django.views.debug import get_default_exception_reporter_filter
 
 
 class OarlockConfig(AppConfig):
     name = "oarlock.django"
     label = "oarlock"  # The default would be "django".
+
+    def ready(self) -> None:
+        reporter = get_default_exception_reporter_filter()
+        if names := getattr(reporter, "hidden_settings", None):  # A project's own filter may lack it.
+            # These may hold the content of a client's file.
+            reporter.hidden_settings = re.compile(f"{names.pattern}|^CLUSTER$|OARLOCK_CLUSTER", names.flags)

@@ -7,6 +7,7 @@ import secrets
 import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
+from enum import Enum
 from typing import Any
 
 import msgspec
@@ -15,6 +16,7 @@ from django.conf import settings
 from oarlock.django.declared import check_arguments, find_task
 from oarlock.django.framework import (
     BaseTaskBackend,
+    InvalidTask,
     TaskError,
     TaskResult,
     TaskResultDoesNotExist,
@@ -53,10 +55,10 @@ class TaskBackend(BaseTaskBackend):
             module=task.func.__module__,
             name=task.func.__qualname__,
             arguments=to_json([args, kwargs], "the arguments of a task"),
-            queue=str(task.queue_name),
+            queue=str(task.queue_name.value if isinstance(task.queue_name, Enum) else task.queue_name),
             priority=int(task.priority),
             enqueued_at=time.time(),
-            run_after=None if task.run_after is None else task.run_after.timestamp(),
+            run_after=None if task.run_after is None else _seconds(task.run_after),
         )
         result = to_result(store_of(self).put(call), self.alias, task)
         signals.task_enqueued.send(type(self), task_result=result)
@@ -100,6 +102,15 @@ def to_result(record: Record, alias: str, task: Any = None) -> Any:
     )
     object.__setattr__(result, "_return_value", json.loads(record.return_value))  # as Django's backends do
     return result
+
+
+def _seconds(run_after: datetime) -> float:
+    """Convert a time, unless workers and `get_result` could not convert it back. Raises `InvalidTask`."""
+    try:
+        _datetime(seconds := run_after.timestamp())
+    except (ValueError, OverflowError):
+        raise InvalidTask(f"run_after is out of range: {run_after}. Use None to run the task now") from None
+    return seconds
 
 
 def _datetime(seconds: float | None) -> datetime | None:

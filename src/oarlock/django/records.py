@@ -73,10 +73,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
 
 def to_json(value: object, what: str) -> str:
     """Encode what the framework accepts as an argument or a return value."""
-    text = json.dumps(normalize_json(value), separators=(",", ":"))
-    if len(text) > JSON_BYTES_MAX:
+    text = json.dumps(normalize_json(value), ensure_ascii=False, separators=(",", ":"))
+    data = text.encode(errors="backslashreplace")  # This gives a lone surrogate its escape in JSON.
+    if len(data) > JSON_BYTES_MAX:
         raise UsageError(
-            f"{what} may have {JSON_BYTES_MAX:,} bytes of JSON, not {len(text):,}: store the data elsewhere, "
+            f"{what} may have {JSON_BYTES_MAX:,} bytes of JSON, not {len(data):,}: store the data elsewhere, "
             "and pass its key"
         )
-    return text
+    return data.decode()
