@@ -20,7 +20,7 @@ import logging
 import math
 import os
 import weakref
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -209,6 +209,11 @@ class ConsumerCalls(Generic[V]):
         self._subscribing = asyncio.Lock()
         self._keeping: asyncio.Task[None] | None = None
         self.prefetch = prefetch
+        self.order: Sequence[str] = ()
+        """The names of queues, each of which is only served while those before it are empty.
+
+        Other queues come last. If it is empty, all queues take turns.
+        """
 
     def __reduce__(self) -> Any:
         raise TypeError("a consumer belongs to its process: open one in each")
@@ -336,11 +341,10 @@ class ConsumerCalls(Generic[V]):
         if self._missed:  # Another thread has subscribed again, and the notice precedes the new messages.
             return
         done = self._unsent_done()
-        names, count = list(queues), min(max(self._room, 0), BATCH_MAX)
-        self._turn = turn = (self._turn + 1) % (len(names) or 1)  # Each queue is first in turn.
+        names, count = self._in_order(queues), min(max(self._room, 0), 1 if self.order else BATCH_MAX)
         lease.serial = serial = lease.serial + 1
         try:
-            arguments = names[turn:] + names[:turn], lease.id, serial, count, self._attempts, done, cursors
+            arguments = names, lease.id, serial, count, self._attempts, done, cursors
             # A large item may take longer than a request's timeout to arrive.
             batch = await Claim(self._ttl).during(requests.submit(Structures.consumer_take, *arguments))
             if batch is None:
@@ -354,6 +358,13 @@ class ConsumerCalls(Generic[V]):
                 lease.abandoned = serial
             raise
         self._confirm(done)
+
+    def _in_order(self, queues: dict[str, Source[V]]) -> list[str]:
+        """Return the names for a take. It gets a job from each in turn, so an `order` allows only one job."""
+        names = list(queues)
+        self._turn = turn = (self._turn + 1) % (len(names) or 1)  # Each queue is first in turn.
+        preferred = [name for name in self.order if name in queues]
+        return list(dict.fromkeys([*preferred, *names[turn:], *names[:turn]]))
 
     def _unpack(self) -> None:
         """Decode the latest batch. If this is interrupted, it can run again."""
