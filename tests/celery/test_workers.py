@@ -93,7 +93,7 @@ def test_a_task_that_is_due_in_a_week_waits_in_the_cluster(shop: Shop, oarlock_m
     assert shop.note.apply_async([2], countdown=0.3).get(PATIENCE) == 2
     assert time.time() - began >= 0.3
     [job] = queue.jobs("delayed")
-    assert job.due_in == pytest.approx(3600, abs=PATIENCE)
+    assert 1800 - PATIENCE < job.due_in <= 3600
     assert (job.attempts, result.state) == (0, "PENDING")
 
     queue.retry(job.id)  # This is what the end of the hour does.

@@ -3,11 +3,10 @@
 ::
 
     broker_url = "oarlock://"
-    broker_transport = "oarlock.celery:Transport"
     result_backend = "oarlock://"
 
-Reading order: `clusters`; `transport` and `channel`, with `publishing` to send, and `connection` and `inbox`
-to receive; `backend`, with `waiting` and `chords`; `beat`. They use only Oarlock's public API.
+Reading order: `clusters` and `settings`; `transport` and `channel`, with `publishing` to send, and
+`connection` and `inbox` to receive; `backend`, with `waiting`, `shortening` and `chords`; `beat`.
 """
 
 from oarlock.celery.backend import Backend

@@ -20,9 +20,20 @@ from kombu.utils.compat import detect_environment
 
 from oarlock.celery.budgets import ensure_budget
 from oarlock.celery.chords import Chords, Part
-from oarlock.celery.clusters import SCHEME, cluster_in, file_in, is_full, prefix_in, timeout_in
+from oarlock.celery.clusters import (
+    SCHEME,
+    cluster_in,
+    file_in,
+    is_full,
+    prefix_in,
+    text_of,
+    timeout_in,
+    without_credentials,
+)
+from oarlock.celery.settings import check_backend
+from oarlock.celery.shortening import replacements, short_exception
 from oarlock.celery.waiting import changes, has_listener, read_many
-from oarlock.errors import Busy, ConditionFailed, OutcomeUnknown, RequestError, RequestTimeout
+from oarlock.errors import Busy, ConditionFailed, OutcomeUnknown, RequestError, RequestTimeout, UsageError
 from oarlock.sync import Cluster, NamedDict
 
 _log = logging.getLogger("oarlock.celery")
@@ -30,6 +41,7 @@ _log = logging.getLogger("oarlock.celery")
 BUDGET_BYTES = 256 << 20
 _RESULT_BYTES_MAX = (2 << 20) - 4096
 """The limit of a command, less the room for a key and for the steps of a transaction."""
+_WAY_OUT = "store the data elsewhere, and return its key"
 _CALLBACK_SECONDS = 1.0
 """How soon the greenlet that serves `AsyncResult.then` also waits for a new result."""
 
@@ -43,7 +55,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     It reads `global_keyprefix` and `timeout` from `result_backend_transport_options`.
     """
 
-    key_t = str
+    key_t = staticmethod(text_of)
     task_keyprefix, group_keyprefix = "task/", "group/"
     supports_autoexpire = supports_native_join = True
     supports_result_compression = supports_failure_expires = True
@@ -62,7 +74,11 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
 
     def as_uri(self, include_password: bool = False) -> str:
-        return str(self.url if include_password or set(self.url).isdisjoint("@?") else f"{SCHEME}**")
+        return str(self.url) if include_password else without_credentials(self.url)
+
+    def prepare_expires(self, value: Any, type: Any = None) -> Any:
+        """Also accept a string, as from an environment variable."""
+        return super().prepare_expires(value, type or float)
 
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, RequestTimeout | OutcomeUnknown | Busy)
@@ -72,6 +88,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
 
     @cached_property
     def _cluster(self) -> Cluster:
+        check_backend(self.app.conf)
         return cluster_in(file_in(self.url))
 
     @cached_property
@@ -89,28 +106,33 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
 
     # ---- Storing
 
-    def get(self, key: str) -> Any:
-        return self._stored.get(key)
+    def get(self, key: str | bytes) -> Any:
+        return self._stored.get(text_of(key))
 
-    def mget(self, keys: Iterable[str]) -> dict[str, Any]:
-        return read_many(self._stored, list(keys))
+    def mget(self, keys: Iterable[str | bytes]) -> list[Any]:
+        """Return the value of each key, or None, in a list, as Redis does."""
+        names = list(map(text_of, keys))
+        return list(map(read_many(self._stored, names).get, names))
 
-    def set(self, key: str, value: str | bytes) -> None:
+    def set(self, key: str | bytes, value: str | bytes) -> None:
         with self._storing(value):
-            self._stored.set(key, value, self.expires or None)
+            self._stored.set(text_of(key), value, self.expires or None)
 
-    def delete(self, key: str) -> None:
-        self._stored.pop(key)
+    def delete(self, key: str | bytes) -> None:
+        self._stored.pop(text_of(key))
 
-    def expire(self, key: str, value: float | None) -> None:
-        self._stored.expire(key, value or None)
+    def expire(self, key: str | bytes, value: float | None) -> None:
+        self._stored.expire(text_of(key), self.prepare_expires(value or 0) or None)
 
     def _store_result(
         self, task_id: str, result: Any, state: str, traceback: Any = None, request: Any = None, **_: Any
     ) -> Any:
         """Store a state unless the task has succeeded, which a second run or a late timeout must not undo."""
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
-        key, value = self.get_key_for_task(task_id), self.encode({**meta, "task_id": str(task_id)})
+        key, value = (
+            self.get_key_for_task(task_id),
+            self._encode_to_fit({**meta, "task_id": text_of(task_id)}),
+        )
         ttl = (self._failure_expires if state == states.FAILURE else self.expires) or None
         try:
             with self._storing(value):
@@ -120,6 +142,23 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
             # Raising would keep Celery from running or retrying the task, or from continuing its chord.
             _log.error("the state %s of the task %s is not stored: %s", state, task_id, error)
         return result
+
+    def _encode_to_fit(self, meta: Meta) -> str | bytes:
+        """Encode a record. If it is too large, shorten its largest fields, except for a return value."""
+        value: str | bytes = self.encode(meta)
+        if _size_of(value) <= _RESULT_BYTES_MAX:
+            return value
+        shorter = dict(replacements(meta))
+        names = sorted(shorter, key=lambda name: _size_of(self.encode(meta[name])), reverse=True)
+        for count, name in enumerate(names, 1):
+            meta[name] = shorter[name]
+            if _size_of(value := self.encode(meta)) <= _RESULT_BYTES_MAX:
+                _log.warning(
+                    "the state of the task %s is too large, so these fields are shortened or left out: %s",
+                    *(meta["task_id"], ", ".join(names[:count])),
+                )
+                break
+        return value
 
     def _overwrite(self, key: str, value: str | bytes, ttl: float | None, state: str) -> None:
         stored = self._stored
@@ -142,7 +181,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     def _storing(self, value: str | bytes) -> Iterator[None]:
         if (size := _size_of(value)) > _RESULT_BYTES_MAX:
             # For this error, Celery marks the task as failed, and those who wait for it learn why.
-            raise EncodeError(f"the result has {size:,} bytes, but the limit is {_RESULT_BYTES_MAX:,}")
+            raise EncodeError(f"the result has {_excess(size)}")
         try:
             ensure_budget(self._cluster, self._results, BUDGET_BYTES, timeout_in(self._options))
             yield
@@ -253,9 +292,9 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         if not (request.group and request.id):
             return
         chords, body = self._chords, maybe_signature(request.chord, app=self.app)
-        part = Part(request.group_index, self.encode([request.id, state, self.encode_result(result, state)]))
+        outcome = self._outcome(request.id, state, self.encode_result(result, state))
         try:
-            is_complete = chords.record(request.group, request.id, part)
+            is_complete = chords.record(request.group, request.id, Part(request.group_index, outcome))
         except RequestError as error:
             if not is_full(error):
                 raise
@@ -267,6 +306,16 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
                 if parts is not None:
                     self._finish(request.group, parts, body)
 
+    def _outcome(self, task_id: str, state: str, result: Any) -> str | bytes:
+        """Encode what a chord keeps of a part. A return value that is too large makes it a failed part."""
+        outcome: str | bytes = self.encode([task_id, state, result])
+        if (size := _size_of(outcome)) > _RESULT_BYTES_MAX:
+            if state not in states.EXCEPTION_STATES:
+                state = states.FAILURE
+                result = self.encode_result(EncodeError(f"the result has {_excess(size)}"), state)
+            outcome = self.encode([task_id, state, short_exception(result)])
+        return outcome
+
     def _finish(self, group_id: str, parts: list[Part], body: Any) -> None:
         try:
             results = self._join(group_id, parts)
@@ -277,7 +326,11 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         try:
             body.delay(results)
         except Exception as error:
-            self._fail(body, ChordError(f"Callback error: {error!r}"))
+            message = f"Callback error: {error!r}"
+            size = sum(_size_of(each.outcome) for each in parts)
+            if isinstance(error, UsageError) and 2 * size > _RESULT_BYTES_MAX:  # A route may double a task.
+                message += f". The results of a chord's parts have to fit into one task together: {_WAY_OUT}"
+            self._fail(body, ChordError(message))
 
     def _join(self, group_id: str, parts: list[Part]) -> Any:
         """Return the results of a chord's header. Raises the error of the first part that has failed."""
@@ -297,11 +350,10 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     def _join_nested(self, header: Any) -> Any:
         timeout, tasks = self.app.conf.result_chord_join_timeout, list(_tasks_in(header))
         # Unlike a join, this read waits for the end of an outage, which must not fail the chord.
-        keys = [self.get_key_for_task(each.id) for each in tasks]
-        found = self.mget(keys)
-        for key, each in zip(keys, tasks, strict=True):
-            if key in found:
-                each._maybe_set_cache(self.decode_result(found[key]))
+        values = self.mget(self.get_key_for_task(each.id) for each in tasks)
+        for value, each in zip(values, tasks, strict=True):
+            if value is not None:
+                each._maybe_set_cache(self.decode_result(value))
         with allow_join_result():
             try:
                 # Celery waits for an inner group without a timeout, so its results must be cached first.
@@ -323,6 +375,10 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
 def _tasks_in(results: Any) -> Iterator[Any]:
     for each in results.results:
         yield from _tasks_in(each) if isinstance(each, ResultSet) else [each]
+
+
+def _excess(size: int) -> str:
+    return f"{size:,} bytes, but the limit is {_RESULT_BYTES_MAX:,}: {_WAY_OUT}"
 
 
 def _size_of(value: str | bytes) -> int:

@@ -9,6 +9,7 @@ scheduler that has not yet noticed the loss of the lock cannot repeat a run.
 from __future__ import annotations
 
 import logging
+import os
 import re
 import signal
 import sys
@@ -27,6 +28,7 @@ from msgspec.structs import replace
 from oarlock.celery.clusters import SCHEME, cluster_in, file_in, is_full, prefix_in
 from oarlock.celery.last_runs import Run, is_in_future, is_later, padded, time_of
 from oarlock.celery.publishing import publishing_with
+from oarlock.celery.settings import warn_once
 from oarlock.errors import ConditionFailed, LockHeld, LockLost, RequestError
 from oarlock.sync import Cluster, ReplicaLock, Transaction, connect
 
@@ -69,6 +71,15 @@ def _causes_of(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__ or error.__context__
 
 
+def _is_content(target: object) -> bool:
+    """Whether a valid `oarlock_cluster` is the content of a client's file, as opposed to a path or URLs."""
+    if not (target and isinstance(target, str)):
+        return False
+    return not (
+        target.lstrip().startswith(("http://", "https://")) or os.path.exists(os.path.expanduser(target))
+    )
+
+
 class Scheduler(beat.Scheduler):  # type: ignore[misc]
     """Sends an app's periodic tasks while this process holds a lock, and otherwise stands by.
 
@@ -79,8 +90,14 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         url, target = str(app.conf.broker_write_url), app.conf.get("oarlock_cluster")
         prefix = prefix_in(app.conf.broker_transport_options if url.startswith(SCHEME) else {})
         self._name = app.conf.get("oarlock_beat_name") or f"{prefix}-beat/{app.main or '__main__'}"
-        self._ttl = app.conf.get("oarlock_beat_ttl") or _TTL_SECONDS
-        self._is_broker = url.startswith(SCHEME) and (not target or str(target) == file_in(url))
+        self._ttl = float(app.conf.get("oarlock_beat_ttl") or _TTL_SECONDS)
+        if _is_content(target):
+            warn_once(
+                "oarlock_cluster holds a token, which `celery report` shows unless Oarlock is the broker: "
+                "set the environment variable OARLOCK_CLUSTER instead"
+            )
+        is_one_cluster = url.startswith(SCHEME) and ";" not in url
+        self._is_broker = is_one_cluster and (not target or str(target) == file_in(url))
         """Whether the cluster is the broker, whose client this scheduler then shares."""
         self._cluster: Cluster = cluster_in(file_in(url)) if self._is_broker else connect(target)
         self._stored = self._cluster.dict(self._name, Run)

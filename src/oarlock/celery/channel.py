@@ -11,11 +11,12 @@ from amqp.protocol import queue_declare_ok_t
 from celery import current_app
 from kombu.transport import base
 
-from oarlock.celery.clusters import is_worker, timeout_in
+from oarlock.celery.clusters import is_worker, text_of, timeout_in
 from oarlock.celery.connection import Connection, Receiver
 from oarlock.celery.envelopes import Delivery, Envelope, Outgoing, unpack
 from oarlock.celery.errors import as_connection_errors, as_kombu_errors
 from oarlock.celery.publishing import Binding
+from oarlock.celery.settings import check_queue, warn_once
 from oarlock.errors import RequestError, UsageError
 from oarlock.sync import Consumer
 
@@ -86,6 +87,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             if exclusive or (auto_delete and not durable and "x-expires" in (arguments or {})):
                 shared.private[name] = None
                 return queue_declare_ok_t(name, 0, 0)
+            if arguments:
+                shared.arguments[name] = arguments
         if name in shared.subscriptions:
             return queue_declare_ok_t(name, len(shared.subscriptions[name].unread), 0)
         with as_connection_errors():
@@ -93,10 +96,15 @@ class Channel(base.StdChannel):  # type: ignore[misc]
 
     def queue_bind(self, queue: str, exchange: str, routing_key: str | None = "", **_: Any) -> None:
         shared, binding = self._shared, self._binding(queue, exchange, routing_key)
+        arguments = shared.arguments.pop(queue, {})
+        if "x-expires" in arguments and _is_for_control_or_events(queue, exchange):
+            # Even if it is durable, it holds no task, and nothing would delete it after its process.
+            shared.private[queue] = shared.auto_deleted[queue] = None
         with as_connection_errors():
             if queue in shared.private or (queue in shared.auto_deleted and binding.kind == "fanout"):
                 shared.subscribe(exchange, binding)
             else:
+                check_queue(arguments)
                 self._publisher.bind(exchange, binding, self._timeout)
 
     def queue_unbind(self, queue: str, exchange: str, routing_key: str | None = "", **_: Any) -> None:
@@ -162,7 +170,14 @@ class Channel(base.StdChannel):  # type: ignore[misc]
     def basic_publish(
         self, message: dict[str, Any], exchange: str, routing_key: str, timeout: float | None = None, **_: Any
     ) -> None:
-        outgoing = Outgoing(message, exchange or "", routing_key or "")
+        outgoing = Outgoing(
+            message, text_of(exchange or ""), text_of(routing_key or ""), self._shared.timetable
+        )
+        if not outgoing.is_task and current_app.conf.task_protocol == 1:
+            warn_once(
+                "with task_protocol = 1, a task that matches no binding is dropped, and one with a countdown "
+                "waits in a worker, which holds at most 10,000: use protocol 2"
+            )
         if outgoing.is_durable or not is_worker() or current_app.current_worker_task:
             with as_kombu_errors():
                 self._publisher.publish(outgoing, timeout or self._timeout)
@@ -188,11 +203,12 @@ class Channel(base.StdChannel):  # type: ignore[misc]
     ) -> str:
         shared = self._shared
         # Celery sends a task straight to its queue, even to one that is also a subscription.
-        takes_jobs = not (no_ack and queue in shared.subscriptions)
-        if takes_jobs:
-            with as_connection_errors():
-                shared.inbox.add(self._publisher.queue(queue))
-        shared.receivers[consumer_tag] = Receiver(self, queue, callback, no_ack, takes_jobs)
+        sources = [] if no_ack and queue in shared.subscriptions else self._publisher.sources(queue)
+        with as_connection_errors():
+            for each in sources:
+                shared.inbox.add(each)
+        shared.receivers[consumer_tag] = Receiver(self, queue, callback, no_ack, sources)
+        shared.update_order()
         shared.update_prefetch()
         return consumer_tag
 
@@ -203,8 +219,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             return
         queue = receiver.queue
         shared.update_prefetch()
-        if receiver.takes_jobs:
-            shared.inbox.remove(self._publisher.queue(queue))
+        for each in receiver.sources:
+            shared.inbox.remove(each)
         # Any other queue may have more consumers, and tasks that must not be lost.
         if queue in shared.auto_deleted and queue in shared.subscriptions:
             self.queue_delete(queue)
@@ -247,15 +263,24 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         why = "requeued by the worker" if requeue else "rejected by the worker, whose log has the reason"
         if (job := self.unacknowledged.pop(delivery_tag, None)) is not None:
             inbox = self._shared.inbox
-            (inbox.requeue if requeue else inbox.reject)(job, why)
+            if requeue:  # It goes behind the others, as on Redis, because it may have killed its process.
+                inbox.requeue(job, why, delay=0)
+            else:
+                inbox.reject(job, why)
         elif delivery_tag in self._gotten:
             consumer, job = self._gotten.pop(delivery_tag)
             with as_connection_errors(), consumer:
                 if requeue:
-                    consumer.requeue(job, error=why)
+                    consumer.requeue(job, delay=0, error=why)
                 else:
                     consumer.reject(job, why)
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in (*self.unacknowledged, *self._gotten):
             self.basic_reject(tag, requeue=True)
+
+
+def _is_for_control_or_events(queue: str, exchange: str) -> bool:
+    # The current app may be another one than that of the connection.
+    is_for_events = exchange == current_app.conf.event_exchange or queue.startswith("celeryev.")
+    return is_for_events or exchange.endswith(".pidbox")

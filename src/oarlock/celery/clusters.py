@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import unquote
 from weakref import WeakValueDictionary
 
 from celery import signals
+from celery.app import utils
+from kombu.utils.url import parse_url
 
 from oarlock.errors import CommandFailed, OutOfSpace, UsageError
 from oarlock.host.redaction import without_secrets
@@ -31,6 +34,9 @@ def _note_worker(**_: Any) -> None:
 
 signals.worker_init.connect(_note_worker)
 signals.worker_process_init.connect(_note_worker)  # A child that is spawned inherits no variables.
+
+# `celery report` and `inspect conf` hide a setting by its name. Ours may hold a client's file.
+utils.HIDDEN_SETTINGS = re.compile(f"{utils.HIDDEN_SETTINGS.pattern}|OARLOCK_CLUSTER", re.IGNORECASE)
 
 
 def is_worker() -> bool:
@@ -56,6 +62,39 @@ def file_in(url: str | None) -> str | None:
             f"{SCHEME} to use OARLOCK_CLUSTER. There is no host, password or database number"
         )
     return path
+
+
+def urls_of(client: Any) -> list[str]:
+    """Return the URLs that a `kombu.Connection` may stand for, which is usually one.
+
+    When kombu moves on in a list of URLs, it only keeps their parts, and a URL without a path inherits the
+    path of the one before it.
+    """
+    if str(client.hostname).startswith(SCHEME):
+        return [client.hostname]
+    ours = {url: parse_url(url) for url in client.alt if url.startswith(SCHEME)}
+    matching = [
+        url
+        for url, parts in ours.items()
+        if parts["hostname"] == client.hostname and parts["virtual_host"] in (client.virtual_host, None)
+    ]
+    return matching or [client.hostname]
+
+
+def without_credentials(url: str) -> str:
+    """Return a URL for a banner or a report. A mistaken one may contain a password or a client's file."""
+    try:
+        file_in(url)
+    except UsageError:
+        return f"{SCHEME}**"
+    return url
+
+
+def text_of(name: object) -> str:
+    """Return the text of a name or a key. `str` would return "Queues.MAIL" for the member of an enum."""
+    if isinstance(name, bytes):
+        return name.decode()
+    return str.__str__(name) if isinstance(name, str) else str(name)
 
 
 def cluster_in(file: str | None) -> Cluster:

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any
 from kombu import exceptions
 
 from oarlock.celery.clusters import is_worker
-from oarlock.celery.envelopes import Delivery, Envelope, delay_until, unpack
+from oarlock.celery.envelopes import Delivery, Envelope, Timetable, priority_in, unpack
 from oarlock.celery.errors import as_connection_errors
 from oarlock.celery.inbox import Inbox
 from oarlock.celery.publishing import Binding, Publisher
 from oarlock.errors import LockLost, OarlockError
-from oarlock.sync import Cluster
+from oarlock.sync import Cluster, NamedQueue
 
 if TYPE_CHECKING:
     from oarlock.celery.channel import Channel
@@ -40,7 +40,8 @@ class Receiver:
     queue: str
     callback: Callable[[Any], object]
     no_ack: bool
-    takes_jobs: bool
+    sources: list[NamedQueue[Envelope]]
+    """Where its jobs come from. It is empty if the queue is only a subscription."""
 
 
 @dataclass
@@ -71,15 +72,18 @@ class Connection:
         client: The `kombu.Connection`.
         private: The declared queues that belong to this connection.
         auto_deleted: The declared queues that may end with their consumers.
+        arguments: The arguments of the declared queues, such as `x-expires`, until they are bound.
         receivers: The receivers by their consumer tags.
     """
 
     def __init__(self, client: Any, cluster: Cluster) -> None:
         self.client, self.cluster, self.options = client, cluster, client.transport_options
         self.publisher = Publisher(cluster, self.options)
+        self.timetable = Timetable()
         self.channels: list[Channel] = []
         self.private: dict[str, None] = {}
         self.auto_deleted: dict[str, None] = {}
+        self.arguments: dict[str, dict[str, Any]] = {}
         self.subscriptions: dict[str, _Subscription] = {}
         self.receivers: dict[str, Receiver] = {}
         self.hub: Any = None
@@ -128,10 +132,17 @@ class Connection:
         return next((each for each in self.receivers.values() if each.queue == queue), None)
 
     def update_prefetch(self) -> None:
-        channels = {each.channel for each in self.receivers.values() if each.takes_jobs}
+        channels = {each.channel for each in self.receivers.values() if each.sources}
         if self._inbox is not None:
             total = sum(each.prefetch_count or _PREFETCH_MAX for each in channels)
             self._inbox.set_prefetch(min(total, _PREFETCH_MAX))
+
+    def update_order(self) -> None:
+        """Apply Redis's `queue_order_strategy`. With any other value, the queues take turns."""
+        strategy = self.options.get("queue_order_strategy")
+        if strategy in ("priority", "sorted") and self._inbox is not None:
+            names = [source.name for each in self.receivers.values() for source in each.sources]
+            self._inbox.set_order(sorted(names) if strategy == "sorted" else names)
 
     # ---- Receiving
 
@@ -162,7 +173,7 @@ class Connection:
         try:
             message = unpack(delivery.item, None, "")
             exchange, key = message.delivery_info["exchange"], message.delivery_info["routing_key"]
-            entry = int(message.properties["priority"]), next(self.numbers), delivery.item
+            entry = priority_in(message.properties), next(self.numbers), delivery.item
         except (ValueError, TypeError, KeyError) as error:
             _log.warning("dropped a message of the channel %r: %s", delivery.source.name, error)
             return
@@ -183,8 +194,7 @@ class Connection:
 
     def _deliver_job(self, job: Delivery) -> bool:
         """Return whether a job was passed to a callback."""
-        receivers = self.receivers.values()
-        receiver = next((each for each in receivers if self.publisher.queue(each.queue) is job.source), None)
+        receiver = next((each for each in self.receivers.values() if job.source in each.sources), None)
         if receiver is None or _is_lost(job):
             self.inbox.requeue(job)
             return False
@@ -195,7 +205,7 @@ class Connection:
             _log.error("the job %d of %r is now a dead letter: %s", job.id, job.source.name, error)
             self.inbox.reject(job, str(error))
             return False
-        if (delay := delay_until(message.headers.get("eta"))) and not _is_revoked(message.headers.get("id")):
+        if (delay := self.timetable.delay(message.headers)) and not _is_revoked(message.headers.get("id")):
             self.inbox.requeue(job, delay=delay)
             return False
         if job.attempt > 1 and self._adopt(channel, job):

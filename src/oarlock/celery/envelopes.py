@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import time
 from datetime import datetime
+from heapq import heappop, heappush
 from typing import Any
+from zlib import crc32
 
+from celery.utils.time import maybe_make_aware
 from kombu.message import Message
 from kombu.utils import json
 
@@ -20,6 +23,8 @@ _LEAD_SECONDS = 30.0
 """A worker gets a task this long before it is due. Its clock then decides, which a failover does not stop."""
 _HOP_SECONDS = 3600.0
 """The longest delay. A worker has to see a revoked task while it remembers the revocation."""
+_EARLY_MAX = 1000
+"""How many tasks may be with workers before they are due, where they precede others and take their room."""
 
 
 class Outgoing:
@@ -31,27 +36,62 @@ class Outgoing:
         delay: The seconds until workers may take it.
     """
 
-    def __init__(self, message: dict[str, Any], exchange: str, routing_key: str) -> None:
+    def __init__(
+        self, message: dict[str, Any], exchange: str, routing_key: str, timetable: Timetable
+    ) -> None:
         self.exchange, self.routing_key = exchange, routing_key
         headers, properties = message["headers"], message["properties"]
         self.is_task = "task" in headers
         self.is_durable = self.is_task or properties.get("delivery_mode") != _TRANSIENT
-        self.priority = int(properties["priority"])
-        self.delay = delay_until(headers.get("eta")) if self.is_task else 0.0
+        self.priority = priority_in(properties)
+        self.delay = timetable.delay(headers) if self.is_task else 0.0
         meta = {**message, "exchange": exchange, "routing_key": routing_key}
         self.envelope: Envelope = {"body": meta.pop("body"), "meta": json.dumps(meta)}
 
 
-def delay_until(eta: object) -> float:
-    """Return for how many seconds a task stays in the cluster before a worker looks at it."""
+class Timetable:
+    """Decides for how long the tasks that one connection sends or receives stay in the cluster."""
+
+    def __init__(self) -> None:
+        self._early: set[str] = set()
+        """The IDs of the tasks that workers get before they are due."""
+        self._due: list[tuple[float, str]] = []
+        """A heap of their times."""
+
+    def delay(self, headers: dict[str, Any]) -> float:
+        """Return the seconds until a worker should look at a task."""
+        due = _time_of(headers.get("eta"))
+        if due is None or (left := due - time.time()) < 1:
+            return 0.0
+        task_id = str(headers.get("id"))
+        if left > _HOP_SECONDS:  # If many tasks returned together, ordinary ones would wait behind them.
+            return _HOP_SECONDS * (1 - crc32(task_id.encode(errors="replace")) / 2**33)
+        if not self._may_be_early(task_id, due):
+            return left
+        return left - _LEAD_SECONDS if left - _LEAD_SECONDS >= 1 else 0.0
+
+    def _may_be_early(self, task_id: str, due: float) -> bool:
+        while self._due and self._due[0][0] <= time.time():
+            self._early.discard(heappop(self._due)[1])
+        if task_id not in self._early and len(self._early) < _EARLY_MAX:
+            self._early.add(task_id)
+            heappush(self._due, (due, task_id))
+        return task_id in self._early
+
+
+def _time_of(eta: object) -> float | None:
     try:
-        due = datetime.fromisoformat(str(eta)) if eta else None
-    except ValueError:
-        return 0.0  # The worker reports it.
-    if due is None or due.tzinfo is None:  # Only the worker knows the app's time zone.
-        return 0.0
-    early = due.timestamp() - time.time() - _LEAD_SECONDS
-    return min(early, _HOP_SECONDS) if early >= 1 else 0.0
+        return float(maybe_make_aware(datetime.fromisoformat(str(eta))).timestamp()) if eta else None
+    except (ValueError, OverflowError):
+        return None  # The worker reports it.
+
+
+def priority_in(properties: dict[str, Any]) -> int:
+    """Return a message's priority. As on Redis, one that is not a number is 0."""
+    try:
+        return int(properties["priority"])
+    except (TypeError, ValueError):
+        return 0
 
 
 def unpack(envelope: Envelope, channel: Any, tag: str, *, redelivered: bool = False) -> Any:

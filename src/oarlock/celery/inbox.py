@@ -14,6 +14,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from zlib import crc32
 
 from oarlock.celery.envelopes import Delivery, Envelope
 from oarlock.errors import MessagesMissed, OarlockError, RequestError
@@ -60,6 +61,9 @@ class Inbox:
 
     def set_prefetch(self, count: int) -> None:
         self._consumer.prefetch = count
+
+    def set_order(self, names: list[str]) -> None:
+        self._consumer.order = names
 
     def add(self, source: Source) -> None:
         if isinstance(source, NamedQueue):
@@ -164,7 +168,7 @@ class Inbox:
         with self._changed:
             # The consumer has them now, even if it was woken before it sent them.
             del self._done[: len(done)]
-            for each in deliveries:
+            for each in sorted(deliveries, key=_rank):
                 (self._jobs if each.token else self._messages).append(each)
             self._announce()
         self._return_unwanted()
@@ -194,3 +198,11 @@ class Inbox:
                 self._clapper.send(b"\0")
             else:
                 self.bell.recv(1)
+
+
+def _rank(delivery: Delivery) -> int:
+    """Put the jobs that keep returning last, in an order that changes with each attempt.
+
+    One of them may be killing its worker. The jobs that were prefetched behind it return with it each time.
+    """
+    return 0 if delivery.attempt <= 2 else 1 + crc32(f"{delivery.attempt}/{delivery.id}".encode())

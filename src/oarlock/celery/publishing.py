@@ -11,16 +11,17 @@ import logging
 import re
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from celery import signals
+from kombu.common import Broadcast
 from kombu.transport.virtual.exchange import TopicExchange
 
-from oarlock.celery.clusters import is_full, prefix_in
+from oarlock.celery.clusters import is_full, prefix_in, text_of
 from oarlock.celery.envelopes import Envelope, Outgoing
 from oarlock.errors import ConditionFailed, OarlockError, RequestError, UsageError
 from oarlock.sync import Cluster, NamedChannel, NamedDict, NamedQueue, Transaction
@@ -73,13 +74,15 @@ def publishing_with(
         _condition.reset(token)
 
 
-_is_broadcast: ContextVar[bool] = ContextVar("oarlock.celery.is_broadcast", default=False)
-"""Whether the task that Celery is publishing is for a `Broadcast` queue, which its message does not tell."""
+def _is_broadcast() -> bool:
+    """Whether Celery is publishing a task for a `Broadcast` queue.
 
-
-@signals.before_task_publish.connect  # type: ignore[untyped-decorator]
-def _note_broadcast(declare: object = None, **_: Any) -> None:
-    _is_broadcast.set(declare is None)  # Celery declares every other queue.
+    Neither its message nor Celery's signals tell it apart from a task whose route has no queue.
+    """
+    for frame, _ in traceback.walk_stack(None):
+        if frame.f_code.co_name == "send_task_message":
+            return isinstance(frame.f_locals.get("queue"), Broadcast)
+    return False
 
 
 class Publisher:
@@ -108,13 +111,18 @@ class Publisher:
 
     def queue(self, name: str) -> NamedQueue[Envelope]:
         if name not in self._queues:
-            self._queues[name] = self.cluster.queue(f"{self._prefix}/{name}")
+            self._queues[name] = self.cluster.queue(f"{self._prefix}/{text_of(name)}")
         return self._queues[name]
+
+    def sources(self, name: str) -> list[NamedQueue[Envelope]]:
+        """Return the queues from which a consumer takes."""
+        # compat: 0.4, which stores the tasks for the member of an enum under a name such as "Queues.MAIL".
+        return list(map(self.queue, dict.fromkeys([text_of(name), f"{name}"])))
 
     def channel(self, exchange: str, kind: str, key: str) -> NamedChannel[Envelope]:
         """Return the channel for a binding. Each key of a direct exchange has its own, as for replies."""
         suffix = f"/{crc32(key.encode()):08x}" if kind == "direct" else ""
-        return self.cluster.channel(f"{self._prefix}/{exchange}{suffix}")
+        return self.cluster.channel(f"{self._prefix}/{text_of(exchange)}{suffix}")
 
     # ---- Bindings
 
@@ -187,7 +195,7 @@ class Publisher:
 
     def _report_unrouted(self, exchange: str, key: str) -> None:
         """Refuse a task that nobody has got, unless it was only meant for those who are listening."""
-        if not (_is_broadcast.get() or self.kinds.get(exchange) == "fanout"):
+        if not (_is_broadcast() or self.kinds.get(exchange) == "fanout"):
             # After one of kombu's errors, a scheduler would take the broker for unreachable, and step down.
             raise UsageError(
                 f"the task was not sent, because no queue is bound to the exchange {exchange!r} with the key "
@@ -199,6 +207,8 @@ class Publisher:
         self, message: Outgoing, timeout: float, fail_fast: bool
     ) -> tuple[list[NamedQueue[Envelope]], list[NamedChannel[Envelope]]]:
         exchange, key = message.exchange, message.routing_key
+        if message.is_task and not (exchange or key):
+            raise UsageError("the task was not sent, because its route has neither a queue nor a routing key")
         if not exchange:
             return [self.queue(key)], []
         stored = self._stored.within(timeout, fail_fast=fail_fast)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from celery import current_app, signals
@@ -10,10 +11,12 @@ from kombu.transport import TRANSPORT_ALIASES, base
 
 import oarlock
 from oarlock.celery.channel import EXCHANGE_TYPES, Channel
-from oarlock.celery.clusters import cluster_in, file_in, is_worker
+from oarlock.celery.clusters import cluster_in, file_in, is_worker, urls_of, without_credentials
 from oarlock.celery.connection import Connection
 from oarlock.celery.errors import as_connection_errors
+from oarlock.celery.settings import check_broker
 from oarlock.errors import UsageError
+from oarlock.sync import Cluster
 
 _DRIVER = "oarlock"
 
@@ -29,9 +32,10 @@ def _enable_mingle(**_: Any) -> None:
 
 
 class Transport(base.Transport):  # type: ignore[misc]
-    """Celery's broker: set `broker_transport` to ``"oarlock.celery:Transport"``.
+    """Celery's broker, which `broker_url = "oarlock://"` selects.
 
-    It reads `global_keyprefix`, `lease` and `timeout` from `broker_transport_options`.
+    It reads `global_keyprefix`, `lease`, `queue_order_strategy` and `timeout` from
+    `broker_transport_options`.
     """
 
     can_parse_url = True
@@ -42,8 +46,9 @@ class Transport(base.Transport):  # type: ignore[misc]
     def driver_version(self) -> str:
         return oarlock.__version__
 
-    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
-        return uri if include_password or set(uri).isdisjoint("@?") else f"oarlock://{mask}"
+    def as_uri(self, uri: str | None, include_password: bool = False, mask: str = "**") -> str:
+        url = str(urls_of(self.client)[-1] if uri == self.client.hostname else uri)
+        return url if include_password else without_credentials(url)
 
     def establish_connection(self) -> Connection:
         settings = current_app.conf
@@ -52,11 +57,19 @@ class Transport(base.Transport):  # type: ignore[misc]
                 "with the result backend rpc://, unread results would fill the cluster: set result_backend "
                 "to the broker's URL"
             )
-        cluster = cluster_in(file_in(self.client.hostname))
+        check_broker(self.client)
+        *others, last = urls_of(self.client)
+        for url in others:
+            with suppress(exceptions.ConnectionError):
+                return Connection(self.client, self._reach(url))
+        return Connection(self.client, self._reach(last))
+
+    def _reach(self, url: str) -> Cluster:
+        cluster = cluster_in(file_in(url))
         if not (is_worker() and current_app.current_worker_task):  # A task's publish waits out an outage.
             with as_connection_errors():
                 cluster.wait_for_leader(self.client.connect_timeout or cluster.timeout)
-        return Connection(self.client, cluster)
+        return cluster
 
     def close_connection(self, connection: Connection) -> None:
         connection.close()

@@ -1,0 +1,165 @@
+"""Every accepted task reaches a worker, and none has to wait for tasks that cannot run."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from kombu import Exchange, Queue
+from kombu.common import Broadcast
+
+from oarlock import UsageError
+from oarlock.celery import envelopes
+from tests.celery.conftest import Shop
+from tests.polling import PATIENCE
+
+
+class Names(str, enum.Enum):  # noqa: UP042 - Unlike a `StrEnum`, this is formatted as "Names.POST".
+    POST = "post"
+    NEWS = "news"
+
+
+@contextmanager
+def worker(shop: Shop, *queues: Any, prefetch: int = 1) -> Iterator[Iterator[Any]]:
+    """Consume as a worker does, and yield the messages."""
+    messages: list[Any] = []
+
+    def arrivals() -> Iterator[Any]:
+        while True:
+            connection.drain_events(timeout=PATIENCE)
+            yield messages.pop()
+
+    with shop.app.connection_for_read() as connection:
+        queues = [shop.app.amqp.queues[each] if isinstance(each, str) else each for each in queues]
+        consumer = connection.Consumer(queues, on_message=messages.append, prefetch_count=prefetch)
+        with consumer:
+            yield arrivals()
+
+
+def argument(message: Any) -> Any:
+    return message.payload[0][0]
+
+
+def test_a_queue_that_an_enum_names_is_the_queue_of_its_value(shop: Shop, oarlock_member: Any) -> None:
+    shop.note.apply_async([1], queue=Names.POST)
+    assert oarlock_member.client.queue(f"{shop.prefix}/post").size() == 1
+
+
+def test_an_exchange_that_an_enum_names_is_the_exchange_of_its_value(shop: Shop) -> None:
+    with shop.app.connection_for_read() as connection:
+        queue = Broadcast("news")(connection.default_channel)
+        queue.declare()
+        shop.note.apply_async([1], queue=Broadcast(Names.NEWS))
+        with connection.Consumer([queue], on_message=lambda _: None):
+            connection.drain_events(timeout=PATIENCE)
+
+
+def test_the_tasks_that_0_4_has_stored_under_the_name_of_an_enum_member_still_run(
+    shop: Shop, oarlock_member: Any
+) -> None:
+    shop.note.apply_async(["old"], queue="Names.POST")
+    shop.note.apply_async(["new"], queue="post")
+    with worker(shop, Queue(Names.POST), prefetch=2) as messages:
+        assert {argument(next(messages)) for _ in range(2)} == {"old", "new"}
+
+
+@pytest.mark.parametrize("route", [{"exchange": "topics", "routing_key": "post"}, {"exchange": "topics"}])
+def test_a_route_without_a_queue_is_refused_if_no_queue_gets_its_task(shop: Shop, route: Any) -> None:
+    shop.app.conf.task_routes = {"note": route}
+    with pytest.raises(UsageError, match="the task was not sent"):
+        shop.note.delay(1)
+    shop.size.apply_async([""], queue=Broadcast("unknown to the app"))
+
+
+def test_an_eta_without_a_time_zone_waits_in_the_cluster(shop: Shop, oarlock_member: Any) -> None:
+    shop.app.conf.timezone = "Asia/Tokyo"  # Celery takes such a time for UTC all the same.
+    shop.note.apply_async([1], eta=datetime.now(UTC).replace(tzinfo=None) + timedelta(minutes=20))
+    [job] = oarlock_member.client.queue(f"{shop.prefix}/celery").jobs("delayed")
+    assert job.due_in == pytest.approx(1170, abs=PATIENCE)
+
+
+def test_tasks_that_are_due_tomorrow_do_not_return_all_at_once(shop: Shop, oarlock_member: Any) -> None:
+    for number in range(10):
+        shop.note.apply_async([number], countdown=86400, task_id=str(number))
+    delays = [each.due_in for each in oarlock_member.client.queue(f"{shop.prefix}/celery").jobs("delayed")]
+    assert min(delays) + 600 < max(delays) <= 3600
+
+
+def test_a_burst_of_tasks_that_are_almost_due_does_not_precede_an_ordinary_one(
+    shop: Shop, oarlock_member: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(envelopes, "_EARLY_MAX", 2)
+    for number in range(5):
+        shop.note.apply_async([number], countdown=29)
+    queue = oarlock_member.client.queue(f"{shop.prefix}/celery")
+    assert (queue.waiting(), queue.size()) == (2, 5)
+
+
+def test_a_worker_keeps_room_for_ordinary_tasks(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    for number in range(5):
+        shop.note.apply_async([number], countdown=29)
+    shop.note.delay("ordinary")
+    monkeypatch.setattr(envelopes, "_EARLY_MAX", 2)
+    with worker(shop, "celery", prefetch=3) as messages:
+        assert [argument(next(messages)) for _ in range(3)] == [0, 1, "ordinary"]
+
+
+def test_a_task_that_is_requeued_goes_behind_the_others(shop: Shop) -> None:
+    for name in ("fatal", "healthy"):
+        shop.note.delay(name)
+    with worker(shop, "celery") as messages:
+        next(messages).requeue()
+        assert argument(next(messages)) == "healthy"
+
+
+@pytest.mark.slow
+def test_a_task_that_kills_its_worker_does_not_always_precede_those_that_were_prefetched_with_it(
+    shop: Shop, oarlock_member: Any
+) -> None:
+    for name in ("fatal", "healthy"):
+        shop.note.delay(name)
+    queue, first = oarlock_member.client.queue(f"{shop.prefix}/celery"), []
+    while "healthy" not in first and len(first) < 20:
+        with worker(shop, "celery", prefetch=2) as messages:
+            first.append(argument(next(messages)))
+            oarlock_member.advance(200)  # The lease ends, as if the worker had died.
+        assert queue.waiting() == 2
+    assert (first[0], first[-1]) == ("fatal", "healthy")
+
+
+@pytest.mark.parametrize(("strategy", "order"), [("priority", "zzzaaa"), ("sorted", "aaazzz")])
+def test_a_worker_can_prefer_some_queues(
+    tmp_path: Path, oarlock_member: Any, strategy: str, order: str
+) -> None:
+    with closing(Shop(tmp_path)) as shop:
+        shop.app.conf.broker_transport_options["queue_order_strategy"] = strategy
+        for name in "azazaz":
+            shop.note.apply_async([name], queue=name)
+        with worker(shop, "z", "a", prefetch=6) as messages:
+            assert "".join(argument(next(messages)) for _ in order) == order
+
+
+def test_the_durable_queues_of_monitors_and_pings_end_with_them(shop: Shop, oarlock_member: Any) -> None:
+    for kind in ("event", "control"):
+        shop.app.conf.update({f"{kind}_queue_durable": True, f"{kind}_queue_exclusive": False})
+    seen: list[Any] = []
+    with shop.app.connection() as connection, shop.app.events.default_dispatcher() as events:
+        receiver = shop.app.events.Receiver(connection, handlers={"*": seen.append})
+        with receiver.consumer_context(wakeup=False) as (listening, *_):
+            events.send("worker-heartbeat")
+            listening.drain_events(timeout=PATIENCE)
+        shop.app.control.ping(timeout=0.01)
+        events.send("worker-heartbeat")
+    assert len(seen) == 1
+    assert [each.name for each in oarlock_member.client.structures() if each.size] == []
+
+
+def test_a_queue_for_tasks_outlives_its_expiry(shop: Shop, oarlock_member: Any) -> None:
+    shop.note.apply_async([1], queue=Queue("brief", Exchange("brief", "topic"), "key", expires=1))
+    oarlock_member.advance(10)
+    assert oarlock_member.client.queue(f"{shop.prefix}/brief").waiting() == 1
