@@ -6,6 +6,7 @@ implements the interface for a `StateMachine`, whose commands are Python methods
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Protocol, cast
@@ -97,6 +98,28 @@ class Capture(Protocol):
 
     def close(self) -> None:
         """Release the capture. Thread-safe and idempotent."""
+
+
+class DeferredCapture(ABC):
+    """A `Capture` of a state that is too large to be captured in one step of the event loop.
+
+    It has no log index until `complete` is called, which has to happen before `chunks`.
+    """
+
+    @abstractmethod
+    async def complete(self, on_frozen: Callable[[], None]) -> None:
+        """Capture the state in the background. Raises `CaptureFailed`.
+
+        Args:
+            on_frozen: Called at the moment whose state is captured. If it is called again, the last call
+                counts. It may raise `CaptureFailed`.
+        """
+
+    @abstractmethod
+    def chunks(self) -> Iterator[bytes]: ...
+
+    @abstractmethod
+    def close(self) -> None: ...
 
 
 class Machine(Protocol):

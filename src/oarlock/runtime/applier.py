@@ -1,7 +1,8 @@
 """Applies committed entries to the state machine, in order and exactly once, and installs snapshots.
 
 Slow batches are applied in a worker thread. While the worker thread runs, later batches are queued, and the
-member continues to participate in replication and elections.
+member continues to participate in replication and elections. The same holds while a large state is captured
+in the member's own process, for which it must not change: see `Applier.pause`.
 
 If the disk is full, the member pauses until space is freed.
 
@@ -87,6 +88,8 @@ class Applier:
         """Applies a batch that is slow or waits for disk space."""
         self._waiting: deque[Ready] = deque()
         """The Readys that wait while an earlier batch runs in a worker thread, or waits for disk space."""
+        self._pauses = 0
+        self._batch_end: Index = 0
         self._stopped = False
         self.halted: OarlockError | None = None
         self._held: list[Ready] = []
@@ -95,10 +98,46 @@ class Applier:
 
     def add(self, ready: Ready) -> None:
         """Process a `Ready` now, or queue it if earlier entries are still being applied."""
-        if self._task is None:
+        if self._task is None and not self._pauses:
             self._process(ready)
+            if self._waiting:
+                self._process_waiting()
         elif ready.install is not None or ready.committed or ready.fetch is not None or ready.take_snapshot:
             self._waiting.append(ready)
+
+    def _process_waiting(self) -> None:
+        while self._waiting and self._task is None and not self._pauses:
+            self._process(self._waiting.popleft())
+
+    def pause(self) -> None:
+        """Begin no further batch until `unpause` has been called once for each call of this method."""
+        self._pauses += 1
+
+    def unpause(self) -> None:
+        self._pauses -= 1
+        if self._stopped:
+            return
+        try:
+            self._process_waiting()
+            self.reads.applied(self.raft.applied_index)
+        except Exception as error:
+            self.host.fail(error)
+        self.host.wake()
+
+    def end_batch_at(self, index: Index) -> None:
+        """Let a batch end at an index, so that a `pause` can keep the state of exactly that index."""
+        self._batch_end = index
+
+    def _until_batch_end(self, ready: Ready) -> Ready:
+        """Return the start of a Ready, and put the rest at the front of the queue."""
+        count = self._batch_end - ready.committed[0].index + 1
+        first, rest = ready.committed[:count], ready.committed[count:]
+        size = sum(len(entry.data) for entry in first)
+        replace = msgspec.structs.replace
+        self._waiting.appendleft(
+            replace(ready, install=None, committed=rest, committed_bytes=ready.committed_bytes - size)
+        )
+        return replace(ready, committed=first, committed_bytes=size, fetch=None, take_snapshot=False)
 
     def halt(self, error: OarlockError) -> None:
         """Stop applying entries, and fail the pending requests."""
@@ -137,6 +176,7 @@ class Applier:
         """Resume a halted member: restore its state from a snapshot, then apply the later entries."""
         if self.halted is None or self._stopped or self.raft.snapshots.installing:
             return
+        self._hold_waiting()
         held = self._held
         self._install(snapshot)
         self._add_held(held, snapshot.index)
@@ -144,8 +184,14 @@ class Applier:
     def resume(self) -> None:
         """Resume a halted member with the state that it has, unless a snapshot is about to replace that."""
         if not (self._stopped or self._task or self.raft.snapshots.installing or self.fetching.offer):
+            self._hold_waiting()
             held, self._held, self._held_bytes, self.halted = self._held, [], 0, None
             self._add_held(held, 0)
+
+    def _hold_waiting(self) -> None:
+        """Move what a pause has queued behind the held entries of a halted member, which are older."""
+        while self._waiting and self._task is None and self.halted is not None:
+            self._process(self._waiting.popleft())
 
     def _add_held(self, held: list[Ready], after: int) -> None:
         for ready in held:
@@ -170,6 +216,8 @@ class Applier:
             await asyncio.wait([self._task])
 
     def _process(self, ready: Ready) -> None:
+        if ready.committed and ready.committed[0].index <= self._batch_end < ready.committed[-1].index:
+            ready = self._until_batch_end(ready)
         if ready.install is not None:
             if self.fetching.is_deferred:
                 self._task = asyncio.get_running_loop().create_task(self._install_later(ready, ready.install))
@@ -226,8 +274,7 @@ class Applier:
             if self._stopped:
                 return
             self._applied(ready, commands, ours, began, results)
-            while self._waiting and self._task is None:
-                self._process(self._waiting.popleft())
+            self._process_waiting()
             self.reads.applied(self.raft.applied_index)
         except Exception as error:
             self._task = None

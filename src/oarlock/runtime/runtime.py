@@ -505,6 +505,15 @@ class Runtime:
         """Try to undo `halt` for a state that is intact."""
         self._applier.resume()
 
+    def pause_applying(self) -> Callable[[], None]:
+        """Keep the state as it is until the result is called, once. Entries are still stored meanwhile."""
+        self._applier.pause()
+        return self._applier.unpause
+
+    def end_batch_at(self, index: Index) -> None:
+        """Apply the entries after an index in a later batch than that index, which a pause can hold back."""
+        self._applier.end_batch_at(index)
+
     def pause(self, reason: str, seconds: float) -> None:
         """Refuse commands and reads with `Busy` for this long from now."""
         if not self._is_paused():

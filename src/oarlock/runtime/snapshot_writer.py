@@ -1,8 +1,8 @@
 """Writes a member's snapshots, and then deletes the log that they replace (dissertation 5.1).
 
-Writing never blocks the event loop. The state is captured synchronously, and a worker thread writes the
-snapshot while more commands are applied. The leader allows only a minority of the members to write at the
-same time (5.1.2), so that snapshot writes never slow down the disks of a majority.
+Writing never blocks the event loop. The state is captured first, a large one in the background, and a worker
+thread writes the snapshot while more commands are applied. The leader allows only a minority of the members
+to write at the same time (5.1.2), so that snapshot writes never slow down the disks of a majority.
 
 Once a snapshot is durable, the member deletes the log entries that the snapshot covers. The most recent of
 those entries are kept, so that slightly lagging followers can catch up without the snapshot.
@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any
@@ -34,7 +34,7 @@ from oarlock.errors import (
     StorageError,
 )
 from oarlock.machine import Machine
-from oarlock.machine.ports import Capture, CaptureFailed
+from oarlock.machine.ports import Capture, CaptureFailed, DeferredCapture
 from oarlock.raft import Entry, Index, Raft
 from oarlock.raft.types import Snapshot, StoredSnapshot
 from oarlock.runtime.metrics import RuntimeMetrics
@@ -95,6 +95,8 @@ class SnapshotWriter:
         self._timer: asyncio.TimerHandle | None = None
         """The timer for the next attempt, after a failure or while awaiting the leader's permission."""
         self._writing: asyncio.Task[None] | None = None
+        self._is_capturing = False
+        """Whether `_writing` waits for a `DeferredCapture`, and can be cancelled."""
         self._pruning: asyncio.Task[None] | None = None
         self._closed = False
         self._capacity = math.inf
@@ -273,8 +275,15 @@ class SnapshotWriter:
         self, storage: SnapshotStorage, snapshot: Snapshot, capture: Capture, chunks: Iterator[bytes]
     ) -> None:
         entries, size, began = self._entries, self._bytes, self._clock()
+
+        def on_frozen() -> None:
+            nonlocal snapshot, entries, size
+            snapshot, entries, size = self._describe_applied(), self._entries, self._bytes
+
         try:
             try:
+                if isinstance(capture, DeferredCapture):
+                    await self._complete(capture, on_frozen)
                 stored = await self.host.in_thread(storage.write, snapshot, chunks)
             finally:
                 capture.close()
@@ -287,6 +296,22 @@ class SnapshotWriter:
                 self._not_written(error)
         finally:
             self._writing = None
+
+    async def _complete(self, capture: DeferredCapture, on_frozen: Callable[[], None]) -> None:
+        if self._closed:
+            raise OarlockError("the member stops")
+        self._is_capturing = True
+        try:
+            await capture.complete(on_frozen)
+        finally:
+            self._is_capturing = False
+
+    def _describe_applied(self) -> Snapshot:
+        """Return the metadata for a capture that begins later than `take` has asked for it."""
+        index, snapshots = self.raft.applied_index, self.raft.snapshots
+        if snapshots.installing or (self.newest is not None and self.newest.snapshot.index >= index):
+            raise CaptureFailed("a snapshot of another member replaces the state")
+        return snapshots.describe(index)
 
     def _chunks(self, capture: Capture, urgent: bool = False) -> Iterator[bytes]:
         """Yield the captured state.
@@ -397,5 +422,7 @@ class SnapshotWriter:
         for timer in (self._timer, self._space_timer):
             if timer is not None:
                 timer.cancel()
+        if self._writing is not None and self._is_capturing:
+            self._writing.cancel()
         if tasks := [task for task in (self._writing, self._pruning) if task is not None]:
             await asyncio.wait(tasks)
