@@ -5,6 +5,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -13,6 +14,7 @@ import oarlock.client
 from oarlock.celery.clusters import file_in
 from oarlock.errors import UsageError
 from oarlock.host.redaction import without_secrets
+from oarlock.library.remote.settings import find_endpoints
 from tests.cli.conftest import Oarlock
 from tests.unused import unused_address
 
@@ -71,7 +73,7 @@ def test_the_library_repeats_no_token_in_a_url(name: str) -> None:
 
 
 def test_the_library_repeats_no_token_and_no_file_content_in_place_of_an_address_or_a_path() -> None:
-    for given in (TOKEN, CONTENT):
+    for given in (TOKEN, f"https://{TOKEN}", CONTENT):
         check_refusal(CALLS["connect with a list"], given)
     for call in (
         oarlock.connect,
@@ -128,3 +130,8 @@ def test_the_command_line_repeats_no_token_in_a_url(
 )
 def test_the_rest_of_a_url_stays_readable(given: str, shown: str) -> None:
     assert without_secrets(given) == shown
+
+
+def test_the_search_for_a_token_leaves_an_iterator_of_endpoints_usable() -> None:
+    urls: Any = iter([None, "http://127.0.0.1:7101"])
+    assert [each.port for each in find_endpoints(urls).given] == [7101]

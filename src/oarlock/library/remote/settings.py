@@ -50,11 +50,12 @@ def find_endpoints(
         file, credentials = found
         target, default_token = file.endpoints, credentials
         tls = tls or Certificates(trusted_ca_file=credentials if file.tls else "")
-    urls = [url.strip() for url in str(target).split(",")] if isinstance(target, str | Path) else target
+    given = [url.strip() for url in str(target).split(",")] if isinstance(target, str | Path) else target
+    urls = [url for url in given if url]
     if any(_KEYS.search(url) and "\n" in url for url in urls):
         raise UsageError(f"a list can only hold URLs: give {_CONTENT} as one string")
     token = absolute(default_token if token_file is None else token_file)
-    return Endpoints([url for url in urls if url], tls or Certificates(), token)
+    return Endpoints(urls, tls or Certificates(), token)
 
 
 def is_content(target: str) -> bool:
