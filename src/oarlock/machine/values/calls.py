@@ -267,7 +267,7 @@ class MethodSignature:
             return gate.codec.load(raw, first) if call.stable and level > 2 else first(raw)
 
         arguments = self._decoded(call, decode)
-        if self._has_wrapped:  # The entry may be older than a field.
+        if self._has_wrapped and call.shape != self.shape:  # The entry may be older than a field.
             unwrap_defaults(arguments)
         if call.details is None or level < 2:
             return arguments

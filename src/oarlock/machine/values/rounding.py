@@ -36,8 +36,8 @@ def rounding_in(stored: bytes | Raw, encode_again: Callable[[], bytes]) -> str:
     """
     if not _LARGE_INTEGER.search(stored):
         return ""
-    again = encode_again()
-    if not (floats := Counter(_LARGE_FLOAT.findall(again))):
+    again = encode_again()  # The bytes of many floats usually resemble a large integer somewhere.
+    if again == bytes(stored) or not (floats := Counter(_LARGE_FLOAT.findall(again))):
         return ""
     floats -= Counter(_LARGE_FLOAT.findall(stored))
     lost = Counter(_LARGE_INTEGER.findall(stored)) - Counter(_LARGE_INTEGER.findall(again)) if floats else ()
