@@ -18,7 +18,7 @@ from oarlock.machine.values.compatibility import may_be_silent
 from oarlock.machine.values.schema import Schema
 from tests.machine.snapshots.test_derived import enabled
 from tests.machine.snapshots.test_snapshot import apply, copied
-from tests.machine.values.test_placement import machine_with, reread
+from tests.machine.values.test_placement import machine_with, reread, reread_alone
 from tests.machine.values.test_translation import misread_in_the_log
 
 
@@ -196,6 +196,23 @@ def test_an_integer_that_the_new_type_holds_exactly_is_read(place: str, new: Any
 def test_an_integer_may_be_stored_beside_its_own_rounding() -> None:
     value = (2**53 + 1, float(2**53), 1)
     assert reread(tuple[int, float, int], value, tuple[int, float, float]) == value
+
+
+@dataclass
+class Reading:
+    at: float
+
+
+@dataclass
+class CheckedReading(Reading):
+    def __post_init__(self) -> None:
+        assert self.at > 0
+
+
+@pytest.mark.parametrize("read", [reread, reread_alone])
+@pytest.mark.parametrize("cls", [Reading, CheckedReading])
+def test_a_snapshot_keeps_an_integer_in_a_field_that_has_always_been_a_float(cls: Any, read: Any) -> None:
+    assert read(list[cls], [cls(2**53 + 1)], list[cls]) == [cls(2**53 + 1)]
 
 
 # ---- New fields of Pydantic's dataclasses

@@ -196,10 +196,10 @@ class StateReader:
             self._drop_unknown_fields(encoded, drop)
         if content is None:
             return state
+        state = with_details(state, placed(details, state, encoded))
         is_changed = content.types.get(self.methods.path) != schema.types
         if (is_changed and schema.converts) or (differs and schema.validates):
-            self._refuse_rounding(state, encoded)
-        state = with_details(state, placed(details, state, encoded))
+            self._refuse_rounding(state, encoded)  # This comes after the details, which may undo a rounding.
         if differs and schema.validates and content.format >= LEVEL_FORMATS[2]:
             return self._as_stored(state, encoded, details)
         return state
