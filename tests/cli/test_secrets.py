@@ -13,7 +13,7 @@ import oarlock
 import oarlock.client
 from oarlock.celery.clusters import file_in
 from oarlock.errors import UsageError
-from oarlock.host.redaction import without_secrets
+from oarlock.host.redaction import without_passwords, without_secrets
 from oarlock.library.remote.settings import find_endpoints
 from tests.cli.conftest import Oarlock
 from tests.unused import unused_address
@@ -135,3 +135,14 @@ def test_the_rest_of_a_url_stays_readable(given: str, shown: str) -> None:
 def test_the_search_for_a_token_leaves_an_iterator_of_endpoints_usable() -> None:
     urls: Any = iter([None, "http://127.0.0.1:7101"])
     assert [each.port for each in find_endpoints(urls).given] == [7101]
+
+
+@pytest.mark.parametrize(
+    ("given", "shown"),
+    [
+        ('{"site":"https://a.example","by":"ann@b"}', '{"site":"https://a.example","by":"ann@b"}'),
+        ("https://a:1,https://token@b:2", "https://a:1,https://***@b:2"),
+    ],
+)
+def test_a_mask_stays_within_its_url(given: str, shown: str) -> None:
+    assert without_passwords(given) == shown

@@ -10,8 +10,11 @@ _BEFORE_HOST = re.compile(r"^((?:[\w.-]+=)?\w{1,10}:/+)?.*@", re.DOTALL)
 _QUERY = re.compile(r"(?<=[?#]).+", re.DOTALL)
 _RANDOM_WORD = re.compile(r"(?<![\w+=-])(?=[\w+=-]*\d)[\w+=-]{32,}+(?!\.)")
 """A word before a dot is more likely the name of a host or a file."""
-_USER_IN_TEXT = re.compile(r"(?<=\w:/)(/?+)[^\s/]\S*@")
-"""This also finds a URL that was taken for a path, and has lost a slash. It skips ``unix:///path``."""
+_USER_IN_TEXT = re.compile(r'(?<=\w:/)(/?+)[^\s/](?:(?!://)[^\s"])*@')
+"""This also finds a URL that was taken for a path, and has lost a slash. It skips ``unix:///path``.
+
+It stops at a quotation mark and at the next URL, because JSON may have no space between unrelated values.
+"""
 
 
 def without_secrets(setting: str) -> str:
