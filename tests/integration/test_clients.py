@@ -8,7 +8,6 @@ import queue
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import aetcd
 import grpc
 import pytest
 
@@ -52,7 +51,9 @@ def prefix(request: pytest.FixtureRequest) -> bytes:
     return f"/{request.node.name}/".encode()
 
 
-def aetcd_client(endpoint: str) -> aetcd.Client:
+def aetcd_client(endpoint: str) -> Any:
+    import aetcd  # It needs a later protobuf than the lowest with which this file is collected.
+
     return aetcd.Client(host=HOST, port=int(endpoint.rpartition(":")[2]), connect_wait_timeout=PATIENCE)
 
 

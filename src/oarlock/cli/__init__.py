@@ -168,10 +168,11 @@ def run(arguments: list[str]) -> int:
         return result if isinstance(result, int) else 0
     except click.exceptions.Exit as stop:
         return stop.exit_code
-    except click.exceptions.NoArgsIsHelpError as error:
-        print(error.format_message())
-        return 0
     except click.ClickException as error:
+        # click 8.1 lacks this class, and prints the help itself.
+        if isinstance(error, getattr(click.exceptions, "NoArgsIsHelpError", ())):
+            print(error.format_message())
+            return 0
         return _fail(error.format_message(), code_of(error))
     except (click.Abort, KeyboardInterrupt):
         return 130

@@ -66,6 +66,11 @@ def transcode(kind: type[Message], data: bytes) -> bytes:
     return encode_plain(_plain_of(kind, data))
 
 
+def _is_repeated(field: Any) -> bool:
+    """Ask a field in either way: protobuf 6.31 has added `is_repeated`, and 7 has removed `label`."""
+    return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED)
+
+
 def _plain_of(kind: type[Message], data: bytes) -> dict[str, Any]:
     try:
         return _plain(kind.FromString(data))
@@ -77,7 +82,7 @@ def _plain_of(kind: type[Message], data: bytes) -> dict[str, Any]:
         field: Any = kind.DESCRIPTOR.fields_by_number[each.field_number]
         if field.message_type is None:  # a transaction's only other field is a boolean
             plain |= _plain(kind.FromString(varint(each.field_number << 3) + varint(each.data)))
-        elif field.is_repeated:
+        elif _is_repeated(field):
             plain.setdefault(field.name, []).append(_plain_of(GetMessageClass(field.message_type), each.data))
         else:
             plain[field.name] = _plain_of(GetMessageClass(field.message_type), each.data)
@@ -119,7 +124,7 @@ def _writer(field: FieldDescriptor) -> tuple[str, Callable[[Any], Any] | None, b
         convert = lambda number: names.get(number, number)  # noqa: E731
     elif field.type in (FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64):
         convert = str
-    return field.name, convert, field.is_repeated
+    return field.name, convert, _is_repeated(field)
 
 
 # ---- Reading
@@ -219,7 +224,7 @@ def _readers(kind: Descriptor) -> dict[str, tuple[Callable[[Message, Any], None]
     Every field is listed under both its snake_case and its camelCase name.
     """
     return {
-        name: (partial(_read_field, field.name, field.is_repeated, _converter(field)), field.json_name)
+        name: (partial(_read_field, field.name, _is_repeated(field), _converter(field)), field.json_name)
         for field in kind.fields
         for name in (field.name, field.json_name)
     }
