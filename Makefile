@@ -16,7 +16,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup compiled demo lint quick test test-faults test-peers wine celery mutations coverage timings check package bench sim site site-check proto clean
+.PHONY: help setup compiled demo lint quick test test-faults test-peers wine celery airflow mutations coverage timings check package bench sim site site-check proto clean
 
 help: ## Show the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -70,6 +70,9 @@ wine: $(WINDOWS)/.ready ## Run the clients, the lab and the fixture on a Windows
 
 celery: $(READY) ## Fetch Celery's and kombu's own tests, and run them on Redis and on Oarlock. Needs redis-server.
 	$(BIN)/python scripts/celery_suites.py
+
+airflow: $(READY) ## Install Airflow, and run a DAG while the leader and a worker are killed.
+	$(BIN)/python scripts/airflow_trial.py
 
 mutations: $(READY) ## Test the tests: the simulator and the random schedules must find each planted bug.
 	$(PYTEST) -n 2 --tier mutations $$(grep -rl --include='test_*.py' 'mark.mutations' tests | sort)
