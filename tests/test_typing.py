@@ -17,7 +17,7 @@ from tests.test_docs import ROOT, blocks
 
 pytestmark = pytest.mark.types
 
-OTHERS = re.compile(r"pysyncobj|import etcd3|kazoo|\((storm|oarlock_member)\)")
+OTHERS = re.compile(r"pysyncobj|import etcd3|kazoo|celery_once|\((storm|oarlock_member)\)")
 """Programs for other libraries, and tests without annotations."""
 
 # `# E:` marks lines in which both type checkers find a mistake, and `# M:` those in which only mypy does: for

@@ -1,11 +1,10 @@
-"""An ordinary Celery app. Only its first three settings concern Oarlock."""
+"""An ordinary Celery app. Only its first two settings concern Oarlock."""
 
 from celery import Celery
 
 app = Celery("shop")
 app.conf.update(
     broker_url="oarlock://",
-    broker_transport="oarlock.celery:Transport",
     result_backend="oarlock://",
     task_acks_late=True,  # A task whose worker dies runs again.
     beat_schedule={"tide": {"task": "shop.check_tide", "schedule": 1.0}},
