@@ -4,6 +4,7 @@ It counts the accepted tasks that a failover loses, times the return of a killed
 the rate with 12 producers. It runs in a network namespace of its own, and needs `redis-server` and `nft`.
 
     .venv/bin/python benchmarks/celery_against_redis.py rate --rounds 1
+    .venv/bin/python benchmarks/celery_against_redis.py rate --queues 50
 """
 
 from __future__ import annotations
@@ -94,11 +95,7 @@ class System:
 
         self.servers = sorted(members, key=is_follower)
         url = f"oarlock://{self.directory / 'client.toml'}"
-        self.settings = {
-            "broker_url": url,
-            "broker_transport": "oarlock.celery:Transport",
-            "result_backend": url,
-        }
+        self.settings = {"broker_url": url, "result_backend": url}
         self.cut = ["tcp dport 7001-7003 drop", "tcp sport 7001-7003 drop"]
 
     def start_redis(self) -> None:
@@ -201,9 +198,10 @@ def killed_worker(system: System) -> str:
     return f"{8 - len(system.missing())} had run after {PATIENCE:.0f} s"
 
 
-def rate(system: System, tasks: int, *, results: bool) -> list[float]:
+def rate(system: System, tasks: int, queues: int, *, results: bool) -> list[float]:
     """Return the tasks that are sent and run per second, and the servers' CPU time for each."""
     system.settings["task_ignore_result"] = not results
+    system.settings["queue_count"] = queues
     system.worker(4)
     count = tasks // PRODUCERS
     system.producers(PRODUCERS, count, 0, 0)
@@ -229,6 +227,7 @@ def main() -> None:
     parser.add_argument("loads", nargs="*", metavar="LOAD", help="failover, worker or rate (default: all)")
     parser.add_argument("--rounds", type=int, default=3, help="of the rate")
     parser.add_argument("--tasks", type=int, default=3600, help="in each round")
+    parser.add_argument("--queues", type=int, default=1, help="over which the rate's tasks are spread")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if unknown := set(options.loads) - {"failover", "worker", "rate"}:
@@ -253,14 +252,14 @@ def main() -> None:
         figures: dict[str, list[list[float]]] = defaultdict(list)
         for number in range(options.rounds):
             for name in in_turn(names, number):
-                figures[name].append(on(name, rate, options.tasks, results=results))
+                figures[name].append(on(name, rate, options.tasks, options.queues, results=results))
         kind = "with results" if results else "without results"
         for place, title in enumerate([f"tasks a second, {kind}", "the servers' CPU time for each, µs"]):
             ours, theirs = ([each[place] for each in figures[name]] for name in names)
             rows.append(
                 [title, rounded(median(ours)), rounded(median(theirs)), ratio_of_rounds(ours, theirs)]
             )
-    print(f"\n{machine()}; medians of {options.rounds} rounds")
+    print(f"\n{machine()}; medians of {options.rounds} rounds; queues: {options.queues}")
     print_table(["", *names, "ratio"], rows)
 
 

@@ -8,10 +8,13 @@ import sys
 import time
 
 from celery import Celery
+from kombu import Queue
 from kombu.exceptions import OperationalError
 
 app = Celery("celery_app")
 app.conf.update(json.loads(os.environ["SETTINGS"]), task_acks_late=True)
+QUEUES = [f"queue{number}" for number in range(app.conf.get("queue_count", 1))]
+app.conf.update(task_queues=[Queue(name, routing_key=name) for name in QUEUES], task_default_queue=QUEUES[0])
 
 
 def append(file: str, line: str) -> None:
@@ -35,8 +38,9 @@ def produce(name: str, count: int, pause: float, seconds: float) -> None:
     sys.stdin.read()
     for number in range(count):
         time.sleep(pause)
+        task = f"{name}.{number}"
         try:
-            work.delay(task := f"{name}.{number}", seconds)
+            work.apply_async([task, seconds], queue=QUEUES[(int(name) + number) % len(QUEUES)])
         except OperationalError:
             continue
         append("accepted", task)
