@@ -23,8 +23,8 @@ def report_events() -> None:
 
 name, url, *others = sys.argv[1:]
 store, secret = Dict[str, str](), os.environ["SECRET"]
-where = {"join": others, "peer_url": url, "add_self": True} if others else {"initial_cluster": {name: url}}
-with Replica(store, name=name, data_dir=f"store-{name}", secret=secret, **where) as replica:
+where = {"join": others, "peer_url": url} if others else {"initial_cluster": {name: url}}
+with Replica(store, name=name, data_dir=f"store-{name}", secret=secret, add_self=True, **where) as replica:
     Thread(target=report_events).start()
     for line in sys.stdin:
         match line.split():

@@ -73,6 +73,27 @@ async def test_the_same_arguments_serve_after_a_restart_and_after_the_loss_of_th
     assert await fleet["b"].query(Counter.read) == 5
 
 
+async def test_a_first_member_that_has_lost_its_data_starts_no_second_cluster(fleet: Fleet) -> None:
+    await fleet.start("abc", add_self=True)
+    await fleet.until_voters("abc")
+    await fleet["a"].submit(Counter.add, 5)
+    await fleet.stop("a")
+    shutil.rmtree(fleet.directory / "a")
+    await fleet.start("ad", add_self=True)
+    assert await fleet["a"].submit(Counter.add, 1) == 6
+    assert await fleet["d"].query(Counter.read) == 6
+
+
+@pytest.mark.usefixtures("_first_refusals_count")
+async def test_a_member_that_has_left_sends_newcomers_to_the_others(fleet: Fleet) -> None:
+    await fleet.start("ab")
+    await fleet.until_voters("ab")
+    await fleet["a"].leave()
+    with pytest.raises(oarlock.UsageError, match="no longer in the cluster"):
+        await asyncio.wait_for(fleet.start("c"), PATIENCE)
+    await fleet.start("c", join=[fleet.url("a"), fleet.url("b")])
+
+
 @pytest.mark.parametrize("step", ["_open_directory", "_open_storage"])
 async def test_a_member_that_has_died_while_it_joined_gets_in_at_its_next_start(
     fleet: Fleet, step: str

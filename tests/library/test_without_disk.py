@@ -14,6 +14,8 @@ from oarlock.node import node
 
 pytestmark = pytest.mark.slow
 
+SECRET = "8f1c64d0b7a25e93c4d81f6a0b3e7925d1c8a4f60e9b2735c6d1a8f40b7e3925"
+
 
 @pytest.fixture
 async def fleet() -> AsyncIterator[Fleet]:
@@ -54,6 +56,36 @@ async def test_after_the_restart_of_a_majority_all_wait_and_name_a_way_out_that_
     await fleet.start("a")
     await restarting
     assert await fleet["b"].query(Counter.read) == 0
+
+
+async def test_initial_members_that_restart_together_start_no_cluster_beside_those_that_came_later(
+    fleet: Fleet,
+) -> None:
+    fleet.initial = "abc"
+    await fleet.start("abcd", add_self=True)
+    await fleet.until_voters("abcd")
+    await fleet.stop("abc")
+    await asyncio.sleep(2.0)  # After a longer outage, d dials less often.
+    restarting = asyncio.create_task(fleet.start("abc", add_self=True))
+    await until(lambda: restarting.done() or "restart the remaining members" in fleet["d"].status().waiting)
+    assert not restarting.done()
+    await fleet.stop("d")
+    await restarting
+
+
+async def test_four_of_five_start_no_cluster_while_the_fifth_may_have_the_state(fleet: Fleet) -> None:
+    fleet.initial = "abcde"
+    fleet.members = {name: fleet.make(name, secret=SECRET) for name in "abcd"}
+    await asyncio.gather(*(member.start() for member in fleet.members.values()))
+    waits = f"needs all five initial members. It waits for e at {fleet.url('e')}"
+
+    def waits_only_for_e() -> bool:
+        waiting = fleet["a"].status().waiting
+        return waits in waiting and not any(fleet.url(name) in waiting for name in "bcd")
+
+    await until(lambda: fleet["a"].leader is not None or waits_only_for_e())
+    assert waits_only_for_e()
+    await fleet.start("e", secret=SECRET)
 
 
 async def test_a_sole_initial_member_that_has_not_waited_for_its_cluster_stops_and_says_how_to(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from concurrent.futures import Future
 from functools import partial
 
 import pytest
@@ -29,6 +30,7 @@ class Answering:
     def __init__(self, old: Configuration, new: Configuration, running: int = 0) -> None:
         self.committed_configuration, self._new, self._running = old, new, running
         self._index = 1 if old == new else 2
+        self.removed: Future[str] = Future()
 
     @property
     def committed_configuration_index(self) -> int:

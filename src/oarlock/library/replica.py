@@ -89,7 +89,7 @@ class Replica(ClusterHandle[M]):
         peer_url: Only with `join`: the URL at which the others reach this member.
         add_self: Whether a member with `join` adds itself to the cluster, so that nobody has to call
             `add_member`. The cluster allows that only if it authenticates its peers, or is all on loopback.
-            A sole initial member without a disk instead waits two seconds for its cluster to call it back.
+            An initial member without data instead waits two seconds, in case its cluster calls it back.
         max_voters: Only with `add_self`: this member stays a learner while the cluster has this many voters.
             With 0, it never votes.
         listen: The URL to listen on for peer traffic. The default is this member's peer URL.

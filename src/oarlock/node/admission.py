@@ -55,8 +55,8 @@ and so had no chance to ask the others."""
 YOUNG_SECONDS = 5.0
 """Within this time after a bootstrap, each running member of an earlier cluster has dialed its address."""
 CLAIM_SECONDS = 2.0
-"""How long a sole initial member without a disk waits for a cluster to claim its address. Peers dial at least
-once a second."""
+"""How long an initial member without data waits for a cluster to claim its address, if that cluster may have
+outgrown its initial members. Peers dial at least once a second."""
 _NUMBERS = ("no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 _REASONS = {
     LossCause.EMPTY: "this member has lost its data, including its votes, or is new to a running cluster",
@@ -95,9 +95,10 @@ def _is_peer_url(url: str) -> bool:
     return False
 
 
-def _needed(initial_members: int) -> str:
+def _needed(initial_members: int, *, needs_all: bool) -> str:
     """Say how many of the initial members have to run for the first start."""
-    needed = 1 + next(count for count in range(initial_members) if is_confirmed(initial_members, count))
+    enough = 1 + next(count for count in range(initial_members) if is_confirmed(initial_members, count))
+    needed = initial_members if needs_all else enough
     some, every = (_NUMBERS[n] if n < len(_NUMBERS) else str(n) for n in (needed, initial_members))
     if needed < initial_members:
         return f"{some} of the {every}"
@@ -119,7 +120,8 @@ class Admission(HandshakePolicy):
         bootstraps: whether this start creates the member's log.
         hold: called with a reason to delay the start; returns whether to do so.
         in_memory: whether this member has no disk.
-        claim_seconds: how long a member that bootstraps alone first waits for a cluster to claim its address.
+        needs_all: whether every other initial member has to confirm that this one is new.
+        claim_seconds: how long an initial member without data first waits for a cluster to claim its address.
 
     Attributes:
         on_admitted: called when this member starts to participate.
@@ -142,6 +144,7 @@ class Admission(HandshakePolicy):
         bootstraps: bool = False,
         hold: Callable[[str], bool] = lambda reason: False,
         in_memory: bool = False,
+        needs_all: bool = False,
         claim_seconds: float = 0.0,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
@@ -156,6 +159,7 @@ class Admission(HandshakePolicy):
         self._skip = skip
         self._hold = hold
         self._in_memory = in_memory
+        self._needs_all = needs_all
         self._claim_seconds = claim_seconds
         self._young_until = math.inf if bootstraps else -math.inf
         self._history = history
@@ -226,10 +230,10 @@ class Admission(HandshakePolicy):
         is_new = bool(self._missing) and not self._in_memory
         if own.alone:
             self._disconnect_all()  # callers that were accepted before the log was loaded have to ask again
-            if self._claim_seconds and not self._skip:
-                await self._wait_until(lambda: False, self._claim_seconds)
         self._review_again((*self._early.items(), *self._replies.items()))
         if not self._skip:
+            if self._claim_seconds and own.member in own.configuration.voters and not own.has_data:
+                await self._wait_until(lambda: False, self._claim_seconds)
             await self._wait_until(lambda: self._has_replies(is_new), self._timeout)
         self._has_asked = True
         self._review_again(self._replies.items())
@@ -446,7 +450,7 @@ class Admission(HandshakePolicy):
             self._defer_to(peer, answer)
             if answer.bound and peer in self._missing:
                 self._missing.remove(peer)
-                if is_confirmed(len(voters), len(voters) - 1 - len(self._missing)):
+                if not self._needs_all and is_confirmed(len(voters), len(voters) - 1 - len(self._missing)):
                     self._missing.clear()
 
     def _defer_to(self, peer: NodeId, answer: HelloAccepted | HelloRejected | None) -> None:
@@ -533,7 +537,7 @@ class Admission(HandshakePolicy):
             missing.append(f"{name} at {status.address if status else '?'}" + (f" ({why})" if why else ""))
         if not missing:
             return ""
-        needed = _needed(len(self._configuration().voters))
+        needed = _needed(len(self._configuration().voters), needs_all=self._needs_all)
         elsewhere = "If its cluster runs elsewhere, stop it, run `oarlock member replace`, and start it with "
         if self._in_memory:
             elsewhere = (

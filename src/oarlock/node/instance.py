@@ -141,6 +141,10 @@ class MemberInstance:
             cluster_id, member_id, lambda peer, seconds: self.runtime.observations.round_trip(peer, seconds)
         )
         transport.handshaker.process = environment.random.getrandbits(64)
+        # Any number of members without disks can lose their data at once, so none may be left unasked.
+        needs_all = directory is None and not self._is_local_test()
+        # Members that came later may have the state, and an empty member learns of them only when they call.
+        awaits_claim = settings.add_self or (needs_all and not others)
         self.admission = Admission(
             incarnations,
             transport,
@@ -151,7 +155,8 @@ class MemberInstance:
             bootstraps=is_new,
             hold=hold,
             in_memory=directory is None,
-            claim_seconds=CLAIM_SECONDS if directory is None and self._expects_peers() else 0.0,
+            needs_all=needs_all,
+            claim_seconds=CLAIM_SECONDS if awaits_claim else 0.0,
         )
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)
@@ -212,9 +217,9 @@ class MemberInstance:
                 self._watch_former_peers(directory.path)
             self._store_peers(peers, settled)
 
-    def _expects_peers(self) -> bool:
-        """Return whether a cluster of one may have grown. A test's member on loopback starts at once."""
-        return self._settings.add_self or self._settings.callers is not Callers.LOCAL
+    def _is_local_test(self) -> bool:
+        """Return whether this member has the settings of a test, which should not have to wait for others."""
+        return self._settings.callers is Callers.LOCAL and not self._settings.add_self
 
     def _promote_itself(self, directory: DataDir | None) -> None:
         runtime, settings = self.runtime, self._settings

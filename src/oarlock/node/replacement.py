@@ -117,6 +117,8 @@ class JoinHandler:
         configuration, history = self._member.committed_configuration, self._history()
         if self._closed or not configuration.voters:
             return STARTING
+        if join.newcomer and self._member.removed.done():
+            return HelloRejected("it is no longer in the cluster: give `join` the address of another member")
         if not rules.may_replace(history, join.history):
             return HelloRejected(
                 "the server's data belongs to another history. To replace that data anyway, stop "
