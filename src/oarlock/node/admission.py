@@ -538,7 +538,11 @@ class Admission(HandshakePolicy):
         if not missing:
             return ""
         needed = _needed(len(self._configuration().voters), needs_all=self._needs_all)
-        elsewhere = "If its cluster runs elsewhere, stop it, run `oarlock member replace`, and start it with "
+        elsewhere = (
+            "If you have corrected its list of initial members, start it with an empty data directory, "
+            "because it keeps the list of its first start. If its cluster runs elsewhere, stop it, run "
+            "`oarlock member replace`, and start it with "
+        )
         if self._in_memory:
             elsewhere = (
                 "If one of them was restarted before the cluster had formed, stop all members, and then "
