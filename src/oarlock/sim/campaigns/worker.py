@@ -8,6 +8,7 @@ a crash or hang fails only the current simulation.
 from __future__ import annotations
 
 import faulthandler
+import gc
 import logging
 import os
 import signal
@@ -92,6 +93,7 @@ def main() -> None:
     faulthandler.enable()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the campaign handles Ctrl-C
     logging.disable(logging.CRITICAL)  # the event log has the same information
+    gc.set_threshold(50_000)  # With the default, collections take a fifth of a simulation's time.
     # Output of the simulated code must not mix with the outcomes.
     outcomes = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
