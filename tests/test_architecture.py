@@ -42,6 +42,8 @@ IMPURE_FILES = {"rpc/http2/aio.py"} | {
             f"snapshots/{each}"
             for each in ("anchors", "contents", "copies", "reach", "settings", "stand_ins")
         ),
+        "snapshots/census",
+        "snapshots/slice_check",
     )
 }
 PURE_FILES = (
