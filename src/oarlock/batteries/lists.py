@@ -96,7 +96,7 @@ class List(Battery, CopyOnWriteMachine, Generic[T]):
         return Stored(self._maxsize, self._items)
 
     def restore(self, state: Stored[T]) -> None:
-        self._maxsize, self._items = state.maxsize, state.items
+        self._maxsize, self._items = state.maxsize, list(state.items)
         self._copied = bytearray(len(self))
 
     def _freeze(self) -> FrozenState:

@@ -18,6 +18,7 @@ from oarlock.errors import UsageError
 from oarlock.machine import command, now, query
 from oarlock.machine.built_in.cleanup import is_large, release
 from oarlock.machine.built_in.extensions import require_extensions
+from oarlock.machine.built_in.sorting import sorted_in_steps
 from oarlock.machine.built_in.timeline import Timed, Timeline
 from oarlock.machine.clock import deadline, has_passed, query_clock, running_epoch
 from oarlock.machine.declare import extension
@@ -247,7 +248,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
     def restore(self, state: Stored[T]) -> None:
         self._maxsize, self._last_id, self._last_token = state.maxsize, state.last_id, state.last_token
-        self._load(state.entries)
+        self._load(list(state.entries))
 
     def _freeze(self) -> FrozenState:
         self._copied = set()
@@ -439,8 +440,8 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     def _load(self, entries: list[Entry[T]]) -> None:
         self._entries = {entry.id: entry for entry in entries if entry.token != DEAD}
         self._tasks = {entry.token: entry for entry in entries if entry.token > 0}
-        self._waiting = [(entry.priority, entry.id) for entry in entries if not (entry.token or entry.until)]
-        heapq.heapify(self._waiting)
+        ranks = ((entry.priority, entry.id) for entry in entries if not (entry.token or entry.until))
+        self._waiting = sorted_in_steps(ranks)  # A sorted list is a heap.
         self._deadlines = Timeline(RankedRun, map(_timed, self._tasks.values()))
         self.__delayed = Timeline(
             RankedRun, (_timed(each) for each in entries if each.until and not each.token)

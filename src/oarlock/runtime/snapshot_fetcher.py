@@ -67,7 +67,7 @@ DEFERRED_BYTES_MIN = 16 << 20
 """A smaller snapshot fits into memory beside the old state."""
 _DEFERRED = object()
 """Takes the place of a prepared snapshot."""
-_TRIM_STEPS = 20
+_TRIM_STEPS = 200
 """Freed memory is returned after this many steps. Returning all at once would stall every allocation."""
 
 
@@ -152,6 +152,8 @@ class SnapshotFetcher:
         while self._garbage:
             for _ in range(_TRIM_STEPS):
                 free_some(self._garbage)
+                if not self._garbage:
+                    break
                 await asyncio.sleep(0)
             await self.host.in_thread(return_freed_memory)
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -70,6 +71,8 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     secrets: Secrets | None = None
     """If set, they protect all peer traffic, and `certificates` protect none of it."""
     tie_breaker: bool = False
+    unload: Callable[[], list[Any]] | None = None
+    """See `CheckedMachine.unload`. It is only for a state machine that no application reads directly."""
 
     def __post_init__(self) -> None:
         needs = "needs tls=oarlock.Certificates(cert_file=…, key_file=…)"
@@ -106,6 +109,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             UsageError, StorageError: See `Replica.start`.
         """
         self._warn_if_in_the_clear()
+        machine.unload = self.unload
         return await when_released(self.data_dir, lambda: self._start(machine, parts, metrics, describe))
 
     def _warn_if_in_the_clear(self) -> None:

@@ -168,11 +168,15 @@ class Structure:
         items = map(self._item_decoder.decode, islice(rows, header.items))
         if not shared:
             items = map(partial(self._convert, convert=partial(strip, found=found)), items)
-        self.battery.restore(self._stored_type(*header.head, loaded := list(items)))
-        if found:
-            self.schemas.add(map(self._value_of, loaded), found)
+        if found or not shared:  # In the latter case, `found` is filled as the items are read.
+            items = map(partial(self._count_schema, found), items)
+        self.battery.restore(self._stored_type(*header.head, items))
         self.item_bytes = header.size - self.size(shared)
         self.deadlines.load(map(msgspec.msgpack.decode, islice(rows, header.deadlines)))
+
+    def _count_schema(self, found: dict[bytes, bytes], item: Any) -> Any:
+        self.schemas.add([self._value_of(item)], found)
+        return item
 
     def _value_of(self, item: Any) -> bytes:
         """Return the value in an item of a snapshot."""

@@ -9,6 +9,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
 from oarlock.machine.built_in.cleanup import release
+from oarlock.machine.built_in.sorting import sorted_in_steps
 
 _RUN_MAX = 1024
 
@@ -17,7 +18,7 @@ class OrderedKeys:
     """A sorted set of strings, which is split into runs. Snapshots do not contain it."""
 
     def __init__(self, keys: Iterable[str] = ()) -> None:
-        ordered, half = sorted(keys), _RUN_MAX // 2
+        ordered, half = sorted_in_steps(keys), _RUN_MAX // 2
         self._runs = [ordered[start : start + half] for start in range(0, len(ordered), half)]
         self._lasts = [run[-1] for run in self._runs]
 

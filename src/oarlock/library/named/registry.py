@@ -79,6 +79,9 @@ def reads_all(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
 class Registry(StateMachine, CopyOnWriteMachine):
     """The state of `Structures`, without its commands and queries."""
 
+    _shared = False
+    """Whether sizes and snapshots have each schema once, as they do from feature level 3."""
+
     def __init__(self) -> None:
         self._structures: dict[str, Structure] = {}
         self._bytes, self._bytes_max = 0, BYTES_MAX
@@ -89,7 +92,6 @@ class Registry(StateMachine, CopyOnWriteMachine):
         """The topics of the latest command of a consumer. They are not part of the state."""
         self._captures: list[_Rows] = []
         self._shared = False
-        """Whether sizes and snapshots have each schema once, as they do from feature level 3."""
         self._rehearsed = False
         """Whether the steps of a transaction are running, whose growth has been checked as a whole."""
         self._changed: list[Hashable] | None = None
@@ -238,6 +240,11 @@ class Registry(StateMachine, CopyOnWriteMachine):
             self._shared = header.schemas is not None
         self._add_up()
         self._bytes_max, self._last_token = state.bytes_max, state.last_token
+
+    def unload(self) -> list[Any]:
+        """Give up the structures, to make room for those of a snapshot. Only `restore` may follow."""
+        unloaded, self._structures = self._structures, {}
+        return [unloaded]
 
 
 class _Rows:

@@ -121,6 +121,8 @@ class _ReadyReplica(Replica[StateMachine]):
 
     def _create_access(self, assembly: Assembly, shared: bool) -> LocalAccess:
         assembly = _on_both_families(assembly, self._widens_monitor)
+        if type(machine := self._adapter.machine) is Structures:
+            assembly = replace(assembly, unload=machine.unload)
         self.local = LocalAccess(self._adapter, assembly, more_metrics=state_metrics, describe=self._describe)
         return self.local
 

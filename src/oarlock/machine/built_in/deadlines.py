@@ -29,7 +29,7 @@ from itertools import compress, repeat
 from operator import itemgetter, lt
 from typing import Any, NamedTuple, TypeVar, cast
 
-from oarlock.machine.built_in.cleanup import Cleanup, release, running_cleanup
+from oarlock.machine.built_in.cleanup import Cleanup, Container, release, running_cleanup
 from oarlock.machine.built_in.timeline import Bound, Run, Timed, Timeline
 from oarlock.machine.snapshots.incremental import Rereadable
 
@@ -185,7 +185,18 @@ class Deadlines:
         }
         self._timeline, self._serial = Timeline(self._run_type, self._entries.values()), len(self._entries)
         self.weight = sum(run.weight for run in self._timeline.runs)
-        self._table = table if table is not None and self._entries.keys() <= table.keys() else None
+        # Unlike a comparison of the two views, a generator lets other threads run.
+        self._table = table if table is not None and all(key in table for key in self._entries) else None
+
+    def moved_to(self, find: Callable[[], Any]) -> Deadlines:
+        """Return these deadlines for the collection that has taken over the contents of the loaded one."""
+        self._find = find
+        self.battery()
+        return self
+
+    def containers(self) -> list[Container]:
+        """Return what holds the entries, for `release`."""
+        return [self._entries, *self._hidden, *self._timeline.runs]
 
     def add(self, key: Any, until: float) -> None:
         """Set the deadline of a key."""
@@ -207,7 +218,7 @@ class Deadlines:
 
     def clear(self) -> None:
         """Remove all TTLs, for a collection that drops its dictionary and the view of it."""
-        release([self._entries, *self._hidden, *self._timeline.runs])
+        release(self.containers())
         self._entries, self._timeline, self._hidden = {}, Timeline(self._run_type), []
         self.weight, self._table = 0, None
 

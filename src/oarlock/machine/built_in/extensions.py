@@ -94,6 +94,12 @@ class StoredExtensions(msgspec.Struct, array_like=True, frozen=True):
     epoch: Epoch = Epoch()
 
 
+class PreparedExtensions(StoredExtensions, frozen=True, kw_only=True):
+    """`StoredExtensions` of which a worker thread has loaded the TTLs of the large collections."""
+
+    loaded: dict[str, Deadlines]
+
+
 class Extensions(StateMachine):
     """The built-in locks and the TTLs of keys that belong to one state machine.
 
@@ -203,7 +209,7 @@ class Extensions(StateMachine):
     def _key_encoder(self, prefix: str) -> Callable[[Any], bytes]:
         """Return the function that encodes a list of a collection's keys."""
         battery = self._find(prefix)
-        return _encode if battery is None or self.level < 3 else _codec_of_keys(battery).encode
+        return _encode if battery is None or self.level < 3 else codec_of_keys(battery).encode
 
     def encode(self) -> bytes:
         """Encode the state all at once: see `capture`."""
@@ -217,12 +223,18 @@ class Extensions(StateMachine):
         self.locks.load(stored.last_token, stored.semaphores)
         for each in self.deadlines.values():
             each.abandon()
+            if len(each) > self.cleanup.step:
+                self.cleanup.release(each.containers(), ())
         self.deadlines.clear()
         self.cleanup.cancel_sweeps()
+        loaded = stored.loaded if isinstance(stored, PreparedExtensions) else {}
         for prefix, (keys, times) in stored.deadlines.items():
             if (battery := self._find(prefix)) is not None:  # unless the part is retired
-                deadlines = self.deadlines[prefix] = Deadlines(partial(self._find, prefix), _checksum)
-                deadlines.load(zip(_codec_of_keys(battery).load(keys), times, strict=True))
+                find = partial(self._find, prefix)
+                if prefix in loaded:
+                    self.deadlines[prefix] = loaded[prefix].moved_to(find)
+                else:
+                    self.deadlines[prefix] = load_deadlines(find, codec_of_keys(battery).load(keys), times)
                 _deadlines_among(self.deadlines.values(), battery)  # `restore` may have given it two names
 
     def _find(self, prefix: str) -> Any:
@@ -236,12 +248,19 @@ class Extensions(StateMachine):
         return found if hasattr(found, "__oarlock_expire__") else None
 
 
+def load_deadlines(find: Callable[[], Any], keys: Iterable[Any], times: list[float]) -> Deadlines:
+    """Return the TTLs of a collection that has been restored."""
+    deadlines = Deadlines(find, _checksum)
+    deadlines.load(zip(keys, times, strict=True))
+    return deadlines
+
+
 def _checksum(table: Any, key: Any, until: float) -> int:
     """Return the weight of a TTL. Equal keys can differ in their encoding, so only the time counts."""
     return crc32(_encode(until))
 
 
-def _codec_of_keys(battery: Any) -> Codec:
+def codec_of_keys(battery: Any) -> Codec:
     key_type = hints_of(battery.__oarlock_expire__, battery)["key"]
     return Codec(list[key_type])  # type: ignore[valid-type]
 

@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Any, Generic, TypeVar
 
+from oarlock.machine.built_in.sorting import sorted_in_steps
+
 Timed = tuple[Any, ...]
 """An entry: a time, a unique number that breaks ties, and then any other fields."""
 Bound = tuple[float, float]
@@ -40,7 +42,7 @@ class Timeline(Generic[R]):
     """
 
     def __init__(self, run_type: type[R], entries: Iterable[Timed] = ()) -> None:
-        ordered, half = sorted(entries), RUN_MAX // 2
+        ordered, half = sorted_in_steps(entries), RUN_MAX // 2
         self._run_type = run_type
         self.runs = [run_type(ordered[start : start + half]) for start in range(0, len(ordered), half)]
         self._size = len(ordered)

@@ -62,6 +62,14 @@ class DecodedSnapshot(msgspec.Struct, frozen=True):
     """The names of the parts and fields that this code has, but the writer's did not."""
     settings: dict[str, int] = {}
     decimal: DecimalSettings | None = None
+    batteries: dict[tuple[str, ...], Any] = {}
+    """The contents of the large batteries, whose items `state` lacks: see `StateStream.batteries`."""
+    replaced: list[Any] = []
+    """After the installation: what the state machine held before, which can take long to free."""
+
+    def take_replaced(self) -> list[Any]:
+        taken, self.replaced[:] = self.replaced.copy(), ()
+        return taken
 
 
 def check_header(stored: SnapshotContent, name: str, declared: VersionDeclaration) -> None:

@@ -6,12 +6,12 @@ classes store the details of their whole state. A new version of a class may be 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import count
 
 from oarlock.machine.snapshots.format import SnapshotContent
 from oarlock.machine.values.details import Details, decode_details
-from oarlock.machine.values.encoded import Encoded
+from oarlock.machine.values.encoded import Encoded, Step
 
 
 def details_of_part(content: SnapshotContent, path: str) -> Details | None:
@@ -35,13 +35,17 @@ def _as_written(content: SnapshotContent, path: str, numbers: Iterator[int]) -> 
     if not batches:
         return None
     root = content.types[path][0]
-    # The details of an object go by name, unless they are those of a battery's items.
-    if root.kind != "array" or not any(isinstance(step, int) for step in batches[0].inner or ()):
-        return _renumbered(batches[0], numbers)
+    if root.kind != "array" or not is_of_items(batches[0].inner or ()):
+        return renumbered(batches[0], numbers)
     items = {
-        place: _renumbered(each, numbers) for batch in batches for place, each in (batch.inner or {}).items()
+        place: renumbered(each, numbers) for batch in batches for place, each in (batch.inner or {}).items()
     }
     return Details({root.names[-1]: Details(items)})
+
+
+def is_of_items(steps: Iterable[Step]) -> bool:
+    """Whether these are the steps in a batch of a battery's items. The details of an object go by name."""
+    return any(isinstance(step, int) for step in steps)
 
 
 def _from_owner(content: SnapshotContent, path: str, numbers: Iterator[int]) -> Details | None:
@@ -59,7 +63,7 @@ def _from_owner(content: SnapshotContent, path: str, numbers: Iterator[int]) -> 
     )
 
 
-def _renumbered(details: Details, numbers: Iterator[int]) -> Details:
+def renumbered(details: Details, numbers: Iterator[int]) -> Details:
     """Give shared objects new numbers, because each part and each item has counted its own from 1."""
     new: dict[int, int] = {}
     left = [details]

@@ -14,6 +14,8 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.parts import Parts, keeping_parts
+from oarlock.machine.snapshots.contents import all_attributes
+from oarlock.machine.snapshots.cursor import Chunks, Cursor
 from oarlock.machine.snapshots.format import (
     LEVEL_FORMATS,
     DecodedSnapshot,
@@ -21,9 +23,10 @@ from oarlock.machine.snapshots.format import (
     check_header,
 )
 from oarlock.machine.snapshots.incremental import FrozenState
-from oarlock.machine.snapshots.initial import run_hooks
+from oarlock.machine.snapshots.initial import machines_in, run_hooks
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.part_details import details_of_part
+from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
 from oarlock.machine.snapshots.state_capture import (
     Drop,
@@ -31,6 +34,7 @@ from oarlock.machine.snapshots.state_capture import (
     frozen_header,
     ignore_drop,
 )
+from oarlock.machine.snapshots.streaming import StateStream, battery_at, read_outline
 from oarlock.machine.values.compatibility import (
     checksum,
     names_in,
@@ -45,6 +49,8 @@ from oarlock.machine.values.unordered_checksum import unordered
 from oarlock.machine.values.warnings import warn_once
 from oarlock.machine.versions import at_version
 
+WHOLE_BYTES_MAX = 256 << 10
+"""A snapshot up to this size is decoded in one piece, and a larger one as a stream."""
 _SLICE_ITEMS = 1024
 
 
@@ -63,6 +69,29 @@ class StateReader:
 
     def decode(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         """Decode a snapshot. Raises `IncompatibleCode` if the snapshot does not match the class."""
+        source = chunks if isinstance(chunks, Chunks) else Chunks(list(chunks).__iter__)
+        if len(Cursor(source.again()).peek(WHOLE_BYTES_MAX + 1)) > WHOLE_BYTES_MAX:
+            try:
+                return self._decode_stream(source)
+            except Exception as error:  # A validator can raise anything.
+                is_unreadable = isinstance(error, StorageError) and not isinstance(error, IncompatibleCode)
+                if is_unreadable or isinstance(error, MemoryError):
+                    raise
+        return self._decode_whole(source)
+
+    def _decode_stream(self, chunks: Chunks) -> DecodedSnapshot:
+        stored = read_outline(chunks.again())
+        check_header(stored, self.methods.name, self.methods.declared)
+        if self._has_attributes(stored):
+            raise NeedsOnePiece
+        stream = StateStream(self.methods, stored, chunks.again())
+        with at_version(stored.version):
+            decoded = self._decoded(stored, stream.read())
+            return msgspec.structs.replace(
+                decoded, batteries=stream.batteries, extensions=stream.extensions()
+            )
+
+    def _decode_whole(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         data = bytearray()
         for chunk in chunks:
             data += chunk
@@ -81,14 +110,17 @@ class StateReader:
                 f"the snapshot does not match {reader}: {error}. "
                 "Run the code that wrote it, or let the annotation accept it"
             ) from error
+        return self._decoded(stored, state)
+
+    def _decoded(self, stored: SnapshotContent, state: Any) -> DecodedSnapshot:
         sessions = Sessions.from_records(stored.now, stored.sessions)
         written = {name for *_, name in names_in(stored.types)} | stored.defaults.keys()
         added = frozenset(name for *_, name in self.methods.names() if stored.types and name not in written)
         more = (stored.extensions, added, stored.settings, stored.decimal)
         return DecodedSnapshot(sessions, state, stored.version, stored.defaults, *more)
 
-    def _would_misread(self, stored: SnapshotContent, state: Any) -> bool:
-        """Whether a new `restore` would take the attributes of a derived snapshot for its own data."""
+    def _has_attributes(self, stored: SnapshotContent) -> bool:
+        """Whether a snapshot was derived from annotations, and the class's `restore` expects other data."""
         if (
             self.methods.is_derived
             or not (written := stored.types.get(""))
@@ -96,10 +128,15 @@ class StateReader:
         ):
             return False
         root, classes = written[0], [base.__name__ for base in type(self.methods.machine).__mro__]
-        if root.kind != "record" or root.required or root.label not in classes or type(state) is not dict:
+        if root.kind != "record" or root.required or root.label not in classes:
             return False
-        if not {*self.methods.fields, *self.methods.schema.types[0].names}.isdisjoint(root.names):
-            return False  # its own snapshots are dictionaries of attributes, too
+        # Its own snapshots may be dictionaries of attributes, too.
+        return {*self.methods.fields, *self.methods.schema.types[0].names}.isdisjoint(root.names)
+
+    def _would_misread(self, stored: SnapshotContent, state: Any) -> bool:
+        """Whether a new `restore` would take the attributes of a derived snapshot for its own data."""
+        if type(state) is not dict or not self._has_attributes(stored):
+            return False
         try:
             twin, _ = self.methods.restored_twin(
                 partial(self.methods.codec.load, stored.state), len(stored.state)
@@ -129,6 +166,7 @@ class StateReader:
             name
             for name, initial in self.methods.fields.items()
             if name in state
+            and (name,) not in restored.batteries
             and initial not in written.get(name, ())
             and checksum(state[name]) in written.get(name, ())
             and state[name] != self.methods.codec.load(self.methods.blank)[name]  # the order of a set varies
@@ -140,9 +178,12 @@ class StateReader:
         Raises `StorageError` if `restore` fails or drops a field.
         """
         state = restored.state
-        given = dict(state) if self.methods.fields and not self.parts and isinstance(state, dict) else {}
+        may_drop = self.methods.fields and not (self.parts or self.methods.is_derived)
+        given = dict(state) if may_drop and isinstance(state, dict) else {}
+        for each in machines_in(self.methods.machine) if used else ():
+            restored.replaced.extend(all_attributes(each).values())
         try:
-            stale = self._load(state, used)
+            stale = self._load(restored, used)
             kept = self.methods.snapshot() if given else None
         except (Exception, Endless) as error:
             raise StorageError(
@@ -155,7 +196,7 @@ class StateReader:
                 drop(str(name), given[name])
         return stale
 
-    def _load(self, state: Any, used: bool) -> list[str]:
+    def _load(self, restored: DecodedSnapshot, used: bool) -> list[str]:
         """Give the state machine what a fresh instance would have after a restore."""
         stale, initial_states = [], self.methods.initial_states()
         for each in initial_states if used else ():  # an unused machine has no stale caches
@@ -164,7 +205,9 @@ class StateReader:
             for each in initial_states:
                 restoring.enter_context(each.restoring())
             with keeping_parts(self.methods.machine):
-                self.methods.pair.restore(self.methods.machine, state)
+                self.methods.pair.restore(self.methods.machine, restored.state)
+            for route, stand_by in restored.batteries.items():
+                vars(battery_at(self.methods.machine, route)).update(vars(stand_by))
         run_hooks(self.methods.machine)
         return stale
 

@@ -1,0 +1,132 @@
+"""A member replays its log from the disk, and a ready follower gives up its state for a large snapshot."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.deployments.test_safeguards import crash_image
+from tests.polling import PATIENCE, until
+
+import oarlock
+from oarlock.library.member import safeguards
+from oarlock.library.named.structures import Structures
+from oarlock.library.ready.member import _ReadyReplica
+from oarlock.runtime import SnapshotPolicy, snapshot_fetcher
+from oarlock.server.processes import HOST, PortReservation
+from oarlock.storage import entry_cache
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def ports(monkeypatch: pytest.MonkeyPatch) -> Iterator[PortReservation]:
+    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    with closing(PortReservation()) as ports:
+        yield ports
+
+
+class Journal(oarlock.StateMachine):
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+
+    @oarlock.command
+    def add(self, line: str) -> int:
+        self.lines.append(line)
+        return len(self.lines)
+
+    def snapshot(self) -> list[str]:
+        return self.lines
+
+    def restore(self, lines: list[str]) -> None:
+        self.lines = lines
+
+
+class Miscounting(Journal):
+    @oarlock.command
+    def add(self, line: str) -> int:
+        self.lines += [line, line]
+        return len(self.lines)
+
+
+class WithoutCommand(Journal):
+    add = None  # type: ignore[assignment]
+
+
+async def test_a_start_replays_and_verifies_entries_that_it_does_not_keep_in_memory(
+    tmp_path: Path, ports: PortReservation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(entry_cache, "BYTES_KEPT", 1000)
+    peers, lines = {"a": f"http://{HOST}:{ports.take()}"}, [f"{number:100}" for number in range(60)]
+
+    def member(machine: Journal, directory: str) -> oarlock.Replica[Journal]:
+        return oarlock.Replica(machine, name="a", data_dir=tmp_path / directory, initial_cluster=peers)
+
+    async with member(Journal(), "a") as replica:
+        for line in lines:
+            await replica.submit(Journal.add, line)
+            if line is lines[5]:
+                await replica.snapshot()
+        await crash_image(replica, tmp_path)
+    with pytest.raises(oarlock.IncompatibleCode, match="has another result"):
+        await member(Miscounting(), "crashed").start()
+    with pytest.raises(oarlock.IncompatibleCode, match="cannot apply the log entry"):
+        await member(WithoutCommand(), "crashed").start()
+    async with member(journal := Journal(), "crashed") as replica:
+        status = replica.status()
+        assert status.first_index > status.snapshot.index + 40
+        assert (journal.lines, await replica.submit(Journal.add, "")) == (lines, 61)
+
+
+async def test_a_ready_follower_serves_nothing_between_its_old_state_and_a_large_snapshot(
+    tmp_path: Path, ports: PortReservation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_fetcher, "DEFERRED_BYTES_MIN", 0)
+    loading, may_load, prepare = threading.Event(), threading.Event(), snapshot_fetcher.prepare
+
+    def slow_prepare(*arguments: Any) -> Any:
+        loading.set()
+        assert may_load.wait(PATIENCE)
+        return prepare(*arguments)
+
+    monkeypatch.setattr(snapshot_fetcher, "prepare", slow_prepare)
+    peers = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
+
+    def member(name: str, machine: Structures) -> _ReadyReplica:
+        options = {"snapshot_policy": SnapshotPolicy(trailing_entries=2), "request_timeout": PATIENCE}
+        return _ReadyReplica(
+            machine,
+            lambda status: status,
+            False,
+            name=name,
+            data_dir=tmp_path / name,
+            initial_cluster=peers,
+            **options,
+        )
+
+    async with AsyncExitStack() as stack:
+        a, _, c = await asyncio.gather(
+            *(stack.enter_async_context(member(name, Structures())) for name in peers)
+        )
+        await c.submit(Structures.dict_set, "d", "key", b"old")
+        await c.close()
+        for number in range(20):
+            await a.submit(Structures.dict_set, "d", "key", b"%d" % number)
+        await until(lambda: a.status().first_index > 15)
+        c = await stack.enter_async_context(member("c", machine := Structures()))
+        stack.callback(may_load.set)
+        await until(loading.is_set)
+        assert not machine._structures
+        with pytest.raises(oarlock.Busy, match="loading a snapshot"):
+            c.local.frontend.reads.check_readable()
+        with pytest.raises(oarlock.OarlockError, match="loading a snapshot"):
+            await c.backup(tmp_path / "backup")
+        await a.submit(Structures.dict_set, "d", "later", b"new")
+        may_load.set()
+        await until(lambda: c.status().applied_index == a.status().applied_index)
+        assert await c.query(Structures.dict_copy, "d") == {"key": b"19", "later": b"new"}
