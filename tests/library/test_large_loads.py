@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from tests.deployments.test_safeguards import crash_image
-from tests.polling import PATIENCE, until
+from tests.polling import PATIENCE, eventually, until
 
 import oarlock
 from oarlock.library.member import safeguards
@@ -27,6 +27,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def ports(monkeypatch: pytest.MonkeyPatch) -> Iterator[PortReservation]:
     monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(safeguards, "PEER_SECONDS", 0.1)
     with closing(PortReservation()) as ports:
         yield ports
 
@@ -54,8 +55,8 @@ class Miscounting(Journal):
         return len(self.lines)
 
 
-class WithoutCommand(Journal):
-    add = None  # type: ignore[assignment]
+class WithoutCommand(oarlock.StateMachine):
+    __init__, snapshot, restore = Journal.__init__, Journal.snapshot, Journal.restore
 
 
 async def test_a_start_replays_and_verifies_entries_that_it_does_not_keep_in_memory(
@@ -64,7 +65,7 @@ async def test_a_start_replays_and_verifies_entries_that_it_does_not_keep_in_mem
     monkeypatch.setattr(entry_cache, "BYTES_KEPT", 1000)
     peers, lines = {"a": f"http://{HOST}:{ports.take()}"}, [f"{number:100}" for number in range(60)]
 
-    def member(machine: Journal, directory: str) -> oarlock.Replica[Journal]:
+    def member(machine: Any, directory: str) -> oarlock.Replica[Journal]:
         return oarlock.Replica(machine, name="a", data_dir=tmp_path / directory, initial_cluster=peers)
 
     async with member(Journal(), "a") as replica:
@@ -80,7 +81,8 @@ async def test_a_start_replays_and_verifies_entries_that_it_does_not_keep_in_mem
     async with member(journal := Journal(), "crashed") as replica:
         status = replica.status()
         assert status.first_index > status.snapshot.index + 40
-        assert (journal.lines, await replica.submit(Journal.add, "")) == (lines, 61)
+        assert journal.lines == lines
+        assert await replica.submit(Journal.add, "") == 61
 
 
 async def test_a_ready_follower_serves_nothing_between_its_old_state_and_a_large_snapshot(
@@ -98,7 +100,7 @@ async def test_a_ready_follower_serves_nothing_between_its_old_state_and_a_large
     peers = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
 
     def member(name: str, machine: Structures) -> _ReadyReplica:
-        options = {"snapshot_policy": SnapshotPolicy(trailing_entries=2), "request_timeout": PATIENCE}
+        options = {"snapshots": SnapshotPolicy(trailing_entries=2), "request_timeout": PATIENCE}
         return _ReadyReplica(
             machine,
             lambda status: status,
@@ -110,14 +112,18 @@ async def test_a_ready_follower_serves_nothing_between_its_old_state_and_a_large
         )
 
     async with AsyncExitStack() as stack:
-        a, _, c = await asyncio.gather(
+        a, b, c = await asyncio.gather(
             *(stack.enter_async_context(member(name, Structures())) for name in peers)
         )
         await c.submit(Structures.dict_set, "d", "key", b"old")
         await c.close()
-        for number in range(20):
-            await a.submit(Structures.dict_set, "d", "key", b"%d" % number)
-        await until(lambda: a.status().first_index > 15)
+        stale = a.status().last_index
+
+        async def has_dropped_the_next_entry() -> bool:
+            await a.submit(Structures.dict_set, "d", "key", b"changed")
+            return min(a.status().first_index, b.status().first_index) > stale + 1
+
+        await eventually(has_dropped_the_next_entry)
         c = await stack.enter_async_context(member("c", machine := Structures()))
         stack.callback(may_load.set)
         await until(loading.is_set)
@@ -129,4 +135,4 @@ async def test_a_ready_follower_serves_nothing_between_its_old_state_and_a_large
         await a.submit(Structures.dict_set, "d", "later", b"new")
         may_load.set()
         await until(lambda: c.status().applied_index == a.status().applied_index)
-        assert await c.query(Structures.dict_copy, "d") == {"key": b"19", "later": b"new"}
+        assert await c.query(Structures.dict_copy, "d") == {"key": b"changed", "later": b"new"}

@@ -62,7 +62,7 @@ class Truncation(NamedTuple):
     """A record that has replaced the stored entries from an index on."""
 
     sequence: int
-    index: Index
+    first_index: Index
 
 
 @dataclass

@@ -33,7 +33,7 @@ def read_entries(
     first, size = wanted.start, 0
     for path in paths:
         for record, payload in _records(files, path):
-            later = [each.index for each in truncations if each.sequence > record.sequence]
+            later = [each.first_index for each in truncations if each.sequence > record.sequence]
             end = min([record.last_index + 1, wanted.stop, *later])
             if record.first_index <= first < end:
                 batch += _entries_in(record, payload)[first - record.first_index : end - record.first_index]

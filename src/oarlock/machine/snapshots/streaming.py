@@ -117,8 +117,8 @@ class StateStream:
     def _stand_by(self, route: Route, battery: Any, state: Any) -> None:
         """Restore a battery's state into an object that has only the attributes that `restore` sets."""
         built_in = next(base for base in type(battery).__mro__ if "_freeze" in vars(base))
-        self.batteries[route] = stand_by = object.__new__(built_in)
-        stand_by.restore(state)
+        self.batteries[route] = object.__new__(built_in)
+        self.batteries[route].restore(state)
 
     def extensions(self) -> StoredExtensions | None:
         """After `read`, return the locks and TTLs, of which those of the stand-by objects are loaded."""
