@@ -175,7 +175,7 @@ def measure(members: list[Member], cluster: Any, limit: int, value_size: int) ->
     before = follower.status()["snapshot"]["index"]
     follower.process.send_signal(signal.SIGSTOP)
     time.sleep(SILENCE)
-    overwrite(cluster, limit // 4, value_size)
+    overwrite(cluster, limit // 6, value_size)
     follower.forget_peak()
     follower.process.send_signal(signal.SIGCONT)
     follower.longest_step()

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing
 from pathlib import Path
 from typing import Any
+from weakref import WeakSet
 
 import pytest
 from tests.deployments.test_safeguards import crash_image
@@ -15,8 +16,10 @@ from tests.polling import PATIENCE, eventually, until
 
 import oarlock
 from oarlock.library.member import safeguards
+from oarlock.library.named.registry import Registry
 from oarlock.library.named.structures import Structures
 from oarlock.library.ready.member import _ReadyReplica
+from oarlock.machine.snapshots import cursor, reader
 from oarlock.runtime import SnapshotPolicy, snapshot_fetcher
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import entry_cache
@@ -96,7 +99,16 @@ async def test_a_ready_follower_serves_nothing_between_its_old_state_and_a_large
         assert may_load.wait(PATIENCE)
         return prepare(*arguments)
 
+    def noting_unload(machine: Structures) -> list[Any]:
+        old.update(each.battery for each in machine._structures.values())
+        assert old
+        return Registry.unload(machine)
+
+    old: WeakSet[Any] = WeakSet()
+    monkeypatch.setattr(Structures, "unload", noting_unload)
     monkeypatch.setattr(snapshot_fetcher, "prepare", slow_prepare)
+    monkeypatch.setattr(reader, "WHOLE_BYTES_MAX", 0)
+    monkeypatch.setattr(cursor, "SLICE_BYTES", 20)
     peers = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
 
     def member(name: str, machine: Structures) -> _ReadyReplica:
@@ -124,10 +136,10 @@ async def test_a_ready_follower_serves_nothing_between_its_old_state_and_a_large
             return min(a.status().first_index, b.status().first_index) > stale + 1
 
         await eventually(has_dropped_the_next_entry)
-        c = await stack.enter_async_context(member("c", machine := Structures()))
+        c = await stack.enter_async_context(member("c", Structures()))
         stack.callback(may_load.set)
         await until(loading.is_set)
-        assert not machine._structures
+        assert not old
         with pytest.raises(oarlock.Busy, match="loading a snapshot"):
             c.local.frontend.reads.check_readable()
         with pytest.raises(oarlock.OarlockError, match="loading a snapshot"):

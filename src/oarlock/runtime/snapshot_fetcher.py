@@ -13,8 +13,9 @@ the same snapshot. Slow work is done in worker threads, so this member keeps vot
 heartbeats.
 
 The old state is served until the new one is complete, and is then freed in steps. To save memory, a state
-machine may have a function `unload`, which gives up its state. A large snapshot is then *deferred*: it is
-only prepared once the core has decided to install it, and the member serves nothing meanwhile.
+machine may have a function `unload`, which gives up its state, and returns it in a list.
+A large snapshot is then *deferred*: it is only prepared once the core has decided to install it, and the
+member serves nothing meanwhile.
 """
 
 from __future__ import annotations
@@ -65,6 +66,8 @@ _NEXT_OFFER_SECONDS_DISK = 5.0
 """How long to wait before the next download after a state machine error or a disk error, such as ENOSPC."""
 DEFERRED_BYTES_MIN = 16 << 20
 """A smaller snapshot fits into memory beside the old state."""
+_UNLOAD_SECONDS = 60.0
+"""How long to wait for a capture that reads the old state. After that, the new one is loaded beside it."""
 _DEFERRED = object()
 """Takes the place of a prepared snapshot."""
 _TRIM_STEPS = 200
@@ -142,9 +145,14 @@ class SnapshotFetcher:
 
         An error leaves the member without a state, so it has to stop. Its next start loads that snapshot.
         """
-        if self._unload is not None:
-            self._garbage += self._unload()
-            await self._free_garbage()
+        deadline = self.host.clock() + _UNLOAD_SECONDS
+        while self._unload is not None and self.host.clock() < deadline and not abandoned():
+            if unloaded := self._unload():
+                self._garbage.append(unloaded)
+                del unloaded  # Only what nothing else refers to is freed in steps.
+                await self._free_garbage()
+                break
+            await asyncio.sleep(_RETRY_SECONDS)
         prepared = await self._in_thread(prepare, self.storage, self.machine, snapshot.index, abandoned)
         self._prepared = snapshot, prepared
 

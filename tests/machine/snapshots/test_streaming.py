@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import tracemalloc
+import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -17,6 +18,7 @@ import pytest
 
 from oarlock import IncompatibleCode, StateMachine, StorageError, command
 from oarlock.batteries import Dict, List, Parts, Queue, Set
+from oarlock.host.garbage import free_some
 from oarlock.library.named.structures import Structures
 from oarlock.machine import MachineAdapter, encode_call
 from oarlock.machine.built_in.extensions import encode_enable
@@ -262,3 +264,16 @@ def test_a_cursor_finds_the_end_of_each_value_wherever_the_chunks_end(
 @pytest.mark.parametrize("items", [[], [*range(40_000)], Random(1).choices(range(30_000), k=40_000)], ids=len)
 def test_sorting_in_steps_sorts(items: list[int]) -> None:
     assert sorted_in_steps(items) == sorted(items)
+
+
+def test_unloaded_structures_are_freed_once_no_capture_reads_them(whole_loads: list[object]) -> None:
+    run(source := started(Structures()), Structures.dict_update, "d", {str(n): b"x" for n in range(99)})
+    target = loaded(machine := Structures(), data := snapshot_of(source))
+    battery, capture = weakref.ref(machine._structures["d"].battery), target.capture()
+    assert machine.unload() == []
+    assert b"".join(capture.chunks()) == data
+    capture.close()
+    garbage = machine.unload()
+    while garbage:
+        free_some(garbage)
+    assert battery() is None

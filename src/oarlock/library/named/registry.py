@@ -242,8 +242,14 @@ class Registry(StateMachine, CopyOnWriteMachine):
         self._bytes_max, self._last_token = state.bytes_max, state.last_token
 
     def unload(self) -> list[Any]:
-        """Give up the structures, to make room for those of a snapshot. Only `restore` may follow."""
-        unloaded, self._structures = self._structures, {}
+        """Give up the structures, to make room for those of a snapshot. Only `restore` may follow.
+
+        Returns:
+            The structures, or nothing while a capture still reads them. The call then has to be repeated.
+        """
+        if any(each.reading for each in self._captures):
+            return []
+        unloaded, self._structures, self._captures = self._structures, {}, []
         return [unloaded]
 
 
