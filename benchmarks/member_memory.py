@@ -48,6 +48,8 @@ TICK = 0.01
 SILENCE = 3.0
 """After this many seconds, a leader keeps no more entries for a follower."""
 BATCH_BYTES = 256 << 10
+MISSED_BYTES = 96 << 20
+"""What the stale follower misses. This is more than a leader has in flight or in memory."""
 
 
 def planned_bytes() -> int:
@@ -151,11 +153,11 @@ def fill(cluster: Any, limit: int, value_size: int) -> None:
         first += len(batch)
 
 
-def overwrite(cluster: Any, total: int, value_size: int) -> None:
-    values, first = cluster.dict("values", bytes), 0
-    while first * value_size < total:
-        values.update(batch := new_values(first, value_size))
-        first += len(batch)
+def overwrite(cluster: Any, limit: int, value_size: int) -> None:
+    values, written = cluster.dict("values", bytes), 0
+    while written * value_size < MISSED_BYTES:
+        values.update(batch := new_values(written % (limit // 4 // value_size), value_size))
+        written += len(batch)
 
 
 def measure(members: list[Member], cluster: Any, limit: int, value_size: int) -> bool:
@@ -175,14 +177,14 @@ def measure(members: list[Member], cluster: Any, limit: int, value_size: int) ->
     before = follower.status()["snapshot"]["index"]
     follower.process.send_signal(signal.SIGSTOP)
     time.sleep(SILENCE)
-    overwrite(cluster, limit // 6, value_size)
+    overwrite(cluster, limit, value_size)
     follower.forget_peak()
     follower.process.send_signal(signal.SIGCONT)
     follower.longest_step()
     follower.catch_up_with(other)
     seconds, cpu_seconds = follower.longest_step()
     if follower.status()["snapshot"]["index"] == before:
-        sys.exit("failed: the follower needed no snapshot, so raise --limit-mib")
+        sys.exit("failed: the follower needed no snapshot")
     catching_up = follower.mebibytes("VmHWM")
     print(f"catching up: {catching_up} MiB, {catching_up / running:.2f} times")
     print(f"its longest step meanwhile: {1000 * seconds:.0f} ms, and {1000 * cpu_seconds:.0f} ms of CPU time")
