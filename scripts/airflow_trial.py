@@ -26,7 +26,8 @@ from urllib.request import urlopen
 
 ROOT = Path(__file__).resolve().parents[1]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "oarlock-airflow"
-PACKAGES = ("apache-airflow==3.3.2", "apache-airflow-providers-celery==3.26.0")
+PACKAGES = ("apache-airflow==3.3.2", "apache-airflow-providers-celery==3.26.0", "celery==5.6.*")
+"""This provider cannot be imported with Celery 5.7, whatever the broker."""
 PATIENCE = 900.0
 """This exceeds the five minutes after which Airflow gives up a task whose worker has died."""
 DAG = """
