@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 from functools import cached_property
 from typing import Any, TypeVar, cast
 
@@ -43,6 +44,7 @@ from oarlock.machine.error_texts import command_failure
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
+from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.tracebacks import drop_tracebacks
@@ -312,6 +314,13 @@ class MachineAdapter:
 
     def capture(self, *, whole: bool = False) -> Capture:
         """Capture the current state: see `StateWriter.capture`. Raises `CaptureFailed`."""
+        self._check_snapshots_enabled()
+        decimal = self.context.changed_decimal()
+        return self._as_machine(
+            lambda: self.backend.capture(self._sessions, self.version, self.extensions, whole, decimal)
+        )
+
+    def _check_snapshots_enabled(self) -> None:
         if self.can_snapshot and not self.snapshots_enabled:
             level = self.backend.snapshot_level
             raise CaptureFailed(
@@ -319,14 +328,31 @@ class MachineAdapter:
                 "no `restore`: once all members run this release, call `upgrade()` or run "
                 "`oarlock replica upgrade`"
             ) from NotEnabled("derived snapshots", level)
-        decimal = self.context.changed_decimal()
-        return self._as_machine(
-            lambda: self.backend.capture(self._sessions, self.version, self.extensions, whole, decimal)
-        )
 
     def capture_state(self) -> Checkable | None:
         """Capture the state for checksumming, or return None if unsupported. Raises `CaptureFailed`."""
         return self._as_machine(lambda: self.backend.capture_state(self.extensions.level))
+
+    def capture_steps(self, *, whole: bool = False) -> Stepwise[Capture]:
+        """Like `capture`, for a large `StateMachine`. No entry may be applied until the steps are done."""
+        self._check_snapshots_enabled()
+        backend, decimal = cast(ObjectBackend, self.backend), self.context.changed_decimal()
+        return self._steps(
+            backend.capture_steps(self._sessions, self.version, self.extensions, whole, decimal)
+        )
+
+    def capture_state_steps(self) -> Stepwise[Checkable | None]:
+        """Like `capture_state`, in the way of `capture_steps`."""
+        return self._steps(cast(ObjectBackend, self.backend).capture_state_steps(self.extensions.level))
+
+    def _steps(self, steps: Stepwise[T]) -> Stepwise[T]:
+        with closing(steps):
+            while True:
+                try:
+                    self._as_machine(steps.__next__)
+                except StopIteration as done:
+                    return cast("T", done.value)
+                yield
 
     def state_at(self, index: int) -> bytes | None:
         """Return the encoded state as of a log index, without the client sessions. Raises `CaptureFailed`.

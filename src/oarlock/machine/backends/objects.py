@@ -14,6 +14,7 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.ports import Capture, CaptureFailed
+from oarlock.machine.snapshots.census import Stepwise, finish
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.reader import StateReader
@@ -149,6 +150,17 @@ class ObjectBackend(Backend):
         whole: bool,
         decimal: DecimalSettings | None,
     ) -> Capture:
+        return finish(self.capture_steps(sessions, version, extensions, whole, decimal))
+
+    def capture_steps(
+        self,
+        sessions: Sessions,
+        version: int,
+        extensions: Extensions,
+        whole: bool,
+        decimal: DecimalSettings | None,
+    ) -> Stepwise[Capture]:
+        """Return the steps of `capture`. What this method does before them is not lost in a forked child."""
         self._originals.check()
         if problem := self.veto():
             raise CaptureFailed(problem) from ValueError(problem)
@@ -157,12 +169,18 @@ class ObjectBackend(Backend):
         )
 
     def capture_state(self, level: int) -> Checkable | None:
+        return finish(self.capture_state_steps(level))
+
+    def capture_state_steps(self, level: int) -> Stepwise[Checkable | None]:
         self._originals.check()
+        return self._state_steps(level)
+
+    def _state_steps(self, level: int) -> Stepwise[Checkable | None]:
         is_beside_0_3 = level < 3 and self.snapshot_level == 3  # compat: 0.3 has only live checksums of it
         if self._methods is None or is_beside_0_3:
             return self._live_sums()
         try:
-            return self.writer.capture_state(level)
+            return (yield from self.writer.capture_state(level))
         except CaptureFailed as error:  # without snapshots, a replay needs checksums all the more
             if error.__cause__ is None or (sums := self._live_sums()) is None:
                 raise

@@ -110,6 +110,10 @@ class DerivedPair:
             if name in own and each != (self.checksums.get(name) or checksum_of(own[name]))
         ]
 
+    def has_filled_properties(self) -> bool:
+        """Whether `lost_properties` has anything to check."""
+        return not all_attributes(self._machine).keys().isdisjoint(self._properties)
+
     def lost_properties(self, twin: Any) -> Iterator[Difference]:
         """Yield the cached properties whose data a restored twin would not compute again."""
         own, program = all_attributes(self._machine), Program([type(self._machine)])

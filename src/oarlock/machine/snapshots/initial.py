@@ -71,7 +71,7 @@ class InitialState:
         self._connections = [each for cache in caches.values() for each in self._connections_in(cache)]
         """The objects in caches that belong to this process, and are never copied."""
         self._shared = [*self._connections, *tables.values(), *(own[name] for name in doubtful)]
-        self.copy, self.has_twins = None, False
+        self.copy, self.has_twins, self._is_copy_needed = None, False, copied
         if copied:
             self._copy_machine(is_whole=not doubtful)
         objects = {name: each for name, each in caches.items() if layout(type(each)).kind is OBJECT}
@@ -81,6 +81,11 @@ class InitialState:
     def anchors(self) -> list[Any]:
         """The objects of the state to which caches and constants refer."""
         return [*self._live_anchors.values()]
+
+    @property
+    def has_resources(self) -> bool:
+        """Whether the state machine began with an object that belongs to this process."""
+        return bool(self._connections) or (self._is_copy_needed and not self.has_twins)
 
     def _large_among(self, caches: dict[str, Any]) -> dict[str, Any]:
         """Return the large caches that do not lead to the state."""

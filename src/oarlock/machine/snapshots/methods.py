@@ -52,6 +52,10 @@ VALUES_MAX = 20_000_000
 """How many values the checksums of a state may visit."""
 
 
+class LosesZones(Exception):
+    """A slice cannot be stored with its datetimes as text."""
+
+
 class SnapshotMethods:
     """A state machine's `snapshot` and `restore`, the type of its state, and its initial state.
 
@@ -165,6 +169,10 @@ class SnapshotMethods:
             not isinstance(anchor, StateMachine) for each in self.initial_states() for anchor in each.anchors
         )
 
+    def has_resources(self) -> bool:
+        """Whether the state machine holds a connection, a file or a lock, in a cache or elsewhere."""
+        return any(each.has_resources for each in self.initial_states())
+
     def types(self) -> dict[str, Types]:
         """Return `ClassSchema.state`."""
         return {each.path: each.schema.types for each in self._leaves()}
@@ -217,6 +225,23 @@ class SnapshotMethods:
         if self._compare is None or not may_lose_zones(encoded):
             return encoded
         return with_zones(form, encoded, self.codec.load, self._compare) or encoded
+
+    @property
+    def has_dates(self) -> bool:
+        """Whether the type of the state has datetimes, which `encode_state` may store as text."""
+        return self._compare is not None
+
+    def encode_slice(self, state: Any, *, tags: bool, zones: bool) -> bytes:
+        """Like `encode_state`, but the caller decides for all slices whether datetimes are stored as text.
+
+        Raises `LosesZones`.
+        """
+        encoded = self._encode(form := self.codec.tagged(state, tags=tags))
+        if self._compare is None or not zones:
+            return encoded
+        if not (exact := with_zones(form, encoded, self.codec.load, self._compare)):
+            raise LosesZones
+        return exact
 
     def _fields_of(self, value: Any) -> Any:
         """Return the fields of a model. Raises `ValueError` if the fields do not round-trip."""

@@ -11,6 +11,7 @@ import msgspec
 
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots.incremental import FrozenState
+from oarlock.machine.snapshots.sliced_state import SlicedState
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 from oarlock.machine.values.graph import Comparison
 from oarlock.machine.values.pydantic_models import encode_value
@@ -18,13 +19,14 @@ from oarlock.machine.values.pydantic_models import encode_value
 T = TypeVar("T")
 
 CHUNK_BYTES = 1 << 20
+CapturedState = bytes | SlicedState | FrozenState
 Drop = Callable[[str, Any], None]
 
 
 class _Encoder(typing.Protocol):
     """See `StateWriter`."""
 
-    def encoded(self, state: bytes | FrozenState, inspection: Inspection) -> Iterator[bytes]: ...
+    def encoded(self, state: CapturedState, inspection: Inspection) -> Iterator[bytes]: ...
     def add_checksums(
         self, part: CapturedPart, sums: StateSums, inspection: Inspection
     ) -> Iterator[None]: ...
@@ -54,7 +56,7 @@ class CapturedPart(typing.NamedTuple):
     """The captured state of one root or nested state machine: encoded bytes, or a copy-on-write view."""
 
     writer: _Encoder
-    state: bytes | FrozenState
+    state: CapturedState
     reading: list[bool]
     twin: Any = None
     local: Sequence[str] = ()

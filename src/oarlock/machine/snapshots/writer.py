@@ -3,7 +3,8 @@
 The result of `snapshot` is encoded on the event loop, and is immediately decoded again for verification. A
 worker thread would not help, because the encoder does not release the GIL. Only the built-in collections are
 encoded in a worker thread, a small batch of items at a time (`oarlock.machine.snapshots.incremental`).
-Encoding in batches produces the same bytes as encoding all at once.
+Encoding in batches produces the same bytes as encoding all at once. So does a capture of a large state in
+steps: see `oarlock.machine.snapshots.large_states`.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from oarlock.machine.context import DecimalSettings
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.anchors import replace_all
+from oarlock.machine.snapshots.census import Slicing, Stepwise, finish, weight
 from oarlock.machine.snapshots.format import (
     ANY_VALUE,
     FORMAT,
@@ -29,11 +31,14 @@ from oarlock.machine.snapshots.format import (
     VERSIONED_FORMAT,
 )
 from oarlock.machine.snapshots.incremental import FrozenState, freeze
+from oarlock.machine.snapshots.large_states import in_slices
 from oarlock.machine.snapshots.methods import VALUES_MAX
 from oarlock.machine.snapshots.reader import StateReader
+from oarlock.machine.snapshots.sliced_state import SlicedState
 from oarlock.machine.snapshots.stand_ins import Endless, StandIn
 from oarlock.machine.snapshots.state_capture import (
     CapturedPart,
+    CapturedState,
     Inspection,
     Piece,
     StateCapture,
@@ -44,9 +49,7 @@ from oarlock.machine.snapshots.state_capture import (
     map_header,
 )
 from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
-from oarlock.machine.values.compatibility import (
-    checksum,
-)
+from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.graph import (
     LEAF,
@@ -83,6 +86,9 @@ class StateWriter:
 
     Args:
         reader: Decodes what was encoded, for the verification.
+
+    Attributes:
+        slicing: Applies to the parts too.
     """
 
     def __init__(self, reader: StateReader) -> None:
@@ -91,6 +97,16 @@ class StateWriter:
         self._parts = {name: StateWriter(part) for name, part in reader.parts.items()}
         self._label = f"{methods.name}.snapshot" + (f" of the part {methods.path}" if methods.path else "")
         self._needs_details = False
+        self.slicing = Slicing()
+
+    def exceeds(self, values: int) -> bool:
+        """Whether the parts that no worker thread can encode have more values than this: see `weight`."""
+        machines = self.methods.whole_parts().values()
+        try:
+            own = [each for machine in machines for each in attributes(machine).values()]
+            return weight(own, values) > values
+        except Exception:  # For example, another thread changes an attribute. The capture reports that.
+            return False
 
     def capture(
         self,
@@ -101,7 +117,7 @@ class StateWriter:
         whole: bool = False,
         provisional: Sequence[str] = (),
         decimal: DecimalSettings | None = None,
-    ) -> StateCapture:
+    ) -> Stepwise[StateCapture]:
         """Capture the state for a snapshot, and verify that it can be restored.
 
         Args:
@@ -127,7 +143,7 @@ class StateWriter:
             level > 1, self.methods.dropping(version, {}), whole or self.methods.is_derived
         )
         inspection.tags = inspection.omits_settings = level > 2
-        state = self._pieces(inspection)
+        state = yield from self._pieces(inspection, self.slicing)
         settings = self._omitted_settings(state[0]) if inspection.omits_settings else {}
         end = [settings, decimal] if settings or decimal else []
         fields = len(head) + 1 + len(tail) + (2 if built_in else 0) + inspection.detailed + len(end)
@@ -142,19 +158,20 @@ class StateWriter:
         omitted = {*state.omitted, *self.methods.derived.constants}
         return {name: each for name, each in self.methods.derived.checksums.items() if name in omitted}
 
-    def capture_state(self, level: int) -> StateCapture:
+    def capture_state(self, level: int) -> Stepwise[StateCapture]:
         """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
         inspection = Inspection(level > 1 or self.methods.is_derived)
         inspection.tags = inspection.omits_settings = level > 2
-        return StateCapture(self._pieces(inspection), inspection)
+        return StateCapture((yield from self._pieces(inspection, self.slicing)), inspection)
 
     def encoded_state(self) -> bytes:
         """Encode only the state. Raises `CaptureFailed`."""
         inspection = Inspection(False)
-        with closing(StateCapture(self._pieces(inspection), inspection)) as capture:
+        pieces = finish(self._pieces(inspection, None))
+        with closing(StateCapture(pieces, inspection)) as capture:
             return b"".join(capture.chunks())
 
-    def _pieces(self, inspection: Inspection) -> list[Piece]:
+    def _pieces(self, inspection: Inspection, slicing: Slicing | None) -> Stepwise[list[Piece]]:
         self.methods.checked.clear()
         if self.methods.incremental:
             own, blank = (
@@ -167,19 +184,49 @@ class StateWriter:
             self._omit(deleted, inspection)
             return [CapturedPart(self, *freeze(self.methods.machine))]
         if not self._parts:
-            return [self._encode_whole(inspection)]
+            return [(yield from self._own_state(inspection, slicing))]
         pieces: list[Piece] = [map_header(len(self._parts))]
         try:
             for name, part in self._parts.items():
-                pieces += [encode_value(name), *part._pieces(inspection)]
-        except CaptureFailed:
+                pieces += [encode_value(name), *(yield from part._pieces(inspection, slicing))]
+        except BaseException:  # also if the steps are abandoned
             StateCapture(pieces, inspection).close()
             raise
         return pieces
 
-    def _encode_whole(self, inspection: Inspection) -> CapturedPart:
+    def _own_state(self, inspection: Inspection, slicing: Slicing | None) -> Stepwise[CapturedPart]:
+        """Capture a state machine that has no parts, and is no battery."""
         try:
             state, omitted = self._state_for(inspection)
+        except Exception as error:
+            raise self._failed(error) from error
+        if slicing is not None and self.exceeds(slicing.large):
+            if part := (yield from self._in_slices(state, omitted, inspection, slicing)):
+                return part
+            self.methods.checked.clear()
+        return self._encode_whole(state, omitted, inspection)
+
+    def _in_slices(
+        self, state: Any, omitted: list[str], inspection: Inspection, slicing: Slicing
+    ) -> Stepwise[CapturedPart | None]:
+        if (result := (yield from in_slices(self._reader, state, inspection, slicing.slice))) is None:
+            return None
+        sliced, details = result
+        initial = self.methods.initial
+        if inspection.drop is None:
+            if sliced.size() <= WALKED_BYTES_MAX:  # Its checksums need a twin.
+                return None
+            inspection.verified = False
+            inspection.uncopyable |= not initial.has_twins
+            self._omit(initial.detached(), inspection)
+        for each in self.methods.nested:
+            self._omit(each.detached(), inspection)
+        if details is not None:
+            inspection.details[self.methods.path] = [msgspec.Raw(encode_value(details))]
+        return CapturedPart(self, sliced, [], omitted=omitted)
+
+    def _encode_whole(self, state: Any, omitted: list[str], inspection: Inspection) -> CapturedPart:
+        try:
             encoded = self.methods.encode_state(state, tags=inspection.tags)
         except Exception as error:
             raise self._failed(error) from error
@@ -280,13 +327,16 @@ class StateWriter:
         if distortion:
             raise self._unreadable(distortion) from ValueError(distortion)
 
-    def encoded(self, state: bytes | FrozenState, inspection: Inspection) -> Iterator[bytes]:
+    def encoded(self, state: CapturedState, inspection: Inspection) -> Iterator[bytes]:
         """Yield a captured state as bytes, checking that the items of a large collection round-trip.
 
         Raises `CaptureFailed`.
         """
         if isinstance(state, bytes):
             yield state
+            return
+        if isinstance(state, SlicedState):
+            yield from state.parts()
             return
         yield frozen_header(state, state.size)
         first = 0
@@ -325,19 +375,15 @@ class StateWriter:
         """Add the checksums of what a restore would yield, in steps. Raises `CaptureFailed`."""
         state, columns = part.state, dict[str, int]()
         try:
-            if isinstance(state, bytes):
+            if isinstance(state, SlicedState):
+                sums[self._key_of(part)] = yield from state.unordered(self.methods.schema.optional)
+            elif isinstance(state, bytes):
                 typed = state
                 if self.methods.schema.has_decimals:
                     typed = encode_value(
                         self.methods.codec.tagged(self.methods.codec.load(state), tags=inspection.tags)
                     )
-                # A version of the class with other settings omits others, and so cannot compare this sum.
-                key = (
-                    f"{self.methods.path}:{checksum((self.methods.key, part.omitted)):08x}"
-                    if part.omitted
-                    else self.methods.key
-                )
-                sums[key] = unordered(typed, self.methods.schema.optional)
+                sums[self._key_of(part)] = unordered(typed, self.methods.schema.optional)
                 yield
                 if part.twin is not None:
                     columns = columns_of(
@@ -365,6 +411,11 @@ class StateWriter:
         sums |= {
             f"{self.methods.path}|{name}": each for name, each in columns.items() if name not in part.local
         }
+
+    def _key_of(self, part: CapturedPart) -> str:
+        # A version of the class with other settings omits others, and so cannot compare this sum.
+        path, key = self.methods.path, self.methods.key
+        return f"{path}:{checksum((key, part.omitted)):08x}" if part.omitted else key
 
     def _add_whole(self, decoded: list[Any], total: int) -> int:  # compat: 0.2
         if self.methods.schema.ordered:

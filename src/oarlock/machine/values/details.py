@@ -8,6 +8,7 @@ Details never name a class or a function, except for the few in this module's ta
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Container
 from copy import deepcopy
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -60,8 +61,22 @@ _NONE = Details()
 decode_details = msgpack_decoder(Details).decode
 
 
+class Sharing(NamedTuple):
+    """Keeps objects shared among the slices of one value, whose details are found one slice at a time."""
+
+    repeated: Container[int]
+    """The IDs of the objects that occur more than once in the whole value."""
+    numbers: dict[int, int]
+    """`Details.shared` of each object, by its ID."""
+
+
 def details_of(
-    value: Any, decoded: Any, *, containers: bool = False, of_state: bool = False
+    value: Any,
+    decoded: Any,
+    *,
+    containers: bool = False,
+    of_state: bool = False,
+    sharing: Sharing | None = None,
 ) -> Details | None:
     """Return what a decoded copy lacks, or None. Differences that details cannot express are ignored.
 
@@ -75,9 +90,9 @@ def details_of(
         ours = read(value)
         if ATOMS.issuperset(map(type, ours.values())) and ours == read(decoded):
             return Details(unset=unset) if (unset := _unset(value)) else None
-    search = _Search(containers, of_state)
+    search = _Search(containers, of_state, sharing)
     found = search.visit(value, decoded)
-    if not search.shared:
+    if not search.shared or sharing is not None:
         return found
     search.seen = {}  # In the second pass, the first occurrence of each shared object is known as such.
     return search.visit(value, decoded)
@@ -86,9 +101,10 @@ def details_of(
 class _Search:
     """Walks a value and its decoded copy side by side, and collects the details."""
 
-    def __init__(self, containers: bool, of_state: bool) -> None:
+    def __init__(self, containers: bool, of_state: bool, sharing: Sharing | None) -> None:
         self._containers, self._of_state = containers, of_state
-        self.shared: dict[int, int] = {}
+        self.shared = {} if sharing is None else sharing.numbers
+        self._repeated = None if sharing is None else sharing.repeated
         self.seen: dict[int, Any] = {}
         self._outer: set[int] = set()
 
@@ -99,7 +115,7 @@ class _Search:
         number = id(value)
         if number in self._outer or (cls is not type(decoded) and layout(type(decoded)).kind is not kind):
             return None
-        if number in self.seen and (mutable or self._keeps_identity(value, decoded)):
+        if self._is_repeated(number) and (mutable or self._keeps_identity(value, decoded)):
             self.shared.setdefault(number, len(self.shared) + 1)
         self.seen[number] = value
         found, pairs = Details(shared=self.shared.get(number, 0)), []
@@ -115,8 +131,11 @@ class _Search:
                 if type(one) not in ATOMS and (each := self.visit(one, other))
             } or None
             self._outer.remove(number)
-            _add_keys(found, value)
+            add_keys(found, value)
         return None if found == _NONE else found
+
+    def _is_repeated(self, number: int) -> bool:
+        return number in (self.seen if self._repeated is None else self._repeated)
 
     def _keeps_identity(self, value: Any, decoded: Any) -> bool:
         is_record = layout(type(value)).kind is OBJECT and type(value) is type(decoded)
@@ -142,7 +161,8 @@ def _zone(value: datetime) -> Details | None:
     return Details(zone=(zone.key, offset.total_seconds(), value.fold))
 
 
-def _add_keys(found: Details, value: Any) -> None:
+def add_keys(found: Details, value: Any) -> None:
+    """Set `Details.key` for the fields of a value."""
     if isinstance(value, msgspec.Struct) and value.__struct_fields__ != value.__struct_encode_fields__:
         for name, key in zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True):
             if found.inner and name in found.inner:

@@ -244,6 +244,10 @@ class Comparison:
             while len(known) > size:
                 known.popitem()
 
+    def copies_of(self, objects: dict[int, Any]) -> dict[int, Any]:
+        """Return the copies with which some objects were compared. Both go by the objects' IDs."""
+        return {number: self._copies[number] for number in self._copies.keys() & objects.keys()}
+
     def forget(self, above: int) -> None:
         """Release the objects that were seen, if there are more than a number."""
         if len(self._copies) > above:

@@ -17,12 +17,12 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.schema import Defaults
 
-_SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
+SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
 """Values above this size are decoded incrementally, so that other threads can acquire the GIL."""
 _EXACT = frozenset({int, str, bytes, bool, type(None)})
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder().decode
 _split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_STAND_IN_CODE, _STAND_IN_MARK = 127, b"oarlock/checksum "
 
 
 def unordered(encoded: bytes | msgspec.Raw, optional: Defaults | None = None) -> int:
@@ -31,11 +31,43 @@ def unordered(encoded: bytes | msgspec.Raw, optional: Defaults | None = None) ->
     Args:
         optional: Fields to ignore when they have these values.
     """
-    sums = _Checksummer(optional or {})
     try:
-        return sums.of(sums.decode(encoded))
+        return unordered_or_raise(encoded, optional or {})
     except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
         return crc32(bytes(sorted(bytes(encoded))))
+
+
+def unordered_or_raise(encoded: bytes | msgspec.Raw, optional: Defaults) -> int:
+    """Like `unordered`, but raise the error for which that function takes a checksum of the sorted bytes."""
+    sums = _Checksummer(optional)
+    return sums.of(sums.decode(encoded))
+
+
+def total_of(is_map: bool, count: int, items: bytes, optional: Defaults) -> int:
+    """Return what some encoded items add to the total of their container. Raises as `unordered_or_raise`."""
+    sums = _Checksummer(optional)
+    decoded = sums.decode(_container(is_map, count, [items]))
+    return decoded.total if type(decoded) is _ContainerChecksum else sums.total(decoded)
+
+
+def stand_in(is_map: bool, total: int) -> bytes:
+    """Encode what has the same checksum as a large container with this total, wherever it is.
+
+    It is padded, because the containers around a large one have to count as large too.
+    """
+    text = b"%s%d %d" % (_STAND_IN_MARK, is_map, total)
+    return _encode(msgspec.msgpack.Ext(_STAND_IN_CODE, text.ljust(SLICE_BYTES)))
+
+
+def _extension(code: int, view: memoryview) -> Any:
+    data = bytes(view)
+    if code != _STAND_IN_CODE or not data.startswith(_STAND_IN_MARK):
+        return msgspec.msgpack.Ext(code, data)
+    is_map, total = map(int, data.removeprefix(_STAND_IN_MARK).split())
+    return _ContainerChecksum(bool(is_map), total)
+
+
+_decode = msgspec.msgpack.Decoder(ext_hook=_extension).decode
 
 
 def in_order(encoded: bytes, optional: Defaults) -> list[int]:
@@ -63,7 +95,7 @@ class _Checksummer(NamedTuple):
         view = memoryview(encoded)
         kind = view[0]
         is_map = kind >> 4 == 0x8 or kind in (0xDE, 0xDF)
-        if len(view) <= _SLICE_BYTES or not (is_map or kind >> 4 == 0x9 or kind in (0xDC, 0xDD)):
+        if len(view) <= SLICE_BYTES or not (is_map or kind >> 4 == 0x9 or kind in (0xDC, 0xDD)):
             return _decode(view)
         start = 1 if kind < 0xDC else 3 if kind in (0xDC, 0xDE) else 5
         count = kind & 0xF if start == 1 else int.from_bytes(view[1:start])
@@ -72,17 +104,17 @@ class _Checksummer(NamedTuple):
         total, step = 0, 2 if is_map else 1
         for first in range(0, len(items), _SLICE_ITEMS):
             some = items[first : first + _SLICE_ITEMS]
-            if sum(map(len, some)) <= _SLICE_BYTES:
-                total += self._total(_decode(_container(is_map, len(some) // step, some)))
+            if sum(map(len, some)) <= SLICE_BYTES:
+                total += self.total(_decode(_container(is_map, len(some) // step, some)))
             elif is_map:
                 for key, item in zip(some[::2], some[1::2], strict=True):
                     [plain] = _decode(_container(True, 1, [key, b"\xc0"]))  # array keys decode as tuples
-                    total += self._total({plain: self.decode(item)})
+                    total += self.total({plain: self.decode(item)})
             else:
-                total += sum(self._total([self.decode(item)]) for item in some)
+                total += sum(self.total([self.decode(item)]) for item in some)
         return _ContainerChecksum(is_map, total)
 
-    def _total(self, items: Any) -> int:
+    def total(self, items: Any) -> int:
         """Add up the checksums of the items of a list or a dictionary."""
         if type(items) is list:
             exact = _EXACT.issuperset(map(type, items))
@@ -102,7 +134,7 @@ class _Checksummer(NamedTuple):
         """Normalize a value: a float such as 1.0 becomes an int, and a container becomes `[checksum]`."""
         kind = type(value)
         if kind is list or kind is dict:
-            value, kind = _ContainerChecksum(kind is dict, self._total(value)), _ContainerChecksum
+            value, kind = _ContainerChecksum(kind is dict, self.total(value)), _ContainerChecksum
         if kind is _ContainerChecksum:
             return [crc32(b"%d %d" % value)]
         return int(value) if kind is float and value.is_integer() and abs(value) < 2**63 else value
