@@ -12,7 +12,9 @@ from pathlib import Path
 
 from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
-from oarlock.machine import CaptureFailed, MachineAdapter
+from oarlock.library.consistency.large_captures import LargeCaptures
+from oarlock.machine import Capture, CaptureFailed, MachineAdapter
+from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.writer import OMISSION_ADVICE
 from oarlock.raft.types import Snapshot
 from oarlock.runtime import Runtime
@@ -23,11 +25,22 @@ from oarlock.storage.snapshot_file import BLOCK_BYTES, BlockReader, BlockWriter,
 _log = logging.getLogger("oarlock.library")
 
 
-async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path) -> int:
-    """Write the current state to a backup, and return its index. Raises `StorageError`."""
+async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path, large: LargeCaptures | None) -> int:
+    """Write the current state to a backup, and return its index. Raises `StorageError`.
+
+    Args:
+        large: Captures the state if it is large.
+    """
     snapshot = runtime.describe_applied()
+
+    def begin() -> Stepwise[Capture]:
+        nonlocal snapshot
+        snapshot = runtime.describe_applied()
+        return machine.capture_steps()
+
     try:
-        with closing(machine.capture()) as capture:
+        capture = await large.snapshot(begin) if large is not None and large.is_needed else machine.capture()
+        with closing(capture):
             await asyncio.to_thread(write_backup, path, snapshot, _paced(capture.chunks()))
     except CaptureFailed as error:
         raise StorageError(f"{path}: cannot write the backup: {error}") from error

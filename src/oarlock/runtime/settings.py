@@ -75,6 +75,9 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """Maximum size of the entries that are kept in the log although a snapshot covers them."""
     retry_after: float = 5.0
     """Seconds until the next attempt after a failure. The delay doubles with each failure, up to a minute."""
+    fork: bool = True
+    """Whether a forked child may capture a large state for a snapshot, a checksum or a backup. Otherwise, the
+    member applies no commands while it captures such a state itself."""
 
     def __post_init__(self) -> None:
         for name in ("entries", "bytes", "bytes_max"):

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from oarlock.errors import IncompatibleCode, OarlockError
+from oarlock.host.pauses import activity
 from oarlock.library.backups import read_backup, write_backup
 from oarlock.library.consistency.checksum_files import (
     DIRECTORY,
@@ -20,12 +21,14 @@ from oarlock.library.consistency.checksum_files import (
     remove_checksums,
 )
 from oarlock.library.consistency.code_identity import identify
+from oarlock.library.consistency.large_captures import LargeCapture, LargeCaptures
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.library.consistency.replay_check import ReplayCheck
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED
 from oarlock.machine.ports import Steps, TakesLong, UnreadableSnapshot, run_steps
+from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 from oarlock.machine.snapshots.writer import OMISSION_ADVICE
 from oarlock.machine.versions import NewerVersion
@@ -53,6 +56,7 @@ class CheckedMachine:
         files: The checksum files, which are opened when the first entry is applied.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
+        captures: Captures a large state in the background, once the member runs.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
         omissions: What a snapshot would not restore, as of the latest look at the state.
         unload: If set, it takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
@@ -71,6 +75,7 @@ class CheckedMachine:
         self.halted = halted
         self._is_suspect = is_suspect
         self.closing = False
+        self.captures: LargeCaptures | None = None
         self.unload: Callable[[], list[Any]] | None = None
         self.new_logic: list[str] = []
         self.snapshot_problem = ""
@@ -178,6 +183,24 @@ class CheckedMachine:
         return results
 
     def capture(self) -> Capture:
+        self._check_capturable()
+        if self.captures is not None and self.captures.is_needed:
+            return LargeCapture(partial(self._capture_large, self.captures))
+        with self._noting_failure(), activity("snapshot"):
+            capture = self.adapter.capture(whole=self.closing)
+        return ChunkSource(partial(self._chunks, capture), capture.close)
+
+    async def _capture_large(self, captures: LargeCaptures, on_frozen: Callable[[], None]) -> Capture:
+        def begin() -> Stepwise[Capture]:
+            self._check_capturable()
+            on_frozen()
+            return self.adapter.capture_steps(whole=self.closing)
+
+        with self._noting_failure(lasting_only=True):
+            capture = await captures.snapshot(begin)
+        return ChunkSource(partial(self._chunks, capture), capture.close)
+
+    def _check_capturable(self) -> None:
         if (error := self.halted()) is not None:
             raise OarlockError(f"this member applies nothing: {error}")
         if self._is_suspect():
@@ -185,9 +208,6 @@ class CheckedMachine:
         if self.applied_index < self.replay.last:
             # The snapshot would replace the log, from which the previous code can still rebuild the state.
             raise OarlockError(f"the replay is only verified at index {self.replay.last}")
-        with self._noting_failure():
-            capture = self.adapter.capture(whole=self.closing)
-        return ChunkSource(partial(self._chunks, capture), capture.close)
 
     def _chunks(self, capture: Capture) -> Iterator[bytes]:
         with self._noting_failure():
@@ -196,11 +216,12 @@ class CheckedMachine:
         self.note(getattr(capture, "omissions", ()))
 
     @contextmanager
-    def _noting_failure(self) -> Iterator[None]:
+    def _noting_failure(self, *, lasting_only: bool = False) -> Iterator[None]:
         try:
             yield
         except CaptureFailed as error:
-            self.snapshot_problem = str(error)
+            if error.__cause__ is not None or not lasting_only:
+                self.snapshot_problem = str(error)
             raise
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:

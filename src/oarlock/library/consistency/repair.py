@@ -19,6 +19,7 @@ import msgspec
 
 from oarlock.errors import OarlockError
 from oarlock.library.backups import back_up
+from oarlock.library.consistency.large_captures import LargeCaptures
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.raft import NodeId
@@ -120,7 +121,8 @@ class Repair:
             raise OarlockError(f"{self._directory} has {KEPT_MAX} states: correct the code, and remove them")
         await asyncio.to_thread(self._directory.mkdir, exist_ok=True)
         path = self._directory / f"{self._runtime.applied_index}.backup"
-        await back_up(self._runtime, self._machine, path)
+        # No child is needed, because a halted member has no commands that would wait.
+        await back_up(self._runtime, self._machine, path, LargeCaptures(self._runtime, self._machine))
         _log.warning("quarantined this member's state in %s", path)
 
     async def fetch_from(self, source: NodeId, after: int) -> None:

@@ -31,6 +31,7 @@ from typing import NamedTuple
 import msgspec
 
 from oarlock.host.clock import monotonic
+from oarlock.host.pauses import activity
 from oarlock.library.consistency import replica_rules as rules
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_messages import (
@@ -42,6 +43,7 @@ from oarlock.library.consistency.checksum_messages import (
 )
 from oarlock.library.consistency.code_rules import Obstacle
 from oarlock.library.consistency.extension_checksums import extension_sums, mark_disabled
+from oarlock.library.consistency.large_captures import LargeCaptures
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replay_check import NAMES_MAX, state_sums
@@ -84,6 +86,10 @@ _KEPT = 8
 """How many recent checksums are kept: messages per member for results, and log indexes for the state."""
 _REPORTS_MAX = 20
 """Maximum number of commands for which a mismatch is logged."""
+
+
+_Capturing = asyncio.Task[tuple[Checkable | None, float]]
+"""See `LargeCaptures.checksums`."""
 
 
 class _Suspicion(NamedTuple):
@@ -139,7 +145,7 @@ class ReplicaCheck:
         """The latest index at which all running members had the same state."""
         self._wanted = 0
         """The index at which the state is to be captured, or 0."""
-        self._captured: asyncio.Queue[tuple[int, int, Checkable, StateSums]] = asyncio.Queue()
+        self._captured: asyncio.Queue[tuple[int, int, Checkable | _Capturing, StateSums]] = asyncio.Queue()
         self._summing = False
         self._summed_change = self._publish_at = 0
         """The latest change in the state that is being summed, and the index for which it was requested."""
@@ -313,6 +319,7 @@ class ReplicaCheck:
             and self._cost <= _SMALL_SECONDS
             and not self._summing
             and self._checked.is_verified
+            and self._large_captures() is None
         ):
             with suppress(CaptureFailed):
                 self._checked.record(self._machine.applied_index, state_sums(self._machine))
@@ -323,6 +330,8 @@ class ReplicaCheck:
             self._capture(index)
         elif not self._machine.applied_index < self._wanted <= index and self._runtime.halted is None:
             self._wanted = index
+            if self._large_captures() is not None:
+                self._runtime.end_batch_at(index)
             self._checked.at(index, lambda: self._capture(index))
 
     def _capture(self, index: int, *, requested: bool = True) -> None:
@@ -335,10 +344,14 @@ class ReplicaCheck:
         if self._sums is not None and self._sums[0] == changed_at:
             self._publish(index, self._sums[1])
             return
+        if (large := self._large_captures()) is not None and large.is_busy:
+            return  # A second capture would need as much memory again.
         began, self._summed_at = self._cpu_time(), self._clock()
         self._summed_change, self._publish_at = changed_at, index if requested else 0
         try:
-            if (capture := self._machine.capture_state()) is not None:
+            with activity("checksum"):
+                capture = self._machine.capture_state() if large is None else large.checksums()
+            if capture is not None:
                 self._summing = True
                 self._captured.put_nowait((index, changed_at, capture, extension_sums(self._machine)))
         except CaptureFailed as error:
@@ -346,9 +359,28 @@ class ReplicaCheck:
                 self._checked.note([str(error)])
         self._cost = self._cpu_time() - began
 
+    def _large_captures(self) -> LargeCaptures | None:
+        """Return what captures the state if that is large."""
+        captures = self._checked.captures
+        return captures if captures is not None and captures.is_needed else None
+
+    async def _completed(self, capturing: _Capturing) -> Checkable | None:
+        try:
+            capture, seconds = await capturing
+        except CaptureFailed as error:
+            if error.__cause__ is not None:
+                self._checked.note([str(error)])
+            return None
+        self._cost += seconds
+        return capture
+
     async def _sum_states(self) -> None:
         while True:
-            index, changed_at, capture, built_in = await self._captured.get()
+            index, changed_at, begun, built_in = await self._captured.get()
+            capture = await self._completed(begun) if isinstance(begun, asyncio.Task) else begun
+            if capture is None:
+                self._summing = False
+                continue
             try:
                 sums = self._machine.without_local(await in_thread(self._sum, capture)) | built_in
             except CaptureFailed as error:
@@ -375,7 +407,7 @@ class ReplicaCheck:
         began, steps = self._cpu_time(), capture.add_checksums(sums)
         try:
             while self._summing:  # `_sum_states` clears this flag when the member stops.
-                with throttled(monotonic):
+                with throttled(monotonic), activity("checksum"):
                     if next(steps, StopIteration) is StopIteration:
                         break
         finally:

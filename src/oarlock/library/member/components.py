@@ -11,6 +11,7 @@ from pathlib import Path
 from oarlock.errors import OarlockError
 from oarlock.library.access import Access
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.large_captures import LargeCaptures
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.member.features import Features, Restored
 from oarlock.library.member.frontend import Frontend
@@ -32,6 +33,7 @@ class Components:
         data_dir: Where checksums and quarantined states are kept. None: nothing is stored.
         auto_upgrade: See `Replica`.
         serving: The settings for remote clients; None if the member accepts none.
+        may_fork: See `SnapshotPolicy.fork`.
         cpu_time: The clock that measures what the checksums of the state cost.
 
     Attributes:
@@ -50,11 +52,13 @@ class Components:
         *,
         auto_upgrade: bool = True,
         serving: ServeSettings | None = None,
+        may_fork: bool = False,
         cpu_time: Callable[[], float] = time.thread_time,
     ) -> None:
         self._data_dir = data_dir
         self._auto_upgrade = auto_upgrade
         self._serving = serving
+        self._may_fork = may_fork
         self._cpu_time = cpu_time
         self._runtime: Runtime | None = None
         self.machine = CheckedMachine(adapter, data_dir, halted=self._halted, is_suspect=self._is_suspect)
@@ -89,6 +93,8 @@ class Components:
             IncompatibleCode: The replay has failed.
         """
         self._runtime, machine, adapter = runtime, self.machine, self.machine.adapter
+        machine.captures = LargeCaptures(runtime, adapter, may_fork=self._may_fork, cpu_time=self._cpu_time)
+        parts.push_async_callback(machine.captures.close)
         trusted = asyncio.Event()
         trusted.set()
         self.rollout = rollout = Rollout(runtime, adapter, automatic=self._auto_upgrade)

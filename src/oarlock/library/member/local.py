@@ -153,7 +153,11 @@ class LocalAccess(MemberAccess):
     async def _open(self, parts: AsyncExitStack) -> Runtime:
         assembly = self._assembly
         self._components = components = Components(
-            self._machine, assembly.data_dir, auto_upgrade=assembly.auto_upgrade, serving=assembly.serving
+            self._machine,
+            assembly.data_dir,
+            auto_upgrade=assembly.auto_upgrade,
+            serving=assembly.serving,
+            may_fork=assembly.policy is None or assembly.policy.fork,
         )
         parts.callback(components.machine.close)
         try:
@@ -288,8 +292,8 @@ class LocalAccess(MemberAccess):
             )
         if backup is not None:
             check_target(backup)
-        safeguards = self._components.safeguards
-        writing = safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup)
+        safeguards, large = self._components.safeguards, self._components.machine.captures
+        writing = safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup, large)
         try:
             return await wait_for(writing, timeout)
         except TimeoutError:
