@@ -28,7 +28,8 @@ def simulate(seed: int, *, calm: bool = False) -> tuple[Report, int]:
     plan = draw(seed, workload="safeguards")
     if calm:
         plan = replace(plan, faults=(), parameters=replace(plan.parameters, members=3, safety_seconds=4.0))
-    return Simulation(plan, workload=(workload := SafeguardsWorkload())).run(), workload.repairs
+    workload = SafeguardsWorkload(annotated=not calm and seed % 2 == 1)
+    return Simulation(plan, workload=workload).run(), workload.repairs
 
 
 @pytest.mark.slow

@@ -16,6 +16,8 @@ from typing import Any
 from oarlock.errors import OarlockError
 from oarlock.library.member.frontend import Frontend
 from oarlock.machine import Machine, MachineAdapter, StateMachine, command, encode_call
+from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.snapshots.census import Slicing
 from oarlock.runtime import Runtime
 from oarlock.runtime.divergence import agreed_value
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
@@ -29,6 +31,8 @@ _DRIFT_EVERY = 20
 _PAUSE_SECONDS = 0.1
 _SETTLE_SECONDS = 7.0
 """Enough for three comparisons of the state, or for one and a repair."""
+_SLICING = Slicing(large=10, slice=8)
+"""So that a ledger soon counts as a large state, which its member captures in many steps."""
 
 
 @dataclass
@@ -78,17 +82,47 @@ class NewLedger(Ledger):
         super().restore(state)
 
 
+class AnnotatedLedger(StateMachine):
+    """A `Ledger` with derived snapshots, which are verified in slices."""
+
+    payments: list[int]
+    account: Account
+
+    def __init__(self) -> None:
+        self.payments, self.account = [], Account()
+
+    @command
+    def pay(self, amount: int, drift: bool) -> None:
+        self.payments.append(amount)
+        self.account.balance += amount
+
+    @property
+    def error(self) -> int:
+        return self.account.balance - sum(self.payments)
+
+
+class NewAnnotatedLedger(AnnotatedLedger):
+    @command
+    def pay(self, amount: int, drift: bool) -> None:
+        super().pay(amount, drift)
+        self.account.balance += drift
+
+
 class SafeguardsWorkload:
     """Implements `oarlock.sim.workloads.workload.Workload`.
+
+    Args:
+        annotated: Whether the ledgers have derived snapshots instead of their own.
 
     Attributes:
         repairs: How often a member's state was replaced by the majority's.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, annotated: bool = False) -> None:
+        self._classes = (AnnotatedLedger, NewAnnotatedLedger) if annotated else (Ledger, NewLedger)
         self.repairs = self._amount = 0
         self._members: dict[str, LibraryMember] = {}
-        self._ledgers: dict[str, Ledger] = {}
+        self._ledgers: dict[str, Ledger | AnnotatedLedger] = {}
         self._acknowledged: set[int] = set()
         self._drifted = self._spread = False
         """Whether a command has drifted, and whether the majority may have got that state since."""
@@ -96,13 +130,16 @@ class SafeguardsWorkload:
 
     def make_machine(self, directory: Path) -> Machine:
         name = running_host()
-        self._ledgers[name] = ledger = NewLedger() if name == _CANARY else Ledger()
+        old, new = self._classes
+        self._ledgers[name] = ledger = new() if name == _CANARY else old()
         installed = partial(self._installed, ledger)
-        self._members[name] = LibraryMember(MachineAdapter(ledger), installed, is_comparable=False)
+        backend = ObjectBackend(ledger)
+        backend.writer.slicing = _SLICING
+        self._members[name] = LibraryMember(MachineAdapter(backend), installed, is_comparable=False)
         return self._members[name]
 
-    def _installed(self, ledger: Ledger, is_repair: bool) -> None:
-        is_canary = isinstance(ledger, NewLedger)
+    def _installed(self, ledger: Ledger | AnnotatedLedger, is_repair: bool) -> None:
+        is_canary = isinstance(ledger, NewLedger | NewAnnotatedLedger)
         self.repairs += is_repair
         if not is_repair:  # a lagging member may get the canary's snapshot before the drift is found
             self._spread |= bool(ledger.error) and not is_canary
