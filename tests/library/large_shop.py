@@ -20,7 +20,7 @@ from typing import Any
 import oarlock
 import oarlock.sync
 from oarlock.host import forked_work
-from oarlock.library.consistency import large_captures
+from oarlock.library import large_captures
 from oarlock.machine.snapshots.slice_check import SliceCheck
 
 STAGES = ("forked", "verifying", "sending", "sent")

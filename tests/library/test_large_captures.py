@@ -24,8 +24,9 @@ from tests.polling import PATIENCE, insist, until
 
 import oarlock
 from oarlock.host import forked_work
+from oarlock.library import large_captures
 from oarlock.library.backups import read_backup
-from oarlock.library.consistency import large_captures, replica_check
+from oarlock.library.consistency import replica_check
 from oarlock.machine import MachineAdapter
 from oarlock.server.processes import PortReservation
 

@@ -74,7 +74,7 @@ PLAIN = st.recursive(
 def test_a_large_state_has_the_same_checksum_if_it_is_decoded_in_slices(value: object) -> None:
     whole = unordered(encode(value))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(module, "_SLICE_BYTES", 6)
+        patch.setattr(module, "SLICE_BYTES", 6)
         patch.setattr(module, "_SLICE_ITEMS", 2)
         assert unordered(encode(value)) == whole
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
-from oarlock.library.consistency.large_captures import LargeCaptures
+from oarlock.library.large_captures import LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, MachineAdapter
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.writer import OMISSION_ADVICE

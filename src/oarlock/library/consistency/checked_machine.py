@@ -21,9 +21,9 @@ from oarlock.library.consistency.checksum_files import (
     remove_checksums,
 )
 from oarlock.library.consistency.code_identity import identify
-from oarlock.library.consistency.large_captures import LargeCapture, LargeCaptures
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.library.consistency.replay_check import ReplayCheck
+from oarlock.library.large_captures import LargeCapture, LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED

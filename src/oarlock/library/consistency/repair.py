@@ -19,7 +19,7 @@ import msgspec
 
 from oarlock.errors import OarlockError
 from oarlock.library.backups import back_up
-from oarlock.library.consistency.large_captures import LargeCaptures
+from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.raft import NodeId

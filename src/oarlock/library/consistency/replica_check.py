@@ -43,11 +43,11 @@ from oarlock.library.consistency.checksum_messages import (
 )
 from oarlock.library.consistency.code_rules import Obstacle
 from oarlock.library.consistency.extension_checksums import extension_sums, mark_disabled
-from oarlock.library.consistency.large_captures import LargeCaptures
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replay_check import NAMES_MAX, state_sums
 from oarlock.library.in_thread import in_thread
+from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import CaptureFailed
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES

@@ -11,8 +11,8 @@ from pathlib import Path
 from oarlock.errors import OarlockError
 from oarlock.library.access import Access
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.consistency.large_captures import LargeCaptures
 from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.member.features import Features, Restored
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
