@@ -1,113 +1,228 @@
-"""Measure what snapshots of a large `Dict` cost three members under load: pauses, elections and memory.
+"""Measure what a class with many records costs three members under load: elections, pauses and memory.
 
-It needs about four times the size of the state in memory, and twice as much on the disk::
+It measures the Oarlock that is installed for an interpreter, beside another release and PySyncObj::
 
-    .venv/bin/python benchmarks/large_state.py [--keys 1000000] [--bytes 1000] [--seconds 300]
+    .venv/bin/python benchmarks/large_state.py [--records 100000 1000000] [--kinds dataclass pydantic]
+        [--python PATH] [--previous PATH] [--pysyncobj PATH] [--systems today previous pysyncobj]
+
+Two members each make 50 calls a second. All members take a checksum, and the leader writes a backup. Then the
+third member is killed, the leader writes a snapshot, and the third member restarts and catches up from it.
+
+A step is the time between two turns of a member's loop, without full garbage collections. It includes the
+time that the member waits for a core, so its CPU time is shown too. The memory is the peak PSS of a member
+and its children over its running memory, for the member with the highest ratio.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
-import multiprocessing
+import json
+import math
+import subprocess
+import sys
 import tempfile
+import threading
 import time
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from itertools import product
 from pathlib import Path
 from typing import Any
 
-import oarlock
-from oarlock.batteries import Dict, Parts
-from oarlock.server.processes import HOST, PortReservation
+from harness.report import machine, print_table
 
-STEP = 2000
-TICK = 0.005
+from oarlock.server.processes import PortReservation
 
-
-class Large(Parts):
-    def __init__(self) -> None:
-        self.data = Dict[str, str]()
-        self.data.limit(1 << 40)
-
-    @oarlock.command
-    def fill(self, start: int, size: int) -> None:
-        """Generate the values inside the command, so that the log stays small."""
-        self.data.update({f"key{key:09}": f"{key:<{size}}" for key in range(start, start + STEP)})
+MEMBER = Path(__file__).parent / "harness" / "large_state_member.py"
+PHASES = ("checksum", "backup", "snapshot", "catch-up")
+TITLES = (
+    *("system", "records", "kind", "during", "time", "elections", "longest step", "its CPU time"),
+    *("longest collection", "slowest call", "running memory", "peak memory"),
+)
+SAMPLE_SECONDS = 0.25
+"""Reading the PSS of a large process takes some ten milliseconds."""
+SECONDS_MAX = 600
 
 
-def megabytes(field: str) -> int:
-    lines = Path("/proc/self/status").read_text().splitlines()
-    return next(int(line.split()[1]) >> 10 for line in lines if line.startswith(field))
+def pss_of(pid: int) -> int:
+    """Return the proportional set size of a process and its children, in bytes."""
+    total = 0
+    with suppress(OSError):
+        lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
+        total += sum(int(line.split()[1]) << 10 for line in lines if line.startswith("Pss:"))
+        for children in Path(f"/proc/{pid}/task").glob("*/children"):
+            total += sum(pss_of(int(each)) for each in children.read_text().split())
+    return total
 
 
-async def member(name: str, peers: dict[str, str], directory: str, options: Any, together: Any) -> None:
-    machine, keys = Large(), options.keys // STEP * STEP
-    policy = oarlock.SnapshotPolicy(entries=keys // STEP + 2000, ratio=0)
-    async with oarlock.Replica(
-        machine, name=name, data_dir=f"{directory}/{name}", initial_cluster=peers, snapshots=policy
-    ) as replica:
-        await replica.wait_for_leader(60)
-        for start in range(0, keys if name == "a" else 0, STEP):
-            await replica.within(60).submit(Large.fill, start, options.bytes)
-        await asyncio.to_thread(together.wait)
-        await replica.wait_for_leader(60)
-        resident, term = megabytes("VmRSS"), replica.status().term
-        writes, pause, busy = 0, 0.0, 0.0
+class Member:
+    """The process of one member."""
 
-        async def write() -> None:
-            nonlocal writes
-            while True:
-                with suppress(oarlock.RequestError):
-                    key = f"key{writes * 7919 % keys:09}"
-                    await replica.part(machine.data).submit(Dict.set, key, "x" * options.bytes)
-                    writes += 1
-                await asyncio.sleep(TICK)
+    def __init__(self, command: list[str]) -> None:
+        self._command = command
+        self.running_memory = self.peak_memory = 0
+        self.start()
 
-        async def watch() -> None:
-            nonlocal pause, busy
-            while True:
-                wall, cpu = time.monotonic(), time.process_time()
-                await asyncio.sleep(TICK)
-                pause, busy = max(pause, time.monotonic() - wall - TICK), max(busy, time.process_time() - cpu)
-
-        tasks = [asyncio.create_task(write()), asyncio.create_task(watch())]
-        deadline = time.monotonic() + options.seconds
-        while not replica.status().snapshot.index and time.monotonic() < deadline:  # noqa: ASYNC110
-            await asyncio.sleep(0.2)
-        await asyncio.to_thread(together.wait)
-        for task in tasks:
-            task.cancel()
-        status = replica.status()
-        print(
-            f"{name}: snapshot of {status.snapshot.size >> 20} MiB, {writes} writes, "
-            f"{status.term - term} elections, longest pause {pause * 1000:.0f} ms "
-            f"({busy * 1000:.0f} ms of CPU), memory {resident} MiB, at most {megabytes('VmHWM')} MiB",
-            flush=True,
+    def start(self) -> None:
+        self.process = subprocess.Popen(
+            self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
-        await asyncio.to_thread(together.wait)
+        self._deadline = threading.Timer(SECONDS_MAX, self.process.kill)
+        self._deadline.start()
+
+    def ask(self, *order: Any) -> Any:
+        print(json.dumps(order), file=self.process.stdin, flush=True)
+        if not (answer := self.process.stdout and self.process.stdout.readline()):
+            raise RuntimeError(f"a member has ended, or has taken more than {SECONDS_MAX} s")
+        return json.loads(answer)
+
+    def kill(self) -> None:
+        self._deadline.cancel()
+        self.process.kill()
+        self.process.wait()
+
+    @property
+    def is_running(self) -> bool:
+        return self.process.poll() is None
 
 
-def run(*arguments: Any) -> None:
-    asyncio.run(member(*arguments))
+def wait_until(condition: Callable[[], object]) -> None:
+    while not condition():
+        time.sleep(0.1)
+
+
+class Cluster:
+    """Three members with a full state, of which the first two are under load."""
+
+    def __init__(self, members: list[Member], records: int) -> None:
+        self.members = members
+        wait_until(self.leader)
+        self.leader().ask("fill", records)
+        for member in members:
+            wait_until(lambda: member.ask("status")["records"] >= records)  # noqa: B023
+        members.sort(key=lambda member: not member.ask("status")["leads"])
+        for member in members[:2]:
+            member.ask("load", records)
+        time.sleep(1)
+        for member in members:
+            member.running_memory = pss_of(member.process.pid)
+
+    def running(self) -> list[Member]:
+        return [member for member in self.members if member.is_running]
+
+    def leader(self) -> Any:
+        return next((member for member in self.running() if member.ask("status")["leads"]), None)
+
+    def on_leader(self, order: str) -> None:
+        while (leader := self.leader()) is None:
+            time.sleep(0.1)
+        leader.ask(order)
+
+    def checksum(self) -> None:
+        self.on_leader("checksum")
+        wait_until(lambda: all(member.ask("status")["summed"] for member in self.members))
+
+    def catch_up(self) -> None:
+        first, _, third = self.members
+        target = first.ask("status")["applied"]
+        third.start()
+        wait_until(lambda: third.ask("status")["applied"] >= target)
+        if not third.ask("status")["has_snapshot"]:
+            raise RuntimeError("the follower has caught up without a snapshot")
+
+    def measure(self, phase: str) -> list[str]:
+        """Run a phase, and return its columns."""
+        if phase == "snapshot":
+            self.members[2].kill()
+            wait_until(self.leader)
+            time.sleep(1)  # Its log falls behind the entries that the leader will keep.
+        work = {"checksum": self.checksum, "catch-up": self.catch_up}.get(
+            phase, lambda: self.on_leader(phase)
+        )
+        term, done = self._term(), threading.Event()
+        for member in self.running():
+            member.ask("meter")
+        for member in self.members:
+            member.peak_memory = 0
+        sampler = threading.Thread(target=self._sample_memory, args=[done])
+        sampler.start()
+        began = time.monotonic()
+        try:
+            work()
+        finally:
+            done.set()
+            sampler.join()
+        seconds = time.monotonic() - began
+        time.sleep(0.5)  # The calls that have waited return.
+        meters = [member.ask("meter") for member in self.running()]
+        longest = [max(each[name] for each in meters) for name in ("step", "step_cpu", "collection", "call")]
+        fullest = max(self.members, key=lambda member: member.peak_memory / member.running_memory)
+        return [
+            f"{seconds:.1f} s",
+            str(self._term() - term),
+            *(f"{math.ceil(each * 1000):,} ms" for each in longest),
+            f"{fullest.running_memory >> 20:,} MiB",
+            f"{fullest.peak_memory / fullest.running_memory:.2f} times",
+        ]
+
+    def _term(self) -> int:
+        return int(max(member.ask("status")["term"] for member in self.running()))
+
+    def _sample_memory(self, done: threading.Event) -> None:
+        is_last = False
+        while not is_last:
+            is_last = done.wait(SAMPLE_SECONDS)
+            for member in self.running():
+                member.peak_memory = max(member.peak_memory, pss_of(member.process.pid))
+
+
+def run(python: str, system: str, records: int, kind: str, phases: list[str]) -> Iterator[list[str]]:
+    """Yield the rows of one cluster."""
+    library = "pysyncobj" if system == "pysyncobj" else "oarlock"
+    with tempfile.TemporaryDirectory() as directory, closing(PortReservation()) as reservation:
+        ports = ",".join(f"{name}={reservation.take()}" for name in "abc")
+        members = [
+            Member([python, "-P", str(MEMBER), library, kind, name, directory, ports]) for name in "abc"
+        ]
+        try:
+            cluster = Cluster(members, records)
+            for phase in PHASES if library == "oarlock" else PHASES[2:]:
+                if phase in phases or (phase == "snapshot" and "catch-up" in phases):
+                    yield [system, f"{records:,}", kind, phase, *cluster.measure(phase)]
+        finally:
+            for member in members:
+                member.kill()
+
+
+def has_pysyncobj(python: str) -> bool:
+    return subprocess.run([python, "-c", "import pysyncobj"], capture_output=True).returncode == 0
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--bytes", type=int, default=1000, help="size of each value")
-    parser.add_argument("--seconds", type=float, default=300, help="time limit for the snapshots")
+    kinds, systems = ["dataclass", "pydantic"], ["today", "previous", "pysyncobj"]
+    parser.add_argument("--records", type=int, nargs="+", default=[100_000, 1_000_000])
+    parser.add_argument("--kinds", nargs="+", choices=kinds, default=kinds)
+    parser.add_argument("--systems", nargs="+", choices=systems, default=systems)
+    parser.add_argument("--phases", nargs="+", choices=PHASES, default=PHASES)
+    parser.add_argument("--python", default=sys.executable, help="the interpreter with today's Oarlock")
+    parser.add_argument("--previous", help="an interpreter with the previous release")
+    parser.add_argument("--pysyncobj", help="an interpreter with PySyncObj, if --python does not have it")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as directory, closing(PortReservation()) as ports:
-        peers = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
-        together = multiprocessing.Barrier(len(peers), timeout=2 * options.seconds)
-        members = [
-            multiprocessing.Process(target=run, args=(name, peers, directory, options, together))
-            for name in peers
-        ]
-        for process in members:
-            process.start()
-        for process in members:
-            process.join()
+    rival = options.pysyncobj or (options.python if has_pysyncobj(options.python) else None)
+    pythons = {"today": options.python, "previous": options.previous, "pysyncobj": rival}
+    print(machine())
+    rows = []
+    for records, kind, system in product(options.records, options.kinds, options.systems):
+        if (python := pythons[system]) is None:
+            continue
+        try:
+            for row in run(python, system, records, kind, options.phases):
+                print(", ".join(row), file=sys.stderr, flush=True)
+                rows.append(row)
+        except (RuntimeError, OSError) as error:
+            print(f"{system}, {records:,} records, {kind}: {error}", file=sys.stderr)
+    print_table(TITLES, rows)
 
 
 if __name__ == "__main__":
