@@ -5,16 +5,16 @@ from __future__ import annotations
 _OPTIONS = {
     -1: 32 << 20,  # M_TRIM_THRESHOLD: bytes of free memory that an arena keeps
     -3: 16 << 20,  # M_MMAP_THRESHOLD: allocations of this size or more use mmap
-    -8: 2,  # M_ARENA_MAX: otherwise each thread would have an arena, and keep as much
+    -8: 1,  # M_ARENA_MAX: a worker thread that loads a state reuses what the event loop has freed
 }
 """Parameters of mallopt, numbered as in glibc's malloc.h."""
 
 
 def keep_freed_memory() -> None:
-    """Let this process keep up to 64 MiB of freed memory, if its C library is glibc.
+    """Let this process keep up to 32 MiB of freed memory, if its C library is glibc.
 
     By default, glibc trims an arena once 128 KiB at its top are free. Large allocations after a trim cause
-    page faults, which dominate the cost of copying a snapshot in chunks.
+    page faults, which dominate the cost of copying a snapshot in chunks. Call this before starting any thread.
     """
     import ctypes  # imported late, to speed up `oarlock --help`
 

@@ -144,9 +144,9 @@ def run_process(main: Coroutine[Any, Any, int], log_level: str) -> int:
         UsageError, DataDirError: The settings or the data directory cannot be used.
         OarlockError: The member could not start or stop properly for another reason.
     """
+    keep_freed_memory()
     log_stream = configure_logging(log_level)
     raise_limit()
-    keep_freed_memory()
     try:
         import uvloop
 

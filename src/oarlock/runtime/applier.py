@@ -316,9 +316,8 @@ class Applier:
             if self._stopped:
                 return
             self.halted = None
-            self._waiting.appendleft(ready)
-            while self._waiting and self._task is None:
-                self._process(self._waiting.popleft())
+            self._process(ready)
+            self._process_waiting()
             self.reads.applied(self.raft.applied_index)
         except Exception as error:
             self._task = None
