@@ -14,7 +14,8 @@ def keep_freed_memory() -> None:
     """Let this process keep up to 32 MiB of freed memory, if its C library is glibc.
 
     By default, glibc trims an arena once 128 KiB at its top are free. Large allocations after a trim cause
-    page faults, which dominate the cost of copying a snapshot in chunks. Call this before starting any thread.
+    page faults, which dominate the cost of copying a snapshot in chunks. Call this before any thread
+    is started.
     """
     import ctypes  # imported late, to speed up `oarlock --help`
 
