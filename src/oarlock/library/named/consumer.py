@@ -209,11 +209,7 @@ class ConsumerCalls(Generic[V]):
         self._subscribing = asyncio.Lock()
         self._keeping: asyncio.Task[None] | None = None
         self.prefetch = prefetch
-        self.order: Sequence[str] = ()
-        """The names of queues, each of which is only served while those before it are empty.
-
-        Other queues come last. If it is empty, all queues take turns.
-        """
+        self._order: tuple[str, ...] = ()
 
     def __reduce__(self) -> Any:
         raise TypeError("a consumer belongs to its process: open one in each")
@@ -229,6 +225,20 @@ class ConsumerCalls(Generic[V]):
             raise UsageError(f"prefetch must be an integer from 0 to {PREFETCH_MAX:,}, not {count!r}")
         self._prefetch = count
         self._notify(self._changed)
+
+    @property
+    def order(self) -> Sequence[str]:
+        """The names of queues, each of which is only served while those before it are empty.
+
+        Other queues come last. If it is empty, all queues take turns.
+        """
+        return self._order
+
+    @order.setter
+    def order(self, names: Sequence[str]) -> None:
+        if not (isinstance(names, list | tuple) and all(isinstance(each, str) for each in names)):
+            raise UsageError(f"order must be a list of the names of queues, not {names!r:.50}")
+        self._order = tuple(names)
 
     # ---- Sources
 
@@ -341,7 +351,8 @@ class ConsumerCalls(Generic[V]):
         if self._missed:  # Another thread has subscribed again, and the notice precedes the new messages.
             return
         done = self._unsent_done()
-        names, count = self._in_order(queues), min(max(self._room, 0), 1 if self.order else BATCH_MAX)
+        names = self._in_order(queues)
+        count = min(max(self._room, 0), 1 if self._order and len(names) > 1 else BATCH_MAX)
         lease.serial = serial = lease.serial + 1
         try:
             arguments = names, lease.id, serial, count, self._attempts, done, cursors
