@@ -47,3 +47,10 @@ def test_the_debug_page_does_not_show_the_content_of_a_clients_file(
         ]
     assert "TIMEOUT" in str(shown)
     assert "5ec7e7" not in str(shown)
+
+
+def test_a_project_starts_although_its_filter_has_a_read_only_pattern(site: Site) -> None:
+    reporter = "import_module('django.views.debug').get_default_exception_reporter_filter()"
+    pattern = "property(lambda _: __import__('re').compile('CLUSTER'))"
+    site(f"setattr(type({reporter}), 'hidden_settings', {pattern})")
+    assert site("import_module('django.apps').apps.get_app_config('oarlock').ready()") is None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 
 from django.apps import AppConfig
 from django.views.debug import get_default_exception_reporter_filter
@@ -14,6 +15,7 @@ class OarlockConfig(AppConfig):
 
     def ready(self) -> None:
         reporter = get_default_exception_reporter_filter()
-        if names := getattr(reporter, "hidden_settings", None):  # A project's own filter may lack it.
+        with suppress(AttributeError):  # In a project's own filter, the pattern may be missing or read-only.
+            names = reporter.hidden_settings
             # These may hold the content of a client's file.
             reporter.hidden_settings = re.compile(f"{names.pattern}|^CLUSTER$|OARLOCK_CLUSTER", names.flags)
