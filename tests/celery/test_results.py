@@ -8,6 +8,7 @@ import pytest
 from celery.app.task import Context
 from celery.exceptions import ChordError
 
+from oarlock.celery.settings import warn_once
 from tests.celery.conftest import Shop
 from tests.celery.test_backend import Chord
 from tests.celery.test_delivery import Names
@@ -69,3 +70,29 @@ def test_a_chord_whose_results_are_too_large_names_the_way_out(
         shop.app.backend.on_chord_part_return(request, "SUCCESS", LARGE[::parts])
     with pytest.raises(ChordError, match="store the data elsewhere, and return its key"):
         chord.result.get(0)
+
+
+@pytest.mark.slow
+def test_the_reader_of_a_shortened_result_is_warned_once(shop: Shop, caplog: Any) -> None:
+    """Otherwise, `collect` would skip the children in silence."""
+    shop.app.backend.mark_as_done("parent", "ok", Context(_children=[shop.app.AsyncResult(LARGE)]))
+    warn_once.cache_clear()  # The reader is another process.
+    caplog.clear()
+    for _ in range(2):
+        assert [value for _, value in shop.app.AsyncResult("parent").collect()] == ["ok"]
+    [warning] = [each.getMessage() for each in caplog.records if each.name == "oarlock.celery"]
+    assert "parent" in warning
+    assert warning.endswith("children")
+
+
+def test_a_chord_whose_id_is_an_enum_finishes(shop: Shop, oarlock_member: Any) -> None:
+    backend, body = shop.app.backend, shop.total.s()
+    body.freeze()
+    backend.set_chord_size(Names.POST, 1)
+    backend.add_to_chord(Names.POST, None)
+    queue, sent = oarlock_member.client.queue(f"{shop.prefix}/celery"), []
+    for position in range(2):  # The message of a part has the ID as text.
+        request = Context(id=f"part{position}", group="post", group_index=position, chord=dict(body))
+        backend.on_chord_part_return(request, "SUCCESS", 1)
+        sent.append(queue.size())
+    assert sent == [0, 1]

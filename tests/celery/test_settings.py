@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import math
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -50,6 +51,13 @@ def test_numbers_may_be_strings_from_the_environment(tmp_path: Path, oarlock_mem
         shop.app.backend.mark_as_failure(failed.id, LookupError())
         results = oarlock_member.client.dict(f"{shop.prefix}-results")
         assert [results.ttl(key) for key, _ in results.scan()] == [pytest.approx(3600, abs=PATIENCE)] * 2
+
+
+def test_an_empty_variable_turns_the_expiry_of_results_off(tmp_path: Path, oarlock_member: Any) -> None:
+    with closing(Shop(tmp_path, result_expires="")) as shop:
+        shop.app.backend.mark_as_done("id", 1)
+        results = oarlock_member.client.dict(f"{shop.prefix}-results")
+        assert [results.ttl(key) for key, _ in results.scan()] == [math.inf]
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ from oarlock.celery.clusters import (
     timeout_in,
     without_credentials,
 )
-from oarlock.celery.settings import check_backend
+from oarlock.celery.settings import check_backend, warn_once
 from oarlock.celery.shortening import replacements, short_exception
 from oarlock.celery.waiting import changes, has_listener, read_many
 from oarlock.errors import Busy, ConditionFailed, OutcomeUnknown, RequestError, RequestTimeout, UsageError
@@ -77,8 +77,8 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         return str(self.url) if include_password else without_credentials(self.url)
 
     def prepare_expires(self, value: Any, type: Any = None) -> Any:
-        """Also accept a string, as from an environment variable."""
-        return super().prepare_expires(value, type or float)
+        """Also accept a string, as from an environment variable. An empty one means no expiry."""
+        return super().prepare_expires(value, lambda seconds: (type or float)(seconds or 0))
 
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, RequestTimeout | OutcomeUnknown | Busy)
@@ -151,14 +151,15 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         shorter = dict(replacements(meta))
         names = sorted(shorter, key=lambda name: _size_of(self.encode(meta[name])), reverse=True)
         for count, name in enumerate(names, 1):
-            meta[name] = shorter[name]
+            meta |= {name: shorter[name], "shortened": names[:count]}
             if _size_of(value := self.encode(meta)) <= _RESULT_BYTES_MAX:
-                _log.warning(
-                    "the state of the task %s is too large, so these fields are shortened or left out: %s",
-                    *(meta["task_id"], ", ".join(names[:count])),
-                )
+                _warn_if_shortened(meta)
                 break
         return value
+
+    def meta_from_decoded(self, meta: Meta) -> Any:
+        _warn_if_shortened(meta)  # A reader could not tell otherwise that children are missing.
+        return super().meta_from_decoded(meta)
 
     def _overwrite(self, key: str, value: str | bytes, ttl: float | None, state: str) -> None:
         stored = self._stored
@@ -277,7 +278,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         try:
-            self._chords.set_size(group_id, chord_size)
+            self._chords.set_size(text_of(group_id), chord_size)
         except RequestError as error:
             if not is_full(error):
                 raise
@@ -286,7 +287,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
             ) from error
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
-        self._chords.expect_one_more(chord_id)
+        self._chords.expect_one_more(text_of(chord_id))
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         if not (request.group and request.id):
@@ -375,6 +376,12 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
 def _tasks_in(results: Any) -> Iterator[Any]:
     for each in results.results:
         yield from _tasks_in(each) if isinstance(each, ResultSet) else [each]
+
+
+def _warn_if_shortened(meta: Meta) -> None:
+    if names := meta.get("shortened"):
+        message = "the state of the task %s is too large, so these fields are shortened or left out: %s"
+        warn_once(message, meta["task_id"], ", ".join(names))
 
 
 def _excess(size: int) -> str:
