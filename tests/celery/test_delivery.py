@@ -68,6 +68,13 @@ def test_the_tasks_that_0_4_has_stored_under_the_name_of_an_enum_member_still_ru
         assert {argument(next(messages)) for _ in range(2)} == {"old", "new"}
 
 
+def test_a_purge_also_deletes_what_0_4_has_stored_under_the_name_of_an_enum_member(shop: Shop) -> None:
+    for name in ("Names.POST", "post"):
+        shop.note.apply_async([1], queue=name)
+    with shop.app.connection_for_write() as connection:
+        assert [connection.default_channel.queue_purge(Names.POST) for _ in range(2)] == [2, 0]
+
+
 @pytest.mark.parametrize("route", [{"exchange": "topics", "routing_key": "post"}, {"exchange": "topics"}])
 def test_a_route_without_a_queue_is_refused_if_no_queue_gets_its_task(shop: Shop, route: Any) -> None:
     shop.app.conf.task_routes = {"note": route}
@@ -118,15 +125,18 @@ def test_a_task_that_is_requeued_goes_behind_the_others(shop: Shop) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("strategy", ["round_robin", "priority"])
 def test_a_task_that_kills_its_worker_does_not_always_precede_those_that_were_prefetched_with_it(
-    shop: Shop, oarlock_member: Any
+    shop: Shop, oarlock_member: Any, strategy: str
 ) -> None:
+    shop.app.conf.broker_transport_options["queue_order_strategy"] = strategy
     for name in ("fatal", "healthy"):
         shop.note.delay(name)
     queue, first = oarlock_member.client.queue(f"{shop.prefix}/celery"), []
     while "healthy" not in first and len(first) < 20:
-        with worker(shop, "celery", prefetch=2) as messages:
+        with worker(shop, "celery", "other", prefetch=2) as messages:
             first.append(argument(next(messages)))
+            next(messages)  # The other task has been prefetched.
             oarlock_member.advance(200)  # The lease ends, as if the worker had died.
         assert queue.waiting() == 2
     assert (first[0], first[-1]) == ("fatal", "healthy")

@@ -123,11 +123,12 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             size = len(subscription.unread)
             subscription.unread.clear()
             return size
+        size = 0
         with as_connection_errors():
-            jobs = self._publisher.queue(queue)
-            size = jobs.size()
-            jobs.clear()
-            return size
+            for jobs in self._publisher.sources(queue):
+                size += jobs.size()
+                jobs.clear()
+        return size
 
     def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
         shared = self._shared

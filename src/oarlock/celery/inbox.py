@@ -160,11 +160,15 @@ class Inbox:
     def _take(self) -> None:
         with self._changed:
             done = self._done.copy()
+        deliveries: list[Delivery] = []
         try:
-            deliveries = self._consumer.take(ack=done)
+            deliveries += self._consumer.take(ack=done)
+            # With an order, a take returns one job, but those that keep returning have to be ranked together.
+            with suppress(RequestError):  # The next take waits for the end of an outage.
+                while deliveries and _rank(deliveries[-1]) and (more := self._consumer.take(0)):
+                    deliveries += more
         except MessagesMissed as error:
             _log.warning("control commands, such as revocations, or events may be lost: %s", error)
-            deliveries = []
         with self._changed:
             # The consumer has them now, even if it was woken before it sent them.
             del self._done[: len(done)]

@@ -77,7 +77,8 @@ def publishing_with(
 def _is_broadcast() -> bool:
     """Whether Celery is publishing a task for a `Broadcast` queue.
 
-    Neither its message nor Celery's signals tell it apart from a task whose route has no queue.
+    Neither its message nor Celery's signals tell it apart from a task whose route has no queue. If
+    Celery renames this function or its variable, a broadcast that no worker gets raises instead of warning.
     """
     for frame, _ in traceback.walk_stack(None):
         if frame.f_code.co_name == "send_task_message":
