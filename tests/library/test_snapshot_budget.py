@@ -15,8 +15,10 @@ from tests.polling import until
 import oarlock
 from oarlock.batteries import Dict
 from oarlock.library.consistency import replica_check
+from oarlock.library.consistency.checksum_files import ChecksumFiles
 from oarlock.library.member import safeguards, snapshot_budget
 from oarlock.library.named.structures import Structures
+from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.server.processes import HOST, PortReservation
 
 pytestmark = pytest.mark.slow
@@ -83,3 +85,20 @@ async def test_a_state_that_has_shrunk_gets_a_snapshot(
         assert replica.status().snapshot.size > 300_000
         await (replica.submit(machine.dict_clear, "d") if is_named else replica.submit(machine.clear))
         await until(lambda: replica.status().snapshot.size < 10_000)
+
+
+def test_a_trickle_of_checksums_is_synced_rarely_and_a_page_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synced: list[int] = []
+    with closing(ChecksumFiles(tmp_path, owner=1, last=0)) as files:
+        files.add_results(1, bytes(SUM_BYTES))
+        files.tidy(0)
+        monkeypatch.setattr(os, "fsync", synced.append)
+        for index in range(2, 32):
+            files.add_results(index, bytes(SUM_BYTES))
+            files.tidy(0)
+        assert len(synced) == 2
+        files.add_results(32, bytes(4096))
+        files.tidy(0)
+        assert len(synced) == 3

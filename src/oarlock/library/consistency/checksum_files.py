@@ -30,6 +30,8 @@ _log = logging.getLogger("oarlock.library")
 
 DIRECTORY = "checksums"
 _FILE_BYTES = 1 << 20
+_SYNC_BYTES, _SYNC_CALLS = 4096, 15
+"""Less than a page is only synced by every so many calls of `tidy`, because a sync writes several pages."""
 _NAME = re.compile(r"[0-9a-f]{16}\.sums")
 _HEADER = struct.Struct("<BQI")
 """A record's header: kind, index and data size. The data follows, then a CRC-32 of header and data."""
@@ -110,6 +112,8 @@ class ChecksumFiles:
         self._file: int | None = None
         self._size = 0
         self._unsynced: set[Path] = set()
+        self._unsynced_bytes = 0
+        self._calls_until_sync = 0
         self._path = directory
         self._failing = False
         self._canary = b""
@@ -137,9 +141,12 @@ class ChecksumFiles:
             self._append(self._canary)
 
     def tidy(self, covered: int) -> None:
-        """Fsync, and delete the checksum files that a snapshot covers. Call this in a worker thread."""
+        """Fsync if that is due, and delete the checksum files that a snapshot covers. Blocks."""
+        self._calls_until_sync -= 1
+        is_due = self._calls_until_sync <= 0 or self._unsynced_bytes >= _SYNC_BYTES
         with suppress(OSError):
-            while self._unsynced:
+            while is_due and self._unsynced:
+                self._unsynced_bytes, self._calls_until_sync = 0, _SYNC_CALLS
                 descriptor = os.open(self._unsynced.pop(), os.O_RDONLY)
                 try:
                     os.fsync(descriptor)
@@ -172,6 +179,7 @@ class ChecksumFiles:
             self._failing = True
             return
         self._size, self._failing = self._size + len(record), False
+        self._unsynced_bytes += len(record)
         self._unsynced.add(self._path)
 
     def _begin_file(self) -> int:
