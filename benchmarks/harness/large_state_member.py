@@ -223,6 +223,8 @@ async def main() -> None:
 
     threading.Thread(target=read, daemon=True).start()
     await member.start()
+    await asyncio.sleep(2 * TICK)
+    meter.take()  # A restarted member has replayed its own log, which is not part of catching up.
     while True:
         order, *arguments = json.loads(await orders.get())
         answer = None

@@ -31,6 +31,7 @@ _CPU_SECONDS_MIN, _CPU_SECONDS_PER_BYTE = 60.0, 1e-6
 """A child is in an endless loop if it has computed for about twenty times as long as the work should take."""
 _REAP_SECONDS, _REAP_POLLS_MAX = 0.005, 400
 _LENGTH_BYTES = 8
+_TRIM_BYTES = 4 << 20
 _PR_SET_PDEATHSIG = 1
 _FORBIDDEN_STATUS = 77
 _OUTSIDE = ("open", "os.", "shutil.", "socket.", "sqlite3.", "subprocess.", "tempfile.")
@@ -171,7 +172,7 @@ class _Child:
 def _fork(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool) -> int:
     import ctypes  # A member with a small state never needs it.
 
-    prctl, parent, posix = ctypes.CDLL(None).prctl, os.getpid(), _posix()
+    libc, parent, posix = ctypes.CDLL(None), os.getpid(), _posix()
     # A collection in the child could run the finalizers of the parent's garbage.
     collects = gc.isenabled()
     gc.disable()
@@ -183,10 +184,10 @@ def _fork(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool) -> int
             if not (pid := posix.fork()):
                 try:
                     if (
-                        prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)) == 0
+                        libc.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)) == 0
                         and os.getppid() == parent
                     ):
-                        _be_child(work, pipe, confined)
+                        _be_child(work, pipe, confined, libc)
                 finally:
                     os._exit(1)
         return int(pid)
@@ -196,7 +197,7 @@ def _fork(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool) -> int
             gc.enable()
 
 
-def _be_child(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool) -> NoReturn:
+def _be_child(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool, libc: Any) -> NoReturn:
     posix = _posix()
     pipe = _close_all_but(pipe)
     with suppress(OSError):  # If memory runs out, the kernel is to kill the child rather than the member.
@@ -211,8 +212,13 @@ def _be_child(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool) ->
         while left:
             left = left[posix.write(pipe, left) :]
 
+    sent = 0
     for message in filter(None, work()):
         send(message)
+        # The parent now holds these bytes, so the child returns their memory to the system.
+        if (sent := sent + len(message)) > _TRIM_BYTES and hasattr(libc, "malloc_trim"):
+            libc.malloc_trim(0)
+            sent = 0
     send(b"")
     os._exit(0)
 

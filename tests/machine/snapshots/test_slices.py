@@ -19,6 +19,7 @@ from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter
 from oarlock.machine.snapshots import sliced_state, writer
 from oarlock.machine.snapshots.census import Slicing, weight
+from oarlock.machine.snapshots.state_capture import CapturedPart
 from oarlock.machine.snapshots.writer import StateWriter
 from oarlock.machine.values import unordered_checksum
 from oarlock.machine.values.graph import Comparison
@@ -383,6 +384,15 @@ def test_a_query_may_add_to_a_defaultdict_between_steps(in_one_piece: list[Any])
     for number, _ in enumerate(adapter.capture_steps()):
         assert shop.groups[-1 - number] == [0]
     assert not in_one_piece
+
+
+def test_slices_are_released_as_they_are_read() -> None:
+    adapter = filled(dict[int, Article], articles())
+    adapter.backend.writer.slicing = SMALL
+    capture = adapter.capture()
+    [state] = [each.state for each in capture._pieces if isinstance(each, CapturedPart)]
+    before = state.size()
+    assert sum(map(len, capture.chunks())) > before > 100 * state.size()
 
 
 def test_a_cycle_does_not_make_a_small_state_large() -> None:

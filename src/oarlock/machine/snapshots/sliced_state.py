@@ -36,6 +36,10 @@ class SlicedState(NamedTuple):
     def parts(self) -> Iterator[bytes]:
         return _flat(self.pieces)
 
+    def drain(self) -> Iterator[bytes]:
+        """Like `parts`, but release each slice once it has been read."""
+        return _flat(self.pieces, release=True)
+
     def size(self) -> int:
         return sum(map(len, self.parts()))
 
@@ -59,14 +63,16 @@ class SlicedState(NamedTuple):
         return total
 
 
-def _flat(pieces: Iterable[bytes | SlicedContainer]) -> Iterator[bytes]:
+def _flat(pieces: Iterable[bytes | SlicedContainer], *, release: bool = False) -> Iterator[bytes]:
     for piece in pieces:
         if isinstance(piece, bytes):
             yield piece
             continue
         yield piece.header
         for each in piece.slices:
-            yield from _flat(each.pieces)
+            yield from _flat(each.pieces, release=release)
+            if release:
+                each.pieces.clear()
 
 
 def _summarized(pieces: list[bytes | SlicedContainer], optional: Defaults) -> Stepwise[bytes]:

@@ -336,7 +336,7 @@ class StateWriter:
             yield state
             return
         if isinstance(state, SlicedState):
-            yield from state.parts()
+            yield from state.drain()
             return
         yield frozen_header(state, state.size)
         first = 0
