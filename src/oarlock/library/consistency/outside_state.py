@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import enum
 import gc
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from itertools import count, islice
 from typing import Any
 
@@ -70,8 +70,11 @@ class OutsideState:
         self._initial = self._describe(Reach(self._program, self._roots))
         backend.veto = self.check
 
-    def check(self) -> str:
-        """Look for changes and for sentinels, and return `problem`."""
+    def check(self) -> Callable[[], str]:
+        """Look for changes. Return a function that also looks for sentinels, and returns `problem`.
+
+        That function may walk the whole state, so it is left to the child that captures a large one.
+        """
         reach = Reach(self._program, self._roots)
         now = self._describe(reach)
         changed = [name for name in self._initial if now.get(name) != self._initial[name]]
@@ -81,6 +84,10 @@ class OutsideState:
                 "or cannot be checked, so no snapshot is written: make it an annotated attribute, "
                 f'or declare caches=["{name}"] if it is not state'
             )
+        self.problem = self._changed or self.problem
+        return partial(self._conclude, reach)
+
+    def _conclude(self, reach: Reach) -> str:
         self.problem = self._changed or self._sentinel_problem(reach)
         return self.problem
 

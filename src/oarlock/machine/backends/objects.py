@@ -39,7 +39,8 @@ class ObjectBackend(Backend):
     """A state in memory, with the class's own `snapshot` and `restore`, derived ones, or none.
 
     Attributes:
-        veto: Returns why no snapshot may be written, or "".
+        veto: Called before a capture. The capture calls its result, which says why no snapshot may be
+            written, or returns "".
 
     Raises:
         UsageError: `machine` is not a state machine, or its state cannot be serialized.
@@ -82,7 +83,7 @@ class ObjectBackend(Backend):
         self._queried = False
         self._has_pure_queries = vars(type(machine)).get("__oarlock_pure_queries__", False)
         """Whether the class itself, not one of its bases, declares that no query changes an attribute."""
-        self.veto: Callable[[], str] = str
+        self.veto: Callable[[], Callable[[], str]] = lambda: str
 
     @property
     def methods(self) -> SnapshotMethods:
@@ -162,11 +163,10 @@ class ObjectBackend(Backend):
     ) -> Stepwise[Capture]:
         """Return the steps of `capture`. What this method does before them is not lost in a forked child."""
         self._originals.check()
-        if problem := self.veto():
-            raise CaptureFailed(problem) from ValueError(problem)
-        return self.writer.capture(
+        steps = self.writer.capture(
             sessions, version, extensions, whole=whole, provisional=self.provisional, decimal=decimal
         )
+        return _unless(self.veto(), steps)
 
     def capture_state(self, level: int) -> Checkable | None:
         return finish(self.capture_state_steps(level))
@@ -237,6 +237,12 @@ class ObjectBackend(Backend):
 
     def classes(self) -> list[type]:
         return [] if self._methods is None else self._methods.classes()
+
+
+def _unless(objection: Callable[[], str], steps: Stepwise[T]) -> Stepwise[T]:
+    if problem := objection():
+        raise CaptureFailed(problem) from ValueError(problem)
+    return (yield from steps)
 
 
 def _outline(machine: StateMachine) -> dict[str, Any]:
