@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
+import celery.exceptions
 import pytest
 from celery.app.task import Context
 from celery.exceptions import ChordError
 
+import oarlock.sync
 from oarlock.celery.settings import warn_once
 from tests.celery.conftest import Shop
 from tests.celery.test_backend import Chord
 from tests.celery.test_delivery import Names
+from tests.polling import PATIENCE
 
 LARGE = "x" * 2_100_000
 
@@ -96,3 +99,17 @@ def test_a_chord_whose_id_is_an_enum_finishes(shop: Shop, oarlock_member: Any) -
         backend.on_chord_part_return(request, "SUCCESS", 1)
         sent.append(queue.size())
     assert sent == [0, 1]
+
+
+async def test_calls_block_a_running_event_loop_as_they_do_on_redis(shop: Shop) -> None:
+    """An application may send tasks from an asynchronous view, or while its server starts."""
+    result = shop.note.delay(1)
+    assert result.state == "PENDING"
+    with pytest.raises(celery.exceptions.TimeoutError):
+        result.get(0.01)
+    shop.app.backend.mark_as_done(result.id, 2)
+    assert result.get(PATIENCE) == 2
+    assert shop.app.control.inspect(timeout=0.01).ping() is None
+    shop.app.pool.force_close_all()
+    with pytest.raises(oarlock.UsageError, match="would block the event loop"):
+        oarlock.sync.connect().structures()

@@ -102,6 +102,8 @@ def cluster_in(file: str | None) -> Cluster:
     key = file, None if file else os.environ.get("OARLOCK_CLUSTER")
     if (cluster := _clients.get(key)) is None:
         cluster = _clients.setdefault(key, connect(file))
+        # Celery has only blocking calls, and applications make them in asynchronous views, too.
+        cluster._client._access.may_block_loops = True
     return cluster
 
 

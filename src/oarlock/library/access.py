@@ -117,6 +117,8 @@ class Access(ABC):
     methods: Methods
     is_elsewhere = False
     """Whether the member runs in another process, so that commands and queries need no event loop here."""
+    may_block_loops = False
+    """Whether blocking calls are allowed in a thread that runs an event loop, as Celery's users expect."""
 
     @abstractmethod
     async def start(self) -> None:

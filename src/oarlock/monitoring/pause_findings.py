@@ -17,7 +17,7 @@ _CAUSES = {
     "command": ("a command", "divide the work among several commands, because each one blocks every member"),
     "garbage_collection": (
         "Python's garbage collector",
-        "keep fewer objects in the process, or call gc.freeze() once they are loaded",
+        f"{_SMALLER}. A program of your own can also call gc.freeze() once its objects are loaded",
     ),
     "application": (
         "the application's own code, unless the system had suspended the process",

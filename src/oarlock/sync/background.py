@@ -36,9 +36,16 @@ def prepare(ask: Callable[[], Awaitable[R]], instead: str) -> CrossThreadCall[R]
 
 
 def check_may_block(instead: str) -> None:
-    """Raise `UsageError` if an event loop is running in this thread."""
-    if asyncio._get_running_loop() is not None and not _in_notebook():
+    """Raise `UsageError` if an event loop is running in this thread, unless `instead` is empty."""
+    if instead and asyncio._get_running_loop() is not None and not _in_notebook():
         raise UsageError(f"this call would block the event loop that is running here: use {instead}")
+
+
+def unless_allowed(access: Access, instead: str) -> str:
+    """Return `instead`, or "" if a call through `access` may block this thread's event loop."""
+    # The background loop executes the call, and so would wait for itself.
+    is_allowed = access.may_block_loops and asyncio._get_running_loop() is not background_loop()
+    return "" if is_allowed else instead
 
 
 def _in_notebook() -> bool:
@@ -94,16 +101,19 @@ def drive(access: Access, ask: Callable[[], Awaitable[R]], instead: str, timeout
     their I/O in this thread, too.
     """
     if not access.is_elsewhere or asyncio._get_running_loop() is not None:
-        return wait(ask, instead, timeout)
+        return wait(ask, unless_allowed(access, instead), timeout)
     return run_inline(ask, lambda function: wait(function, instead, timeout))
 
 
 class Synchronous(Protocol[A_co]):
     """An object whose methods call those of an asynchronous object, and wait for their results."""
 
-    _instead: str
     _timeout: float
     """The default timeout of calls."""
+
+    @property
+    def _instead(self) -> str:
+        """See `wait`."""
 
     def _asynchronous(self) -> A_co:
         """The asynchronous object. Called in the background thread."""

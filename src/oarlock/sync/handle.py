@@ -15,7 +15,7 @@ from oarlock.library.session import Session as AsyncSession
 from oarlock.library.session import SessionPart as AsyncSessionPart
 from oarlock.library.session import TakesBytes
 from oarlock.machine import Machine, StateMachine
-from oarlock.sync.background import drive, wait, waits
+from oarlock.sync.background import drive, unless_allowed, wait, waits
 from oarlock.sync.changes import StateChanges
 from oarlock.sync.held import OnLost
 from oarlock.sync.recipes import INSTEAD, Job, QueryWatch, ReplicaLock
@@ -158,7 +158,9 @@ class Requests(Generic[M]):
 class ClusterHandle(Requests[M]):
     """Requests, sessions, change events and administration: see `oarlock.Replica` for each method."""
 
-    _instead = INSTEAD
+    @property
+    def _instead(self) -> str:
+        return unless_allowed(self._requests._access, INSTEAD)
 
     def __init__(self, handle: AsyncHandle[M]) -> None:
         super().__init__(handle)

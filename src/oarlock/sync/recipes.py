@@ -21,7 +21,7 @@ from oarlock.library.recipes.leadership import is_interruption
 from oarlock.library.recipes.lock import Lock as AsyncLock
 from oarlock.library.recipes.watch import PAUSE_SECONDS
 from oarlock.library.recipes.watch import Watch as AsyncWatch
-from oarlock.sync.background import wait
+from oarlock.sync.background import unless_allowed, wait
 from oarlock.sync.held_lease import INSTEAD as INSTEAD
 from oarlock.sync.held_lease import HeldLease
 from oarlock.sync.items import Items
@@ -126,9 +126,8 @@ class QueryWatch(Generic[R]):
 
     def wait_while(self, value: R, timeout: Duration | None, *, claim: bool = False) -> R:
         """Wait until the result differs from `value`, and return it: see `oarlock.QueryWatch.wait_while`."""
-        return wait(
-            partial(self._watch.wait_while, value, timeout, claim=claim), INSTEAD, in_seconds(timeout)
-        )
+        ask = partial(self._watch.wait_while, value, timeout, claim=claim)
+        return wait(ask, unless_allowed(self._watch._access, INSTEAD), in_seconds(timeout))
 
 
 class _Boxed(Generic[R]):
