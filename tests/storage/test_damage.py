@@ -255,7 +255,7 @@ def test_invalid_bytes_in_place_of_committed_entries_are_corruption() -> None:
 def test_a_large_torn_write_is_zeroed_completely() -> None:
     """No part of it may remain after the record that replaces it."""
     files = MemoryFiles()
-    batches = [(None, make_entries(1, 1)), (None, make_entries(2, 2, data=b"x" * (2 << 20)))]
+    batches = [(None, make_entries(1, 1)), (None, make_entries(2, 2, data=b"x" * (3 << 19)))]
     run_log(files, batches, close=False, segment_bytes=4 << 20)
     path = WAL / "00000000000000000001.log"
     data = bytearray(files.contents(path))
