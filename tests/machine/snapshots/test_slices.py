@@ -410,3 +410,23 @@ def test_slices_need_a_fraction_of_the_memory_of_one_piece() -> None:
         peaks.append(tracemalloc.get_traced_memory()[1])
         tracemalloc.stop()
     assert peaks[1] < peaks[0] / 5
+
+
+@pytest.mark.parametrize("kind", [list, dict])
+def test_a_query_that_reorders_a_container_between_slices_loses_no_item(
+    kind: type, in_one_piece: Any
+) -> None:
+    items: Any = [*range(N)] if kind is list else dict.fromkeys(range(N), 0)
+    adapter = filled(list[int] if kind is list else dict[int, int], items)
+    adapter.backend.writer.slicing, steps = SMALL, adapter.capture_steps()
+    with pytest.raises(StopIteration) as done:  # noqa: PT012
+        while True:
+            next(steps)
+            if kind is list:
+                items.reverse()
+            else:
+                items[first] = items.pop(first := next(iter(items)))
+    other = member(type(adapter.machine)())
+    with closing(done.value.value) as capture:
+        other.install(other.prepare([b"".join(capture.chunks())]), 1)
+    assert (sorted(other.machine.value), in_one_piece) == ([*range(N)], [])

@@ -133,13 +133,18 @@ def _inside(cls: type, values: list[Any]) -> Iterator[Any]:
     if read is not None:
         groups.append(map(dict.values, map(read, values)))
     if kind is MAP:
-        maps = list(map(steady, values)) if cls is defaultdict else values
-        groups += [maps, map(dict.values, maps)]
+        groups += [map(list, values), map(list, map(dict.values, values))]  # See `steady_items`.
     elif kind is not OBJECT:
-        groups.append(values)
+        groups.append(map(list, values) if cls is list else values)
     return chain.from_iterable(chain.from_iterable(groups))
 
 
-def steady(container: Any) -> Any:
-    """Return a container that stays as it is between steps. A query may add keys to a `defaultdict`."""
-    return container.copy() if type(container) is defaultdict else container
+def steady_items(container: Any) -> Iterator[Any]:
+    """Return the items that a container has now, which are pairs for a dictionary.
+
+    Between two steps, a query may sort a list, move a key to the end, or add one to a `defaultdict`. An
+    iterator over the container itself would then skip some items, and repeat others.
+    """
+    if isinstance(container, dict):
+        return zip(list(container), list(container.values()), strict=True)
+    return iter(list(container))

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from msgspec import Raw
 
-from oarlock.machine.snapshots.census import Indivisible, Stepwise, steady, weight
+from oarlock.machine.snapshots.census import Indivisible, Stepwise, steady_items, weight
 from oarlock.machine.snapshots.shells import Hole, Path, Shell, alike, at, replaced, shell_of
 from oarlock.machine.snapshots.slice_check import SliceCheck
 from oarlock.machine.snapshots.sliced_state import Slice, SlicedContainer, SlicedState
@@ -126,9 +126,9 @@ class Slicer:
 
     def _slices(self, hole: Hole, may_nest: bool) -> Iterator[Shell]:
         """Yield the items of a container in small containers. An item that is large comes alone."""
-        container, limit = steady(hole.container), self._slice_values
+        container, limit = hole.container, self._slice_values
         is_map = isinstance(container, dict)
-        left, taken, count = iter(container.items() if is_map else container), list[Any](), 1
+        left, taken, count = steady_items(container), list[Any](), 1
         while taken := [*taken, *islice(left, max(count - len(taken), 0))]:
             some = alike(container, items := taken[:count])
             values = weight([some], limit)
