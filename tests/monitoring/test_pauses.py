@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import _thread
 import gc
+import signal
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -32,7 +35,7 @@ class Sleeper(oarlock.StateMachine):
 @pytest.fixture
 def now(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[float]]:
     """A clock for the record of activities, which the test advances."""
-    clock = [monotonic()]
+    clock = [-1000.0]  # No real collection falls into its periods.
     monkeypatch.setattr(pauses, "monotonic", lambda: clock[0])
     pauses._finished.clear()
     yield clock
@@ -62,19 +65,44 @@ def test_work_on_the_loop_counts_before_work_in_another_thread(now: list[float])
     assert cause_of_pause(began, now[0]) == "command"
 
 
-def test_a_collection_counts_before_the_work_that_it_interrupts(now: list[float]) -> None:
+def test_a_collection_counts_before_the_work_that_it_interrupts() -> None:
     class Slow:
         def __del__(self) -> None:
-            now[0] += 1.0
+            times.append(monotonic())
+            time.sleep(0.01)
+            times.append(monotonic())
 
+    times: list[float] = []
     pauses.watch_collections()
-    began = now[0]
     with activity("command"):
         cycle: list[object] = [Slow()]
         cycle.append(cycle)
         del cycle
         gc.collect(1)
-    assert cause_of_pause(began, now[0]) == "garbage_collection"
+    assert cause_of_pause(*times) == "garbage_collection"
+
+
+def test_a_signal_that_arrives_during_a_collection_reaches_the_program() -> None:
+    class Cycle:
+        itself: object
+
+    def interrupt(number: int, frame: object) -> None:
+        raise TimeoutError
+
+    others, before = gc.callbacks[:], signal.signal(signal.SIGUSR1, interrupt)
+    gc.callbacks.clear()  # Hypothesis has a callback, too.
+    try:
+        pauses.watch_collections()
+        cycle = Cycle()
+        cycle.itself = cycle
+        # Only code in C runs between the signal and the end of the collection.
+        Cycle.__del__ = staticmethod(partial(_thread.interrupt_main, signal.SIGUSR1))  # type: ignore[attr-defined]
+        with pytest.raises(TimeoutError):  # noqa: PT012
+            del cycle
+            gc.collect(1)
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+        gc.callbacks[:] = others
 
 
 @pytest.mark.slow

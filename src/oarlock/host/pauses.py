@@ -6,11 +6,13 @@ The record belongs to the process, because work in any thread can hold the GIL, 
 from __future__ import annotations
 
 import gc
+from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from threading import get_ident
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from oarlock.host.clock import monotonic
 
@@ -19,6 +21,7 @@ Cause = Literal["snapshot", "checksum", "loading", "command", "garbage_collectio
 _NOTED_SECONDS = 0.005
 """Shorter work is forgotten, so that it does not evict the work that explains a pause."""
 _SPANS_MAX = 1000
+_COLLECTIONS_MAX = 5000
 
 
 class _Span(NamedTuple):
@@ -30,7 +33,25 @@ class _Span(NamedTuple):
 
 _finished: deque[_Span] = deque(maxlen=_SPANS_MAX)
 _running: dict[object, _Span] = {}
-_collection_began = 0.0
+_collection_starts: deque[float] = deque(maxlen=_COLLECTIONS_MAX)
+_collection_ends: deque[float] = deque(maxlen=_COLLECTIONS_MAX)
+
+
+def _noting_time(times: deque[float]) -> property:
+    """Return a property that appends the time whenever it is read, and runs no Python code for that."""
+    return property(partial(next, map(times.append, iter(monotonic, None))))
+
+
+class _Phases:
+    """Has an attribute for each phase that the garbage collector passes to its callbacks."""
+
+    start = _noting_time(_collection_starts)
+    stop = _noting_time(_collection_ends)
+
+
+_on_collection = partial(getattr, _Phases())
+"""The callback for the collector. In a Python function, the handler of a signal that has arrived during the
+collection would run, and the collector would discard its exception, such as `KeyboardInterrupt`."""
 
 
 @contextmanager
@@ -58,12 +79,11 @@ def watch_collections() -> None:
         gc.callbacks.append(_on_collection)
 
 
-def _on_collection(phase: str, info: dict[str, Any]) -> None:
-    global _collection_began
-    if phase == "start":
-        _collection_began = monotonic()
-    elif _collection_began:
-        note_activity("garbage_collection", monotonic() - _collection_began)
+def _collections() -> Iterator[_Span]:
+    starts = list(_collection_starts)
+    for ended in list(_collection_ends):
+        if count := bisect_right(starts, ended):
+            yield _Span("garbage_collection", 0, starts[count - 1], ended)
 
 
 def cause_of_pause(began: float, ended: float) -> Cause:
@@ -73,7 +93,7 @@ def cause_of_pause(began: float, ended: float) -> Cause:
     thread may have been waiting, too.
     """
     collecting, here, elsewhere = (defaultdict[Cause, float](float) for _ in range(3))
-    for span in (*_finished.copy(), *_running.copy().values()):
+    for span in (*_collections(), *_finished.copy(), *_running.copy().values()):
         if span.cause == "garbage_collection":
             seconds = collecting
         else:
