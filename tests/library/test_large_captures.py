@@ -272,6 +272,28 @@ async def test_a_restore_runs_in_a_child_only_as_long_as_it_stays_inside_its_pro
     assert (len(children), "might use a connection or a file" in caplog.text) == (2, True)
 
 
+class Auditing(Exporting):
+    """Its `snapshot` writes to a file that the program has opened before, and that a child lacks."""
+
+    audit: Any = None
+
+    def snapshot(self) -> tuple[list[int], int]:
+        if Auditing.audit is not None:
+            Auditing.audit.write(b"snapshot\n")
+        return super().snapshot()
+
+
+async def test_the_member_takes_over_from_a_child_that_misses_an_open_file(
+    start: Any, children: list[int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(large_captures, "shares_mapped_files", lambda: False)
+    [member] = await start(Auditing)
+    with (tmp_path / "audit").open("wb", buffering=0) as audit, monkeypatch.context() as patch:
+        patch.setattr(Auditing, "audit", audit)
+        assert await member.snapshot()
+    assert len(children) == 1
+
+
 # ---- Programs with busy threads
 
 

@@ -17,7 +17,7 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from oarlock.errors import OarlockError, invariant
+from oarlock.errors import DECODE_ERRORS, OarlockError, invariant
 from oarlock.host import forked_work
 from oarlock.host.forked_work import ChildFailed, can_fork, shares_mapped_files
 from oarlock.host.memory import available_bytes, resident_bytes
@@ -53,6 +53,8 @@ class _Report(msgspec.Struct):
     failure: str = ""
     has_cause: bool = False
     """Whether the failure would recur: see `CaptureFailed`."""
+    may_be_of_child: bool = False
+    """Whether the application's code may have failed only because a child has no files and no threads."""
     warnings: list[str] = []
     cpu_seconds: float = 0.0
 
@@ -283,6 +285,9 @@ class LargeCaptures:
             *chunks, last = await forked_work.run_in_child(
                 lambda: _with_report(work), cause, confined=confined
             )
+            report = msgspec.msgpack.decode(last, type=_Report)
+            if report.may_be_of_child:
+                raise ChildFailed(report.failure)
         except ChildFailed as error:
             self._fork_after = self._clock() + RETRY_SECONDS
             _log.warning(
@@ -291,7 +296,6 @@ class LargeCaptures:
                 *(error, RETRY_SECONDS),
             )
             return None
-        report = msgspec.msgpack.decode(last, type=_Report)
         for text in report.warnings:
             self._warn_once(text)
         return chunks, report
@@ -317,6 +321,8 @@ def _with_report(work: Callable[[_Report], Iterator[bytes]]) -> Iterator[bytes]:
         yield from work(report)
     except CaptureFailed as error:
         report.failure, report.has_cause = str(error), error.__cause__ is not None
+        is_about_a_value = isinstance(error.__cause__, (TypeError, *DECODE_ERRORS))
+        report.may_be_of_child = report.has_cause and not is_about_a_value
     report.cpu_seconds = time.process_time()
     yield msgspec.msgpack.encode(report)
 
