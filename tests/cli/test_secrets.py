@@ -87,13 +87,13 @@ def test_the_library_repeats_no_token_and_no_file_content_in_place_of_an_address
     "line",
     [
         "get key --endpoints {}",
-        f"get key --debug --endpoints {ADDRESS},{{}}",
+        "get key --debug --endpoints {address},{}",
         "endpoint status --endpoints {}",
         "endpoint health --endpoints {}",
         "defrag --endpoints {}",
         "doctor --endpoints {}",
         "bench put --endpoints {}",
-        f"make-mirror {{}} --endpoints {ADDRESS}",
+        "make-mirror {} --endpoints {address}",
         "serve --listen-client-urls {}",
         "serve --initial-cluster {}",
         "serve --initial-cluster a={}",
@@ -112,7 +112,7 @@ def test_the_command_line_repeats_no_token_in_a_url(
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)  # --debug would affect later tests.
     # Where no URL is expected, only a scheme tells that a word is one.
     for url in URLS[:3] if line in ("serve {}", "replica list {}") else URLS:
-        code, output, errors = oarlock(*line.format(url).split())
+        code, output, errors = oarlock(*line.format(url, address=ADDRESS).split())
         assert code != 0
         assert PART not in output + errors
 
