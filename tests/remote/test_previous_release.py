@@ -1,4 +1,4 @@
-"""A cluster of 0.3 is upgraded under load, and can roll back until its operator raises the feature level."""
+"""Clusters of 0.3 and 0.4 are upgraded under load, and can roll back until the feature level is raised."""
 
 from __future__ import annotations
 
@@ -241,6 +241,25 @@ async def test_a_rolling_upgrade_from_0_3_under_load_from_clients_of_both_releas
             await cluster.start("c", old)
             assert await asyncio.wait_for(cluster.running["c"].wait(), PATIENCE)
             assert "format 5, which needs a newer Oarlock" in cluster.log("c")
+            assert not [name for name in MEMBERS if "differ" in cluster.log(name)]
+        finally:
+            await cluster.close()
+
+
+@pytest.mark.peers
+@pytest.mark.processes
+@pytest.mark.parametrize("kind", [LibraryCluster, ReadyCluster])
+async def test_a_cluster_of_0_4_is_upgraded_under_load_and_rolls_back(kind, tmp_path, tmp_path_factory):
+    old = environment_of("5949400d", tmp_path_factory)
+    with closing(PortReservation()) as ports:
+        cluster = kind(tmp_path, ports)
+        try:
+            for name in (*MEMBERS, "old client"):
+                await cluster.start(name, old)
+            await cluster.start("new client", NEW)
+            await cluster.check()
+            await cluster.deploy(MEMBERS, NEW)
+            await cluster.deploy("bc", old)
             assert not [name for name in MEMBERS if "differ" in cluster.log(name)]
         finally:
             await cluster.close()
