@@ -309,7 +309,7 @@ MACHINE = (
     Mutation(
         "sessions_not_restored",
         "6.3: a restored member knows the sessions",
-        StateReader.decode,
+        StateReader._decoded,
         "Sessions.from_records(stored.now, stored.sessions)",
         "Sessions()",
     ),
