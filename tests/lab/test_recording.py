@@ -47,7 +47,8 @@ def test_a_recording_ends_as_the_simulation_and_does_not_change_it(seed: int) ->
     assert digest == plain.digest
     state = state_at(run, run["until"])
     running = [member for member, fields in state.members.items() if fields["role"] != "stopped"]
-    assert len(running) == draw(seed).parameters.members
+    initial, grows = draw(seed).parameters.members, any(each.kind == "add_self" for each in draw(seed).faults)
+    assert len(running) > initial if grows else len(running) == initial
     for member in running:
         assert state.members[member]["commit"] == committed
         log = state.logs[member]

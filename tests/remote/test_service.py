@@ -66,7 +66,10 @@ async def test_a_member_whose_data_was_put_back_refuses_a_client_that_has_seen_m
 
     for response in await (await connect()).ask(*requests_after(seen)):
         assert isinstance(response, Failure)
-        assert (response.name, response.attributes) == ("UsageError", {ROLLED_BACK: True})
+        assert (response.name, response.attributes) == (
+            "UsageError",
+            {ROLLED_BACK: True, "code": "usage_error"},
+        )
         assert f"seen index {seen}, but the log ends at index {response.index}." in response.arguments[0]
     assert await member.part(member.machine.hits).query(Counter.get, "a") == 1
     [error] = [each for each in caplog.records if each.levelno >= logging.ERROR]
