@@ -336,6 +336,8 @@ def test_a_call_that_gevent_copies_into_a_forked_child_ends_there(oarlock_member
 AT_EXIT = """
 import sys, threading
 import oarlock.sync
+from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.sync.background import wait
 
 cluster, entered = oarlock.sync.connect(sys.argv[1], request_timeout=60), threading.Barrier(2)
 cluster.queue("jobs", int).put(1)
@@ -348,6 +350,9 @@ def hold():
 threading.Thread(target=hold, daemon=True).start()
 entered.wait()
 threading.Thread(target=cluster.lock("door", ttl=3600).__enter__, daemon=True).start()
+# A request that begins during the exit may be cut off, as by a kill. So the second thread has to be waiting.
+while not wait(lambda: cluster._client._built_in_locks().query(LockTable.held), "")[0].waiters:
+    pass
 """
 
 
