@@ -159,14 +159,15 @@ def test_a_snapshots_size_is_checked_first_and_it_may_use_the_reserve() -> None:
     assert snapshots.write(SNAPSHOT, [bytes(2 * MIB)]).size == 2 * MIB
 
 
-def test_a_member_can_open_its_directory_on_a_completely_full_disk() -> None:
+def test_a_member_can_open_its_directory_on_a_completely_full_disk(tmp_path: Path) -> None:
     files = disk(40 * MIB)
-    path = Path("/data")
+    path = tmp_path / "data"  # The store's directory is on the real file system.
+    snapshots = path / SNAPSHOTS.name
     DataDir.open(path, cluster_id=1, member_id=2, boot_id="b", files=files).close(clean=True)
-    assert DiskSpace(files, SNAPSHOTS).refill()
-    files.create(DATA / "others").preallocate(files.space(DATA).free)
+    assert DiskSpace(files, snapshots).refill()
+    files.create(path / "others").preallocate(files.space(path).free)
     DataDir.open(path, cluster_id=1, member_id=2, boot_id="b", files=files).close(clean=True)
-    assert RESERVE_NAME not in files.list_dir(SNAPSHOTS)
+    assert RESERVE_NAME not in files.list_dir(snapshots)
 
 
 def test_pages_of_zeros_in_a_snapshot_take_no_space(tmp_path: Path) -> None:
