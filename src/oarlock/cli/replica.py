@@ -270,7 +270,7 @@ def _upgrade(data_dir: Path | None, config: Path | None) -> None:
 
 async def _upgrade_cluster(access: RemoteAccess) -> None:
     from oarlock.library.remote.messages import GetStatus
-    from oarlock.machine.built_in.extensions import LEVEL, RELEASES
+    from oarlock.machine.levels import LEVEL, RELEASES
 
     click.echo(f"The cluster is at version {await access.upgrade(_CONNECT_SECONDS)}.")
     status = json.loads(await access.ask(GetStatus, _CONNECT_SECONDS, repeat=True))

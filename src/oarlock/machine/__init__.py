@@ -7,9 +7,10 @@ Reading order: `declare` (the application's API), `ports` (the runtime's interfa
 may enter the log), `dispatcher` (applies entries), `backends` (hold the state), `clock` (the cluster clock)
 and `parts` (nested state machines). Three packages describe themselves: `values`, `snapshots` and `built_in`.
 
-`versions` supports rolling upgrades of a class, and `topics` says which queries a command can affect.
-`context` fixes the context variables with which the application's code runs. `direct_calls` and
-`fingerprints` detect bugs of the application, and `tracebacks` keeps failures from holding memory.
+`versions` supports rolling upgrades of a class, and `levels` those of Oarlock. `topics` says which queries a
+command can affect. `context` fixes the context variables with which the application's code runs.
+`direct_calls` and `fingerprints` detect bugs of the application, and `tracebacks` keeps failures from holding
+memory.
 """
 
 from oarlock.machine.built_in.sessions import (

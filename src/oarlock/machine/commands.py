@@ -18,14 +18,13 @@ from oarlock.machine.built_in.extensions import (
     BEGIN_EPOCH,
     BUILT_IN,
     ENABLE,
-    LEVEL,
     LOCKS,
-    RELEASES,
     Extensions,
     NotEnabled,
 )
 from oarlock.machine.built_in.sessions import MANAGEMENT, checksum_of
 from oarlock.machine.declare import StateMachine, commands_of, level_of, queries_of, upgrades_of
+from oarlock.machine.levels import LEVEL, RELEASES
 from oarlock.machine.values.calls import (
     DEPTH_MAX,
     Call,

@@ -23,7 +23,7 @@ from oarlock.machine._compat import state_at
 from oarlock.machine.backends.base import Backend, Returned
 from oarlock.machine.backends.bytes import BytesBackend, is_machine
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE, RELEASES, NotEnabled
+from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE, NotEnabled
 from oarlock.machine.built_in.sessions import (
     CLOSE,
     FAILED,
@@ -42,6 +42,7 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.error_texts import command_failure
 from oarlock.machine.fingerprints import Fingerprints
+from oarlock.machine.levels import RELEASES
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
 from oarlock.machine.snapshots.census import Stepwise

@@ -19,7 +19,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, WrongVersion
 from oarlock.host.advice import wording
-from oarlock.machine.built_in.extensions import LEVEL
+from oarlock.machine.levels import LEVEL
 from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
 from oarlock.runtime.leader_changes import member_name

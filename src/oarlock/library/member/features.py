@@ -20,12 +20,11 @@ from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import (
     BEGIN_EPOCH,
     ENABLE,
-    LEVEL,
     LOCKS,
-    RELEASES,
     NotEnabled,
     encode_enable,
 )
+from oarlock.machine.levels import LEVEL, RELEASES
 from oarlock.machine.versions import SWITCH
 from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name

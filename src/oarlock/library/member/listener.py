@@ -37,8 +37,8 @@ from oarlock.library.remote.messages import (
     frame,
 )
 from oarlock.library.security import ServeSettings, secret_of
-from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.machine.built_in.sessions import OPEN, SESSIONS_MAX
+from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import Call
 from oarlock.node.history import logged_id
 from oarlock.raft import NodeId

@@ -19,7 +19,7 @@ from oarlock.library.member.service import Connection, Service
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, frame
 from oarlock.library.shared.messages import Hello, StatusUpdate, decode_greeting
 from oarlock.library.source_code import code_of
-from oarlock.machine.built_in.extensions import LEVEL
+from oarlock.machine.levels import LEVEL
 from oarlock.wire.framing import FRAME_BYTES_MAX
 
 _log = logging.getLogger("oarlock.library")

@@ -4,9 +4,8 @@ Like client sessions, locks and TTLs are stored separately from the result of th
 method. The snapshots and checksums of existing classes, including subclasses of the built-in collections, are
 therefore unaffected.
 
-The *feature level* says what the log and the snapshots may contain. A log entry raises it, so that earlier
-entries keep their effect when they are replayed. The *epoch* separates a restored or recovered cluster from
-its source. See `oarlock.library.member.features` for when both are logged.
+So are the feature level (see `oarlock.machine.levels`) and the *epoch*, which separates a restored or
+recovered cluster from its source. See `oarlock.library.member.features` for when both are logged.
 """
 
 from __future__ import annotations
@@ -27,6 +26,7 @@ from oarlock.machine.built_in.cleanup import Cleanup
 from oarlock.machine.built_in.deadlines import Deadlines, FrozenDeadlines
 from oarlock.machine.built_in.lock_table import LockTable, Semaphore
 from oarlock.machine.declare import StateMachine, command
+from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.parts import by_prefix
 from oarlock.machine.snapshots.state_capture import array_header, map_header
 from oarlock.machine.values.codec import Codec
@@ -38,22 +38,6 @@ BUILT_IN = "oarlock/"
 LOCKS = f"{BUILT_IN}locks."
 ENABLE, BEGIN_EPOCH = f"{BUILT_IN}enable", f"{BUILT_IN}begin_epoch"
 """The commands that only a member may propose."""
-LEVEL = 3
-"""The feature level of this release.
-
-- 0: what 0.1 has.
-- 1: the built-in locks, TTLs, delays and dead letters of 0.2.
-- 2: epochs, commands for a part of a part, derived snapshots, details (`oarlock.machine.values.details`) and
-  loans (`oarlock.machine.values.loans`).
-- 3: values with tags, and the gate for what commands store in batteries.
-  Commands run in a fixed context, and derived snapshots omit what no command changes. Snapshots may end
-  with the checksums of what they omit, and with the decimal context.
-  The details of logged arguments go by name.
-  Named structures have transactions and budgets, count keys in bytes, and accept all writes that do not grow.
-  Their queues have jobs with histories, and there are consumers and channels.
-"""
-RELEASES = {1: "0.2", 2: "0.3", 3: "0.4"}
-"""The release that has introduced each feature level."""
 _SLICE_KEYS = 1024
 """How many keys or deadlines a snapshot's thread encodes at a time, while it holds the GIL."""
 _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
@@ -104,7 +88,7 @@ class Extensions(StateMachine):
     """The built-in locks and the TTLs of keys that belong to one state machine.
 
     Attributes:
-        level: The feature level: see `LEVEL`.
+        level: The feature level: see `oarlock.machine.levels`.
         deadlines: The expiry times in each collection that has used TTLs, keyed by the collection's command
             prefix, such as "cache.". Their weight is a checksum of the times.
         cleanup: Frees expired keys and cleared collections in steps.
@@ -150,7 +134,7 @@ class Extensions(StateMachine):
         offset = self.epoch.offset
         if microseconds + offset <= self.locks.last_token:  # after `skip_tokens`, or if the clock is wrong
             offset = self.locks.last_token
-        self._set_level(max(self.level, 2))
+        self._set_level(max(self.level, Since.EPOCHS))
         self.epoch = Epoch(microseconds + offset, cluster_id, self.epoch.origin or source, offset)
         self.locks.last_token = self.epoch.number
         for part in by_prefix(self._machine).values():
@@ -197,7 +181,7 @@ class Extensions(StateMachine):
         if not self.level:
             return []
         frozen = {prefix: each.freeze() for prefix, each in sorted(self.deadlines.items()) if each}
-        newer = (self.level, self.epoch) if self.level > 1 else ()
+        newer = (self.level, self.epoch) if self.level >= Since.EPOCHS else ()
         return [
             array_header(3 + len(newer)),
             *map(_encode, (self.locks.last_token, self.locks.semaphores)),
@@ -209,7 +193,7 @@ class Extensions(StateMachine):
     def _key_encoder(self, prefix: str) -> Callable[[Any], bytes]:
         """Return the function that encodes a list of a collection's keys."""
         battery = self._find(prefix)
-        return _encode if battery is None or self.level < 3 else codec_of_keys(battery).encode
+        return _encode if battery is None or self.level < Since.TAGS else codec_of_keys(battery).encode
 
     def encode(self) -> bytes:
         """Encode the state all at once: see `capture`."""

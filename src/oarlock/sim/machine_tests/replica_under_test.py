@@ -19,8 +19,8 @@ import msgspec
 from oarlock.errors import CommandFailed, OarlockError
 from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter, StateMachine, run_query
 from oarlock.machine.backends.bytes import apply_inline
-from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.machine.declare import queries_of
+from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.round_trip import changed_type
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
 from oarlock.sim.machine_tests.execution_history import (
