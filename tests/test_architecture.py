@@ -155,7 +155,7 @@ def label(path: Path) -> str:
 
 def test_every_package_has_a_row_in_the_layer_table() -> None:
     unlisted = [label(path) for path in modules() if not package_of(path)]
-    assert unlisted == ["__init__.py", "_compat.py", "_kombu.py", "rpc/__init__.py"]
+    assert unlisted == ["__init__.py", "_compat.py", "_exports.py", "_kombu.py", "rpc/__init__.py"]
 
 
 def test_the_core_and_the_state_machines_are_pure() -> None:
@@ -190,7 +190,7 @@ def test_imports_point_down(path: Path) -> None:
     may = allowed(package)
     for line, name in imports(path):
         parts = name.split(".")
-        if parts[0] != "oarlock" or len(parts) == 1:
+        if parts[0] != "oarlock" or len(parts) == 1 or parts[1] == "_exports":
             continue
         target = layer_of(parts[1:])
         if package == "" and target == "":

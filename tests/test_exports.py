@@ -8,6 +8,7 @@ import inspect
 import pkgutil
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,9 @@ from oarlock import errors
 PACKAGES = sorted(
     f"oarlock.{module.name}" for module in pkgutil.iter_modules(oarlock.__path__) if module.ispkg
 )
+LAZY = [
+    name for name in ("oarlock", *PACKAGES) if "export_lazily(" in Path(find_spec(name).origin).read_text()
+]
 
 
 @pytest.mark.parametrize("name", ["oarlock", *PACKAGES])
@@ -55,12 +59,35 @@ def test_dir_lists_exactly_the_exported_names() -> None:
         _ = oarlock.Nothing
 
 
-def test_type_checkers_see_all_exported_names() -> None:
+@pytest.mark.parametrize("name", LAZY)
+def test_type_checkers_see_the_names_that_a_package_exports_lazily(name: str) -> None:
     """The file lists the names twice: for type checkers, and for importing them when they are used."""
-    source = inspect.getsource(oarlock)
-    block = source[source.index("if TYPE_CHECKING:") : source.index("__version__ =")]
-    for name in oarlock.__all__:
-        assert name == "__version__" or name in block.replace(",", " ").split()
+    package = importlib.import_module(name)
+    declared = set()
+    for node in ast.walk(ast.parse(inspect.getsource(package))):
+        if isinstance(node, ast.AnnAssign):
+            declared.add(ast.unparse(node.target))
+        elif isinstance(node, ast.ImportFrom):
+            for each in {alias.name for alias in node.names} & set(package.__all__):
+                assert getattr(package, each) is getattr(importlib.import_module(node.module), each)
+                declared.add(each)
+    assert declared == set(package.__all__) - {"__version__"}
+    assert dir(package) == sorted(package.__all__)
+
+
+@pytest.mark.parametrize("name", LAZY)
+def test_no_module_hides_a_name_that_its_package_exports_lazily(name: str) -> None:
+    """Importing a module makes it an attribute of its package, so `__getattr__` would not be asked."""
+    package = importlib.import_module(name)
+    assert not {module.name for module in pkgutil.iter_modules(package.__path__)} & set(package.__all__)
+
+
+def test_a_module_is_an_attribute_of_its_package_before_it_is_imported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    messages = importlib.import_module("oarlock.raft.messages")
+    monkeypatch.delattr(oarlock.raft, "messages")
+    assert oarlock.raft.messages is messages
 
 
 @pytest.mark.processes
@@ -75,11 +102,11 @@ def test_importing_oarlock_is_fast_because_it_loads_no_other_module() -> None:
 
 @pytest.mark.parametrize("adapter", ["celery", "django"])
 def test_an_adapter_imports_only_the_public_api(adapter: str) -> None:
-    """The one exception has nothing to do with a cluster: it keeps tokens out of messages."""
+    """The exceptions have nothing to do with a cluster: one exports names, and one hides tokens."""
     public = ("oarlock.batteries", "oarlock.errors", "oarlock.sync")
     for path in (Path(oarlock.__file__).parent / adapter).rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             module = node.module if isinstance(node, ast.ImportFrom) else ""
             if module.startswith("oarlock.") and not module.startswith(f"oarlock.{adapter}"):
-                assert module in (*public, "oarlock.host.redaction"), path
+                assert module in (*public, "oarlock._exports", "oarlock.host.redaction"), path
                 assert not [each.name for each in node.names if each.name.startswith("_")], path

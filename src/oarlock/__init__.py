@@ -8,8 +8,9 @@ PYTEST_DONT_REWRITE: without this word, pytest warns if this module was imported
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING
+
+from oarlock._exports import export_lazily
 
 if TYPE_CHECKING:
     from oarlock.errors import (
@@ -71,6 +72,43 @@ if TYPE_CHECKING:
     from oarlock.node.force_new_cluster import RecoveredMember, Survivor, recover
     from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
     from oarlock.tls import Certificates
+else:
+    export_lazily(
+        __name__,
+        {
+            ".errors": """
+                Busy ChangeReason ChangeRefused CommandFailed ConditionFailed CorruptLog CorruptSnapshot
+                DataDirError DataLost DiskFailure DiskFull IncompatibleCode LeadershipLost LockHeld LockLost
+                Lost MessagesMissed NoRoom NotLeader OarlockError OutcomeUnknown OutOfSpace QueueEmpty Reject
+                RequestError RequestTimeout ResultTooLarge Retry SessionExpired Stopped StorageError
+                UsageError WrongVersion
+            """,
+            ".library.changes": "StateChange",
+            ".library.consistency.replay": "replay",
+            ".library.events": "ClusterChange",
+            ".library.members": "MemberInfo",
+            ".library.named.channel_handles": "NamedChannel",
+            ".library.named.consumer": "Consumer Delivery",
+            ".library.named.handles": "NamedCounter NamedDict NamedSet",
+            ".library.named.job_info": "JobInfo",
+            ".library.named.queue_handles": "NamedQueue",
+            ".library.named.step_handles": "Step",
+            ".library.named.transaction": "Transaction",
+            ".library.recipes.job": "Job",
+            ".library.recipes.leadership": "ReplicaLeadership",
+            ".library.recipes.lock": "Lock ReplicaLock",
+            ".library.recipes.watch": "QueryWatch Watch",
+            ".library.remote.client": "Cluster RemoteClient connect",
+            ".library.replica": "Replica",
+            ".library.restore": "restore",
+            ".library.session": "Session",
+            ".machine": "StateMachine after_restore command machine_version now query upgrade",
+            ".monitoring.health": "Health",
+            ".node.force_new_cluster": "RecoveredMember Survivor recover",
+            ".runtime": "RuntimeLimits SnapshotPolicy Status",
+            ".tls": "Certificates",
+        },
+    )
 
 __version__ = "0.4.0"
 
@@ -151,60 +189,3 @@ __all__ = [
     "restore",
     "upgrade",
 ]
-
-_HOMES = {
-    "Certificates": "oarlock.tls",
-    "Cluster": "oarlock.library.remote.client",
-    "ClusterChange": "oarlock.library.events",
-    "Consumer": "oarlock.library.named.consumer",
-    "Delivery": "oarlock.library.named.consumer",
-    "Health": "oarlock.monitoring.health",
-    "Job": "oarlock.library.recipes.job",
-    "JobInfo": "oarlock.library.named.job_info",
-    "Lock": "oarlock.library.recipes.lock",
-    "MemberInfo": "oarlock.library.members",
-    "NamedChannel": "oarlock.library.named.channel_handles",
-    "NamedCounter": "oarlock.library.named.handles",
-    "NamedDict": "oarlock.library.named.handles",
-    "NamedQueue": "oarlock.library.named.queue_handles",
-    "NamedSet": "oarlock.library.named.handles",
-    "Step": "oarlock.library.named.step_handles",
-    "Transaction": "oarlock.library.named.transaction",
-    "QueryWatch": "oarlock.library.recipes.watch",
-    "RemoteClient": "oarlock.library.remote.client",
-    "Replica": "oarlock.library.replica",
-    "ReplicaLeadership": "oarlock.library.recipes.leadership",
-    "ReplicaLock": "oarlock.library.recipes.lock",
-    "RuntimeLimits": "oarlock.runtime",
-    "Session": "oarlock.library.session",
-    "SnapshotPolicy": "oarlock.runtime",
-    "StateChange": "oarlock.library.changes",
-    "StateMachine": "oarlock.machine",
-    "Status": "oarlock.runtime",
-    "RecoveredMember": "oarlock.node.force_new_cluster",
-    "Survivor": "oarlock.node.force_new_cluster",
-    "Watch": "oarlock.library.recipes.watch",
-    "after_restore": "oarlock.machine",
-    "command": "oarlock.machine",
-    "connect": "oarlock.library.remote.client",
-    "machine_version": "oarlock.machine",
-    "now": "oarlock.machine",
-    "query": "oarlock.machine",
-    "recover": "oarlock.node.force_new_cluster",
-    "replay": "oarlock.library.consistency.replay",
-    "restore": "oarlock.library.restore",
-    "upgrade": "oarlock.machine",
-}
-"""The module that defines each exported name, except for the names in `oarlock.errors`."""
-
-
-def __getattr__(name: str) -> object:
-    if name not in __all__:
-        raise AttributeError(f"module 'oarlock' has no attribute {name!r}")
-    value: object = getattr(import_module(_HOMES.get(name, "oarlock.errors")), name)
-    globals()[name] = value
-    return value
-
-
-def __dir__() -> list[str]:
-    return sorted(__all__)

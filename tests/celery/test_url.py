@@ -20,7 +20,7 @@ app = celery.Celery(broker="oarlock://")
 app.amqp
 from kombu.serialization import registry
 
-assert {each for each in sys.modules if each.startswith("oarlock")} == {"oarlock", "oarlock._kombu"}
+assert {each for each in sys.modules if each.startswith("oarlock.")} == {"oarlock._exports", "oarlock._kombu"}
 assert "oarlock" not in registry._encoders
 app.send_task("greet")
 """

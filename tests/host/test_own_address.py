@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from oarlock.host import own_address
+from oarlock.host.own_address import own_address
 
 NONE = "0" * 32
 ROUTES4 = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT\n"

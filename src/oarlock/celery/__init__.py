@@ -9,8 +9,17 @@ Reading order: `clusters` and `settings`; `transport` and `channel`, with `publi
 `connection` and `inbox` to receive; `backend`, with `waiting`, `shortening` and `chords`; `beat`.
 """
 
-from oarlock.celery.backend import Backend
-from oarlock.celery.beat import Scheduler
-from oarlock.celery.transport import Transport
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from oarlock._exports import export_lazily
+from oarlock.celery.transport import Transport  # at once, because its module registers the URL
+
+if TYPE_CHECKING:
+    from oarlock.celery.backend import Backend
+    from oarlock.celery.beat import Scheduler
+else:
+    export_lazily(__name__, {".backend": "Backend", ".beat": "Scheduler"})
 
 __all__ = ["Backend", "Scheduler", "Transport"]

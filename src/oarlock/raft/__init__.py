@@ -44,24 +44,44 @@ each message to the right module. An extension may run before or after a rule: `
 holds a pre-vote before it starts an election.
 """
 
-from oarlock.raft.config import Config
-from oarlock.raft.membership import bootstrap, decode_configuration, encode_configuration
-from oarlock.raft.messages import Message
-from oarlock.raft.raft import Raft
-from oarlock.raft.ready import Ready
-from oarlock.raft.roles import Role
-from oarlock.raft.types import (
-    NOBODY,
-    Configuration,
-    Entry,
-    EntryKind,
-    HardState,
-    Index,
-    Member,
-    NodeId,
-    ReadState,
-    Term,
-)
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from oarlock._exports import export_lazily
+
+if TYPE_CHECKING:
+    from oarlock.raft.config import Config
+    from oarlock.raft.membership import bootstrap, decode_configuration, encode_configuration
+    from oarlock.raft.messages import Message
+    from oarlock.raft.raft import Raft
+    from oarlock.raft.ready import Ready
+    from oarlock.raft.roles import Role
+    from oarlock.raft.types import (
+        NOBODY,
+        Configuration,
+        Entry,
+        EntryKind,
+        HardState,
+        Index,
+        Member,
+        NodeId,
+        ReadState,
+        Term,
+    )
+else:
+    export_lazily(
+        __name__,
+        {
+            ".config": "Config",
+            ".membership": "bootstrap decode_configuration encode_configuration",
+            ".messages": "Message",
+            ".raft": "Raft",
+            ".ready": "Ready",
+            ".roles": "Role",
+            ".types": "NOBODY Configuration Entry EntryKind HardState Index Member NodeId ReadState Term",
+        },
+    )
 
 __all__ = [
     "NOBODY",

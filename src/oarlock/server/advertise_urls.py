@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
-from oarlock.host import own_address
+from oarlock.host.own_address import own_address
 
 
 def unspecified(url: str) -> bool:

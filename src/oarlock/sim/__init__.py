@@ -18,16 +18,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from oarlock._exports import export_lazily
+
 if TYPE_CHECKING:
     from oarlock.sim.machine_tests.storm import Storm, StormFailed, storm
+else:
+    export_lazily(
+        __name__,
+        {
+            ".machine_tests.storm": "Storm StormFailed storm",
+        },
+    )
 
 __all__ = ["Storm", "StormFailed", "storm"]
-
-
-def __getattr__(name: str) -> object:
-    """Import the public names lazily, because every pytest run imports this package to load the plugin."""
-    if name not in __all__:
-        raise AttributeError(f"module 'oarlock.sim' has no attribute {name!r}")
-    from oarlock.sim.machine_tests import storm
-
-    return getattr(storm, name)

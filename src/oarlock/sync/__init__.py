@@ -14,8 +14,9 @@ errors have the same types as in `oarlock.client` and `oarlock`.
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING
+
+from oarlock._exports import export_lazily
 
 if TYPE_CHECKING:
     from oarlock.sync.client import Client, Election
@@ -28,6 +29,22 @@ if TYPE_CHECKING:
     from oarlock.sync.replica import Replica
     from oarlock.sync.transaction import Transaction
     from oarlock.sync.watch import Watch
+else:
+    export_lazily(
+        __name__,
+        {
+            ".client": "Client Election",
+            ".handle": "Session",
+            ".leadership": "ReplicaLeadership",
+            ".lease": "Leadership Lease Lock",
+            ".named": "Consumer NamedChannel NamedCounter NamedDict NamedQueue NamedSet",
+            ".recipes": "Job QueryWatch ReplicaLock",
+            ".remote": "Cluster RemoteClient connect",
+            ".replica": "Replica",
+            ".transaction": "Transaction",
+            ".watch": "Watch",
+        },
+    )
 
 __all__ = [
     "Client",
@@ -53,31 +70,3 @@ __all__ = [
     "Watch",
     "connect",
 ]
-
-_HOMES = {
-    "Cluster": "remote",
-    "Consumer": "named",
-    "Election": "client",
-    "Job": "recipes",
-    "Leadership": "lease",
-    "Lock": "lease",
-    "NamedChannel": "named",
-    "NamedCounter": "named",
-    "NamedDict": "named",
-    "NamedQueue": "named",
-    "NamedSet": "named",
-    "QueryWatch": "recipes",
-    "RemoteClient": "remote",
-    "ReplicaLeadership": "leadership",
-    "ReplicaLock": "recipes",
-    "Session": "handle",
-    "connect": "remote",
-}
-"""The module that defines each exported name, for names that differ from the name of their module."""
-
-
-def __getattr__(name: str) -> object:
-    """Import a name on first use: a script that needs the client should not load the replica."""
-    if name not in __all__:
-        raise AttributeError(f"module 'oarlock.sync' has no attribute {name!r}")
-    return getattr(import_module(f"oarlock.sync.{_HOMES.get(name, name.lower())}"), name)

@@ -7,10 +7,25 @@ shared secret instead of files.
 
 from __future__ import annotations
 
-from oarlock.tls.acceptor import Acceptor, stop_listening
-from oarlock.tls.contexts import Certificates, RenewedContext, client_context, server_context
-from oarlock.tls.error_messages import reason
-from oarlock.tls.names import common_name
+from typing import TYPE_CHECKING
+
+from oarlock._exports import export_lazily
+
+if TYPE_CHECKING:
+    from oarlock.tls.acceptor import Acceptor, stop_listening
+    from oarlock.tls.contexts import Certificates, RenewedContext, client_context, server_context
+    from oarlock.tls.error_messages import reason
+    from oarlock.tls.names import common_name
+else:
+    export_lazily(
+        __name__,
+        {
+            ".acceptor": "Acceptor stop_listening",
+            ".contexts": "Certificates RenewedContext client_context server_context",
+            ".error_messages": "reason",
+            ".names": "common_name",
+        },
+    )
 
 __all__ = [
     "Acceptor",

@@ -6,14 +6,32 @@ lost messages, and a queue for an unreachable peer would only deliver stale mess
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from oarlock.host.addresses import Address, parse_peer_url
-from oarlock.transport.channels import ChannelNetwork, ChannelTransport
-from oarlock.transport.joining import ask_to_join
-from oarlock.transport.status import PeerStatus
-from oarlock.transport.tcp import TcpTransport
+from oarlock._exports import export_lazily
+
+if TYPE_CHECKING:
+    from oarlock.host.addresses import Address, parse_peer_url
+    from oarlock.transport.channels import ChannelNetwork, ChannelTransport
+    from oarlock.transport.joining import ask_to_join
+    from oarlock.transport.status import PeerStatus
+    from oarlock.transport.tcp import TcpTransport
+
+    # compat: 0.1. Their module is in a layer above this one.
+    Founding: Any
+    invitation_for: Any
+else:
+    export_lazily(
+        __name__,
+        {
+            "oarlock.host.addresses": "Address parse_peer_url",
+            ".channels": "ChannelNetwork ChannelTransport",
+            ".joining": "ask_to_join",
+            ".status": "PeerStatus",
+            ".tcp": "TcpTransport",
+            "oarlock._compat": "Founding invitation_for",  # compat: 0.1
+        },
+    )
 
 __all__ = [
     "Address",
@@ -26,9 +44,3 @@ __all__ = [
     "invitation_for",  # compat: 0.1
     "parse_peer_url",
 ]
-
-
-def __getattr__(name: str) -> Any:
-    if name in ("Founding", "invitation_for"):  # compat: 0.1. Their module is in a layer above this one.
-        return getattr(import_module("oarlock._compat"), name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

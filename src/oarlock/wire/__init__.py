@@ -21,29 +21,50 @@ raises `WireError`.
 
 from __future__ import annotations
 
-from oarlock.wire.entries import decode_batch, encode_batch
-from oarlock.wire.framing import (
-    FRAME_BYTES_MAX,
-    FRAME_HEADER_BYTES,
-    PROTOCOL_VERSION,
-    PROTOCOL_VERSION_OLDEST,
-    Frame,
-    FrameKind,
-    FrameReader,
-    encode_frame,
-)
-from oarlock.wire.handshake import (
-    Fetch,
-    Hello,
-    HelloAccepted,
-    HelloRejected,
-    Join,
-    JoinResponse,
-    RejectionCode,
-    decode_handshake,
-    encode_handshake,
-)
-from oarlock.wire.messages import decode_messages, encode_messages
+from typing import TYPE_CHECKING
+
+from oarlock._exports import export_lazily
+
+if TYPE_CHECKING:
+    from oarlock.wire.entries import decode_batch, encode_batch
+    from oarlock.wire.framing import (
+        FRAME_BYTES_MAX,
+        FRAME_HEADER_BYTES,
+        PROTOCOL_VERSION,
+        PROTOCOL_VERSION_OLDEST,
+        Frame,
+        FrameKind,
+        FrameReader,
+        encode_frame,
+    )
+    from oarlock.wire.handshake import (
+        Fetch,
+        Hello,
+        HelloAccepted,
+        HelloRejected,
+        Join,
+        JoinResponse,
+        RejectionCode,
+        decode_handshake,
+        encode_handshake,
+    )
+    from oarlock.wire.messages import decode_messages, encode_messages
+else:
+    export_lazily(
+        __name__,
+        {
+            ".entries": "decode_batch encode_batch",
+            ".framing": """
+                FRAME_BYTES_MAX FRAME_HEADER_BYTES PROTOCOL_VERSION PROTOCOL_VERSION_OLDEST Frame FrameKind
+                FrameReader encode_frame
+            """,
+            ".handshake": """
+                Fetch Hello HelloAccepted HelloRejected Join JoinResponse RejectionCode decode_handshake
+                encode_handshake
+            """,
+            ".messages": "decode_messages encode_messages",
+        },
+    )
 
 __all__ = [
     "FRAME_BYTES_MAX",
