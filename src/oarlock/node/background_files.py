@@ -10,6 +10,7 @@ from typing import TypeVar
 
 import msgspec
 
+from oarlock.host.concurrency.cleanups import shielded
 from oarlock.machine import InThread
 from oarlock.storage.datadir import write_file
 from oarlock.storage.files import Files
@@ -22,7 +23,7 @@ async def to_completion(work: Awaitable[T]) -> T:
     """Wait for a worker thread even if cancelled, so that the data directory stays locked while in use."""
     running = asyncio.ensure_future(work)
     try:
-        return await asyncio.shield(running)
+        return await shielded(running)
     except asyncio.CancelledError:
         await asyncio.wait([running])
         raise

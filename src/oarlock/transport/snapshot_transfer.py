@@ -20,6 +20,7 @@ from typing import Protocol
 from oarlock.errors import SnapshotUnavailable, StorageError, WireError
 from oarlock.host import keep_connection_from_children
 from oarlock.host.addresses import Address
+from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.connecting import connect_to_first
 from oarlock.host.lookups import look_up
 from oarlock.wire.framing import PROTOCOL_VERSION, Frame, FrameKind, FrameReader, encode_frame
@@ -74,7 +75,7 @@ async def read_chunks(reader: SnapshotReader, offset: int) -> AsyncGenerator[byt
     while offset < reader.size:
         reading = loop.run_in_executor(None, reader.read, offset, CHUNK_BYTES)
         try:
-            chunk = await asyncio.shield(reading)
+            chunk = await shielded(reading)
         except asyncio.CancelledError:
             await asyncio.wait([reading])
             raise

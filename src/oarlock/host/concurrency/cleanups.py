@@ -15,7 +15,45 @@ def uninterrupted(cleanup: Coroutine[Any, Any, R]) -> Awaitable[R]:
     """Run a cleanup that continues if its caller is cancelled again, as anyio does at every `await`."""
     _cleanups.add(task := asyncio.create_task(cleanup))
     task.add_done_callback(_cleanups.discard)
-    return asyncio.shield(task)
+    return shielded(task)
+
+
+def shielded(work: asyncio.Future[R]) -> asyncio.Future[R]:
+    """Return a future for the outcome of `work`, which can be cancelled without cancelling `work`.
+
+    The outcome is then of no interest. From Python 3.14 on, `asyncio.shield` would log it if it is an error,
+    even an expected one such as `Stopped`.
+    """
+    if work.done():
+        return work
+    outcome: asyncio.Future[R] = work.get_loop().create_future()
+
+    def pass_on(work: asyncio.Future[R]) -> None:
+        error = None if work.cancelled() else work.exception()  # This also marks it as retrieved.
+        if outcome.cancelled():
+            return
+        if work.cancelled():
+            outcome.cancel()
+        elif error is None:
+            outcome.set_result(work.result())
+        else:
+            outcome.set_exception(error)
+
+    def let_go(_: object) -> None:
+        # Callers may come and go for as long as the work lasts, and must leave only one callback behind.
+        if not work.done():
+            work.remove_done_callback(pass_on)
+            work.remove_done_callback(_ignore_outcome)
+            work.add_done_callback(_ignore_outcome)
+
+    work.add_done_callback(pass_on)
+    outcome.add_done_callback(let_go)
+    return outcome
+
+
+def _ignore_outcome(work: asyncio.Future[Any]) -> None:
+    if not work.cancelled():
+        work.exception()
 
 
 def resumes() -> bool:

@@ -37,7 +37,7 @@ from oarlock.errors import (
     UsageError,
 )
 from oarlock.host.concurrency.callbacks import call_async, require_finished, require_runnable
-from oarlock.host.concurrency.cleanups import uninterrupted
+from oarlock.host.concurrency.cleanups import shielded, uninterrupted
 from oarlock.host.concurrency.relay import is_inline
 from oarlock.host.concurrency.termination import begin_work, end_work, is_shutdown, postponing_sigterm
 from oarlock.library.access import Claim
@@ -340,7 +340,7 @@ class Job(Lease, Generic[T]):
             return await self._submit_get(deadline)
         getting = self._loop.create_task(self._submit_get(deadline))
         try:
-            return await asyncio.shield(getting)
+            return await shielded(getting)
         except asyncio.CancelledError:
             await self._abandon(partial(self._give_back, getting))
             raise

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import IO
 
 from oarlock.errors import RequestError, StorageError
+from oarlock.host.concurrency.cleanups import shielded
 from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.rpc.etcd_pb import rpc_pb2
@@ -111,7 +112,7 @@ class BackupService:
                     None, _write, capture, self._store.path.parent, abandoned
                 )
                 try:
-                    return await asyncio.shield(copying)
+                    return await shielded(copying)
                 except asyncio.CancelledError:
                     abandoned.set()  # the worker thread exits on this flag or the closed capture
                     capture.close()
