@@ -278,9 +278,10 @@ def _run(arguments: list[str], environment: dict[str, str], directory: str, stre
         os.close(descriptor)
     os.environ.clear()
     os.environ.update(environment)
-    # A member unfreezes all objects when it starts. Collecting the inherited ones would copy their pages.
-    unfreeze = gc.unfreeze
-    gc.unfreeze = lambda: setattr(gc, "unfreeze", unfreeze)
+    if "PYTHONPATH" in environment:
+        # Earlier releases unfreeze all objects at the start. Collecting the inherited ones would copy them.
+        unfreeze = gc.unfreeze
+        gc.unfreeze = lambda: setattr(gc, "unfreeze", unfreeze)
     sys.orig_argv = [sys.executable, *arguments]
     if arguments[0] == "-m":
         sys.argv = arguments[1:]

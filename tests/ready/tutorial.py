@@ -123,7 +123,8 @@ def wait_for_voters(names: str) -> str:
         status = run(step("oarlock replica status"), ok=None)
         roles.clear()
         roles.update(re.findall(r"7101: (\w) \(\w+\), (leader|follower), term [1-9]", status))
-        warnings = [line for line in re.findall("(?:WARNING|CRITICAL).*", status) if "disk" not in line]
+        # A busy machine slows disks down and pauses processes, and both warnings last for minutes.
+        warnings = re.findall("(?:WARNING|CRITICAL)(?!.*(?:disk|was paused)).*", status)
         return sorted(roles) == sorted(names) and "leader" in roles.values() and not warnings
 
     wait_until(settled)

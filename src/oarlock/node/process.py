@@ -74,10 +74,13 @@ async def _serve(
     for number in _STOP_SIGNALS:
         signal.signal(number, on_signal)
     stop.add_done_callback(lambda _: server.stop())
+    # The imported modules stay for ever. Collecting them later would pause a member that already has peers.
+    gc.freeze()
     try:
         with supervisor.recovering():
             await server.start()
         while (error := await _run_until_end(server.replica, supervisor, stop)) is not None:
+            gc.unfreeze()  # The next collection frees the objects of the failed instance.
             with supervisor.recovering():
                 if not await server.recover(error):
                     return 1  # the member has logged the reason
@@ -107,7 +110,6 @@ async def _run_until_end(
     replica: Runtime, supervisor: Supervisor, stop: asyncio.Future[Any]
 ) -> BaseException | None:
     """Wait for a signal, the member's removal, or a failure. Return the error on failure."""
-    gc.unfreeze()  # release the objects of the previous instance
     gc.collect()
     gc.freeze()  # startup objects are long-lived, so exclude them from collection
     gc.set_threshold(*GC_THRESHOLDS)
