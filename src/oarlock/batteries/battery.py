@@ -11,6 +11,7 @@ import msgspec
 from oarlock.errors import OarlockError
 from oarlock.machine import StateMachine, command, query
 from oarlock.machine.clock import running_extensions
+from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import spec_of
 from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.generics import GenericMachine
@@ -77,8 +78,8 @@ class Battery(GenericMachine, StateMachine):
         """Raise `Full` unless there is capacity for `more` items."""
         if len(self) + more > self._maxsize:
             extensions = running_extensions()
-            # compat: 0.3, in which a battery beyond its limit refuses an update that adds nothing
-            if more or (extensions is not None and extensions.level < 3):
+            # compat-data: 0.3, in which a battery beyond its limit refuses an update that adds nothing
+            if more or (extensions is not None and extensions.level < Since.REFUSES_ONLY_GROWTH):
                 raise self._full()
 
     def _full(self) -> Full:
@@ -100,11 +101,9 @@ class Battery(GenericMachine, StateMachine):
             return list(values)
         extensions = running_extensions()
         items = items_of(spec_of(method, self))
-        return (
-            items.copies(values)
-            if extensions is None or extensions.level > 2
-            else items.copies_of_0_3(values)
-        )
+        if extensions is not None and extensions.level < Since.ITEM_GATE:  # compat-data: 0.3
+            return items.copies_of_0_3(values)
+        return items.copies(values)
 
 
 def lend(battery: Holder, place: Any, item: T, copy: T) -> T:

@@ -24,7 +24,7 @@ from oarlock.machine.built_in.extensions import (
 )
 from oarlock.machine.built_in.sessions import MANAGEMENT, checksum_of
 from oarlock.machine.declare import StateMachine, commands_of, level_of, queries_of, upgrades_of
-from oarlock.machine.levels import LEVEL, RELEASES
+from oarlock.machine.levels import LEVEL, RELEASES, Since
 from oarlock.machine.values.calls import (
     DEPTH_MAX,
     Call,
@@ -169,12 +169,14 @@ class CommandTable:
             )
         return self._entry_for(call, data, spec, arguments)
 
-    def _check_level(self, name: str) -> None:
+    def _check_level(self, name: str) -> None:  # compat-level: 2
         level = self.extensions.level
-        if level < 2 and name.count(".") > 1:
-            raise NotEnabled(f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply")
-        if not (level or self.lowest_level) and name.startswith(BUILT_IN):
-            raise NotEnabled("in Oarlock 0.2, a Machine has no locks")
+        if level < Since.NESTED_PARTS and name.count(".") > 1:
+            raise NotEnabled(
+                f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply", Since.NESTED_PARTS
+            )
+        if max(level, self.lowest_level) < Since.BUILT_INS and name.startswith(BUILT_IN):
+            raise NotEnabled("in Oarlock 0.2, a Machine has no locks", Since.LOCKS_FOR_MACHINES)
         if level < (needed := self._levels.get(name, 0)):
             raise NotEnabled(f"{name} needs the features of Oarlock {RELEASES[needed]}", needed, waits=True)
 
@@ -187,20 +189,21 @@ class CommandTable:
         return encode_decoded(msgspec.structs.replace(adopted, original=call.original or checksum_of(call)))
 
     def _check_details(self, call: Call, spec: MethodSignature) -> None:
-        if self.extensions.level == 2 and call.shape != spec.shape and spec.misplaces_details(call):
+        by_position = Since.DETAILS <= self.extensions.level < Since.EXACT_DETAILS  # compat-level: 2
+        if by_position and call.shape != spec.shape and spec.misplaces_details(call):
             raise NotEnabled(
                 f"an argument of {call.name} has other fields than in the caller's class, so Oarlock 0.3 "
                 "would misplace its time zones",
-                3,
+                Since.EXACT_DETAILS,
             )
 
     def _check_tags(self, call: Call, spec: MethodSignature) -> None:
         spec.check_tags(call)
-        if self.extensions.level < 3:
+        if self.extensions.level < Since.TAGS:  # compat-level: 2
             raise NotEnabled(
                 f"an argument of {call.name} has a subclass, a union of classes, or fields that Oarlock 0.3 "
                 "would lose",
-                3,
+                Since.TAGS,
             )
 
     def check_fields(self, call: Call, spec: MethodSignature, version: int) -> None:

@@ -42,7 +42,7 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.error_texts import command_failure
 from oarlock.machine.fingerprints import Fingerprints
-from oarlock.machine.levels import RELEASES
+from oarlock.machine.levels import RELEASES, Since
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
 from oarlock.machine.snapshots.census import Stepwise
@@ -126,7 +126,7 @@ class MachineAdapter:
         }
         """The commands that `_apply_all` may call directly, with the decoders of their arguments."""
         self._version = ClusterVersion()
-        self._loans = Loans(lambda: self.extensions.level > 1)
+        self._loans = Loans(lambda: self.extensions.level >= Since.LOANS)
         self._sessions = Sessions()
         self._applied_index = 0
         self.fingerprints = Fingerprints()
@@ -150,10 +150,11 @@ class MachineAdapter:
 
     def _dispatch(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         results: list[Any] = []
-        if self.extensions.level < 3:  # compat: 0.3, whose entries have run in the event loop's context
+        # compat-data: 0.3, whose entries have run in the event loop's context
+        if self.extensions.level < Since.FIXED_CONTEXT:
             self._apply_batch(commands, results)
             commands = commands[len(results) :]
-        if self.extensions.level >= 3:
+        if self.extensions.level >= Since.FIXED_CONTEXT:
             self.context.of_commands.run(self._apply_batch, commands, results)
         self._applied_index = applied_index or self._applied_index
         self.fingerprints.reach(applied_index)
@@ -180,7 +181,8 @@ class MachineAdapter:
 
     def ask(self, query: Callable[[], T]) -> T:
         """Run a query in its caller's context, where `machine_version` returns the cluster's version."""
-        if self.extensions.level < 3:  # compat: 0.3, whose commands have no fixed decimal context either
+        # compat-level: 2, at which commands have no fixed decimal context either
+        if self.extensions.level < Since.FIXED_CONTEXT:
             return self._with_version(query)
         return cast("T", self.context.ask(self._with_version, query))
 
@@ -396,7 +398,7 @@ class MachineAdapter:
     def _apply_all(self, commands: Sequence[Command], results: list[Any]) -> None:
         """Add the result of `_apply_one` for each command. For speed, the usual case is inlined.
 
-        The command that enables feature level 3 is the last, because the next one needs the fixed context.
+        The command that enables the fixed context is the last, because the next one has to run in it.
         """
         shortcuts = self._shortcuts if self.on_change is None else {}
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
@@ -424,7 +426,7 @@ class MachineAdapter:
             if arguments is None:
                 level = self.extensions.level
                 results.append(self._apply_one(call, command))
-                if level < 3 <= self.extensions.level:
+                if level < Since.FIXED_CONTEXT <= self.extensions.level:
                     self.backend.leave_level(level)
                     return
                 continue
@@ -530,9 +532,8 @@ class MachineAdapter:
         if type(error) is Returned:
             error = cast(Exception, error.__cause__)
         # The failure is deterministic. Its class does not count, because new code may raise a subclass.
-        self.fingerprints.add(
-            command.index, name, "" if self.extensions.level > 1 else type(error).__qualname__
-        )
+        has_class = self.extensions.level < Since.FAILURES_HASH_ALIKE  # compat-data: 0.2
+        self.fingerprints.add(command.index, name, type(error).__qualname__ if has_class else "")
         return failure_of(error)
 
     def _exclude(self, call: Call, command: Command) -> None:

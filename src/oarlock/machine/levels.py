@@ -32,6 +32,8 @@ class Since:
     """A restore or a forced recovery begins an epoch. Snapshots store it, along with the level."""
     NESTED_PARTS: Final = 2
     """A command may belong to a part of a part."""
+    LOCKS_FOR_MACHINES: Final = 2
+    """A low-level `Machine` has the built-in locks, too."""
     DERIVED_SNAPSHOTS: Final = 2
     """A class without a `snapshot` method gets snapshots that are derived from its annotations."""
     DETAILS: Final = 2

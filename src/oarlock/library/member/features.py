@@ -24,7 +24,7 @@ from oarlock.machine.built_in.extensions import (
     NotEnabled,
     encode_enable,
 )
-from oarlock.machine.levels import LEVEL, RELEASES
+from oarlock.machine.levels import LEVEL, RELEASES, Since
 from oarlock.machine.versions import SWITCH
 from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name
@@ -80,7 +80,9 @@ class Features:
     @property
     def logged(self) -> bool:
         """Whether this member has applied all that has to precede the first command."""
-        return (self._prepared or self._machine.extensions.level > 0) and self._restored is None
+        return (
+            self._prepared or self._machine.extensions.level >= Since.BUILT_INS
+        ) and self._restored is None
 
     async def prepare(self) -> None:
         """Return once commands may be proposed. After a `RequestError`, call this method again."""
@@ -92,7 +94,11 @@ class Features:
             has_run_commands = not machine.last_run.keys() <= {ENABLE, SWITCH}
             is_new = not (self._had_data or machine.replaced_at or has_run_commands)
             level = machine.commands.lowest_level
-            if is_new and extensions.level < 2 and (common := await self._common_level()) > 1:
+            if (
+                is_new
+                and extensions.level <= Since.BUILT_INS
+                and (common := await self._common_level()) > Since.BUILT_INS
+            ):
                 level = common
             if extensions.level < level:
                 await runtime.submit(encode_enable(level))
@@ -168,7 +174,7 @@ class Features:
 
     async def _begin_epoch(self, restored: Restored) -> None:
         runtime, encode = self._runtime, msgspec.msgpack.encode
-        known, microseconds = await self._common_level() > 1, int(restored.wall_clock() * 1e6)
+        known, microseconds = await self._common_level() >= Since.EPOCHS, int(restored.wall_clock() * 1e6)
         if known:
             await runtime.submit(encode((BEGIN_EPOCH, (runtime.cluster_id, restored.source, microseconds))))
             return
@@ -178,5 +184,5 @@ class Features:
             "a member of this restored cluster runs Oarlock 0.2, so the fencing tokens of queues and Locks "
             "may repeat, and clients have to be restarted"
         )
-        await runtime.submit(encode_enable(1))
+        await runtime.submit(encode_enable(Since.BUILT_INS))
         await runtime.submit(encode((f"{LOCKS}skip_tokens", (microseconds,))))

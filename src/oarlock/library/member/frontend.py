@@ -23,6 +23,7 @@ from oarlock.library.member.retries import Retries
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import NotEnabled
+from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, decode_call
 from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.runtime import Runtime
@@ -121,7 +122,8 @@ class Frontend:
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
         machine, proposer = self.machine, self.proposer
-        if self._versioned or (self._leveled and machine.extensions.level < 2) or ENCODED_TAG in data:
+        may_need_level = self._leveled and machine.extensions.level < Since.NESTED_PARTS  # compat-level: 1
+        if self._versioned or may_need_level or ENCODED_TAG in data:
             try:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:
@@ -211,7 +213,7 @@ class Frontend:
             if self._probing:
                 self._probing[0].set()
 
-    def _note_older_caller(self, call: Call) -> None:  # compat: 0.2
+    def _note_older_caller(self, call: Call) -> None:  # compat-client: 0.2
         """Warn if a client of 0.2, which does not notice the fields that it drops, could erase one."""
         surprises, key = self.machine.backend.surprises, f"{call.name} by 0.2"
         found = None if key in surprises else self.machine.commands.by_name.get(call.name)

@@ -10,6 +10,7 @@ from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.levels import Since
 from oarlock.machine.ports import Capture, Command
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, StateSums
@@ -41,7 +42,7 @@ class Backend(ABC):
         surprises: How the application has behaved unlike plain Python, by command or attribute.
     """
 
-    lowest_level = 1
+    lowest_level: int = Since.BUILT_INS
     stage: Callable[[Command, list[Any]], None] | None = None
     is_derived = False
     has_anchors = False

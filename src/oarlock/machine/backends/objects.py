@@ -13,6 +13,7 @@ from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.levels import Since
 from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.machine.snapshots.census import Stepwise, finish
 from oarlock.machine.snapshots.format import DecodedSnapshot
@@ -109,7 +110,8 @@ class ObjectBackend(Backend):
         if self._derived is None:
             return 0
         # Once the cluster has a snapshot, a member that could not read the next one cannot run anyway.
-        return 3 if self._derived.is_new and not self._has_loaded else 2
+        is_new = self._derived.is_new and not self._has_loaded
+        return Since.MORE_DERIVED_SNAPSHOTS if is_new else Since.DERIVED_SNAPSHOTS
 
     def read(self, query: Callable[[], T]) -> T:
         self._queried = True
@@ -176,8 +178,9 @@ class ObjectBackend(Backend):
         return self._state_steps(level)
 
     def _state_steps(self, level: int) -> Stepwise[Checkable | None]:
-        is_beside_0_3 = level < 3 and self.snapshot_level == 3  # compat: 0.3 has only live checksums of it
-        if self._methods is None or is_beside_0_3:
+        # compat-level: 2, at which all members compute only live checksums of such a class
+        is_too_early = level < Since.MORE_DERIVED_SNAPSHOTS <= self.snapshot_level
+        if self._methods is None or is_too_early:
             return self._live_sums()
         try:
             return (yield from self.writer.capture_state(level))

@@ -50,7 +50,7 @@ class NotEnabled(WrongVersion):
         waits: Whether only an operator may raise the level for this call.
     """
 
-    def __init__(self, message: str, level: int = 2, *, waits: bool = False) -> None:
+    def __init__(self, message: str, level: int = Since.NESTED_PARTS, *, waits: bool = False) -> None:
         self.level, self.waits = level, waits
         super().__init__(message)
 
@@ -178,10 +178,10 @@ class Extensions(StateMachine):
 
         There are no pieces if locks and TTLs are not enabled yet.
         """
-        if not self.level:
+        if self.level < Since.BUILT_INS:
             return []
         frozen = {prefix: each.freeze() for prefix, each in sorted(self.deadlines.items()) if each}
-        newer = (self.level, self.epoch) if self.level >= Since.EPOCHS else ()
+        newer = (self.level, self.epoch) if self.level >= Since.EPOCHS else ()  # compat-level: 1
         return [
             array_header(3 + len(newer)),
             *map(_encode, (self.locks.last_token, self.locks.semaphores)),
@@ -193,7 +193,9 @@ class Extensions(StateMachine):
     def _key_encoder(self, prefix: str) -> Callable[[Any], bytes]:
         """Return the function that encodes a list of a collection's keys."""
         battery = self._find(prefix)
-        return _encode if battery is None or self.level < Since.TAGS else codec_of_keys(battery).encode
+        if battery is None or self.level < Since.TAGS:  # compat-level: 2
+            return _encode
+        return codec_of_keys(battery).encode
 
     def encode(self) -> bytes:
         """Encode the state all at once: see `capture`."""
@@ -262,8 +264,8 @@ def _encode_deadlines(
 
 
 def encode_enable(level: int) -> bytes:
-    """Encode the command that raises the feature level. Release 0.2 knows it only without an argument."""
-    return _encode((ENABLE, (level,) if level > 1 else ()))
+    """Encode the command that raises the feature level. The first level is its default argument."""
+    return _encode((ENABLE, (level,) if level > Since.BUILT_INS else ()))
 
 
 # ---- For the commands of batteries
@@ -282,9 +284,9 @@ def _expire_unreplicated(now: float) -> None:
 clock.on_test_time.append(_expire_unreplicated)
 
 
-def require_extensions() -> None:
+def require_extensions() -> None:  # compat-data: 0.2
     """Raise `UsageError` in an entry that a member of 0.2 has logged before it enabled its features."""
-    if (extensions := clock.running_extensions()) is not None and not extensions.level:
+    if (extensions := clock.running_extensions()) is not None and extensions.level < Since.BUILT_INS:
         raise UsageError("this cluster had not enabled TTLs, delays and dead letters yet: try again")
 
 

@@ -45,6 +45,7 @@ import msgspec
 
 from oarlock.errors import Busy, OarlockError, SessionExpired, UsageError, invariant
 from oarlock.machine.error_texts import command_failure
+from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, encode_decoded
 from oarlock.machine.values.unordered_checksum import unordered
 
@@ -385,7 +386,11 @@ class Sessions:
 
     def stored(self, level: int) -> list[tuple[object, ...]]:
         """Return `records` with the fields that the snapshots of a feature level have."""
-        missing = {0: -2, 1: -2, 2: -1}.get(level)
+        missing = None
+        if level < Since.CALL_CHECKSUMS:  # compat-level: 1
+            missing = -2
+        elif level < Since.EXACT_OUTCOMES:  # compat-level: 2
+            missing = -1
         return [msgspec.structs.astuple(each)[:missing] for each in self.records()]
 
     @classmethod

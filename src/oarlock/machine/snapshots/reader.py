@@ -13,6 +13,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine.built_in.sessions import Sessions
+from oarlock.machine.levels import Since
 from oarlock.machine.parts import Parts, keeping_parts
 from oarlock.machine.snapshots.contents import all_attributes
 from oarlock.machine.snapshots.cursor import Chunks, Cursor
@@ -243,7 +244,7 @@ class StateReader:
         is_changed = content.types.get(self.methods.path) != schema.types
         if (is_changed and schema.converts) or (differs and schema.validates):
             self._refuse_rounding(state, encoded)  # This comes after the details, which may undo a rounding.
-        if differs and schema.validates and content.format >= LEVEL_FORMATS[2]:
+        if differs and schema.validates and content.format >= LEVEL_FORMATS[Since.DETAILS]:
             return self._as_stored(state, encoded, details)
         return state
 

@@ -20,6 +20,7 @@ import msgspec
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
+from oarlock.machine.levels import Since
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.anchors import replace_all
@@ -140,9 +141,9 @@ class StateWriter:
             built_in = [*extensions.capture(), encode_value(self.methods.types())]
         # A derived snapshot never loses anything, because the class would be right without one.
         inspection = Inspection(
-            level > 1, self.methods.dropping(version, {}), whole or self.methods.is_derived
+            level >= Since.DETAILS, self.methods.dropping(version, {}), whole or self.methods.is_derived
         )
-        inspection.tags = inspection.omits_settings = level > 2
+        inspection.tags, inspection.omits_settings = level >= Since.TAGS, level >= Since.SETTINGS
         state = yield from self._pieces(inspection, self.slicing)
         settings = self._omitted_settings(state[0]) if inspection.omits_settings else {}
         end = [settings, decimal] if settings or decimal else []
@@ -160,8 +161,8 @@ class StateWriter:
 
     def capture_state(self, level: int) -> Stepwise[StateCapture]:
         """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
-        inspection = Inspection(level > 1 or self.methods.is_derived)
-        inspection.tags = inspection.omits_settings = level > 2
+        inspection = Inspection(level >= Since.DETAILS or self.methods.is_derived)
+        inspection.tags, inspection.omits_settings = level >= Since.TAGS, level >= Since.SETTINGS
         return StateCapture((yield from self._pieces(inspection, self.slicing)), inspection)
 
     def encoded_state(self) -> bytes:
@@ -417,7 +418,7 @@ class StateWriter:
         path, key = self.methods.path, self.methods.key
         return f"{path}:{checksum((key, part.omitted)):08x}" if part.omitted else key
 
-    def _add_whole(self, decoded: list[Any], total: int) -> int:  # compat: 0.2
+    def _add_whole(self, decoded: list[Any], total: int) -> int:  # compat-data: 0.2
         if self.methods.schema.ordered:
             return crc32(encode_value(decoded)[len(array_header(len(decoded))) :], total)
         sums = in_order(encode_value(decoded), self.methods.schema.optional)

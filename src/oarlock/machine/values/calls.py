@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.fingerprints import shape_bits
+from oarlock.machine.levels import Since
 from oarlock.machine.values.compatibility import Node, Problem, checksum, mismatches
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.flat_results import atoms_in
@@ -258,20 +259,21 @@ class MethodSignature:
         """Decode the arguments of a log entry, as the releases of a feature level do. Raises `UsageError`."""
         if (arguments := self._plain_arguments(call)) is not None:
             return arguments
-        has_tags = call.tagged and level > 2
+        has_tags = call.tagged and level >= Since.TAGS
+        is_validated = call.stable and level >= Since.VALIDATES_ONCE
 
         def decode(gate: Gate, raw: msgspec.Raw) -> Any:
             first = gate.codec.decode if has_tags else gate.codec.decode_untagged
             # Without its validators, a value is only right if they would not have changed it. Before
             # feature level 3, a battery would then reject it, and the command would have another effect.
-            return gate.codec.load(raw, first) if call.stable and level > 2 else first(raw)
+            return gate.codec.load(raw, first) if is_validated else first(raw)
 
         arguments = self._decoded(call, decode)
         if self._has_wrapped and call.shape != self.shape:  # The entry may be older than a field.
             unwrap_defaults(arguments)
-        if call.details is None or level < 2:
+        if call.details is None or level < Since.DETAILS:  # compat-data: 0.2
             return arguments
-        return self._with_details(arguments, call, as_0_3=level < 3)
+        return self._with_details(arguments, call, as_0_3=level < Since.EXACT_DETAILS)  # compat-data: 0.3
 
     def _plain_arguments(self, call: Call) -> list[Any] | None:
         """Decode a call that needs only `decoders`. Return None for any other call, or an invalid one."""
@@ -324,7 +326,9 @@ class MethodSignature:
 
     def needs_adoption(self, call: Call, level: int) -> bool:
         """Whether a call comes from another class, or may have input that validators have to convert."""
-        return call.shape != self.shape or (self._has_code and not call.stable and level > 2)
+        return call.shape != self.shape or (
+            self._has_code and not call.stable and level >= Since.VALIDATES_ONCE
+        )
 
     def check_tags(self, call: Call) -> None:
         """Raise `UsageError` if a call names a subclass that a replay of the log might not find."""
@@ -342,7 +346,7 @@ class MethodSignature:
         Defaults that differ each time are computed here, once.
         """
         defaults = call.defaults
-        if self._has_fresh or (self._has_code and not call.stable and level > 2):
+        if self._has_fresh or (self._has_code and not call.stable and level >= Since.VALIDATES_ONCE):
             with suppress(UsageError):
                 own = decode_call(self.encode("", tuple(arguments), {}))
                 call = replace(call, arguments=own.arguments, details=own.details, defaults=own.defaults)

@@ -14,6 +14,7 @@ from functools import wraps
 from typing import Any, Protocol, TypeVar
 
 from oarlock.machine.clock import running_extensions
+from oarlock.machine.levels import Since
 from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.details import completed
 from oarlock.machine.values.pydantic_models import encode_value
@@ -93,7 +94,8 @@ def _copy(item: Any, decoded: Any, encoded: bytes | None) -> Any:
         theirs = vars(decoded)
         if own == theirs and classes == [*map(type, map(theirs.get, own))]:
             return decoded  # the most common case
-    as_0_3 = (extensions := running_extensions()) is not None and extensions.level < 3
+    extensions = running_extensions()
+    as_0_3 = extensions is not None and extensions.level < Since.EXACT_DETAILS  # compat-data: 0.3
     if encoded is not None and encoded == _encoded(item) and not hasattr(item, "__post_init__"):
         return completed(decoded, item, as_0_3=as_0_3)
     try:
