@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
+from oarlock.host.concurrency.cleanups import shielded
 from oarlock.library.changes import StateChange
 from oarlock.library.methods import Methods
 from oarlock.machine.commands import CommandTable
@@ -97,7 +98,7 @@ class Claim:
 
     async def recover(self) -> bytes | None:
         """Return the encoded result that an interrupted caller has missed, or None. Raises like `submit`."""
-        return self.result if self.finishing is None else await asyncio.shield(self.finishing)
+        return self.result if self.finishing is None else await shielded(self.finishing)
 
 
 claiming: ContextVar[Claim | None] = ContextVar("oarlock_claim", default=None)

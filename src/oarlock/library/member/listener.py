@@ -15,6 +15,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, Busy, RequestError, RequestTimeout, UsageError
 from oarlock.host import keep_from_children
+from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.descriptors import is_in_reserve, open_files_max, raise_limit
 from oarlock.library.access import Access
 from oarlock.library.backups import read_backup
@@ -309,7 +310,7 @@ class RemoteService(Service):
                     quota.ids.append(msgspec.msgpack.decode(opening.result()))
 
         opening.add_done_callback(count)
-        return await asyncio.shield(opening)
+        return await shielded(opening)
 
     # ---- Heartbeats
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from oarlock.errors import DataLost, IncompatibleCode, RequestTimeout, Stopped, StorageError, UsageError
 from oarlock.host import LoopAffinity
+from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.concurrency.loop_affinity import running_loop
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import (
@@ -359,4 +360,4 @@ def _restored(data_dir: Path | None, runtime: Runtime) -> Restored | None:
 
 def _follow(source: asyncio.Future[T], follower: asyncio.Future[T] | None) -> asyncio.Future[T]:
     """Return a future that mirrors `source` and can be cancelled without cancelling `source`."""
-    return asyncio.shield(source) if follower is None or follower.cancelled() else follower
+    return shielded(source) if follower is None or follower.cancelled() else follower

@@ -16,6 +16,7 @@ from typing import Any
 
 from oarlock.errors import OarlockError, RequestError, RequestTimeout, Stopped
 from oarlock.host.clock import suspended
+from oarlock.host.concurrency.cleanups import shielded
 from oarlock.library.access import CLOSED, claiming
 from oarlock.library.changes import StateChange
 from oarlock.library.remote.channel import Channel
@@ -96,7 +97,7 @@ class Link(Caller[Channel, Session[Any]]):
     async def close(self) -> None:
         """Close the connection. Pending requests fail with `Stopped`. Idempotent."""
         self._closing = self._closing or self.loop.create_task(self._close())
-        await asyncio.shield(self._closing)
+        await shielded(self._closing)
 
     async def close_when_cancelled(self) -> None:
         """Wait until the link is closed, and close it if this call is cancelled first."""
@@ -216,7 +217,7 @@ class Link(Caller[Channel, Session[Any]]):
             self.changes[after] = request = self.loop.create_task(self._request_change(after))
             request.add_done_callback(lambda done: done.cancelled() or done.exception())  # perhaps unwanted
         try:
-            return await asyncio.shield(request)
+            return await shielded(request)
         finally:
             if request.done():
                 self.changes.pop(after, None)
