@@ -11,7 +11,7 @@ from collections import Counter, deque
 from collections.abc import Iterator
 from itertools import islice
 
-from oarlock.library.named.rehearsal import ITEM_BYTES
+from oarlock.library.named.kinds import ITEM_BYTES
 
 MESSAGES_MAX, CHANNEL_BYTES_MAX = 10_000, 16 << 20
 """Limits on the unread messages of one channel, beyond which it drops the oldest."""

@@ -25,13 +25,13 @@ from oarlock.library.named.job_messages import (
     check_sources,
     cut,
 )
+from oarlock.library.named.operations import changes_all, changes_nothing_watched, operation
 from oarlock.library.named.queue_kind import QueueKind
-from oarlock.library.named.registry import Registry, changes_all, check_name
-from oarlock.library.named.steps import step
+from oarlock.library.named.registry import Registry, check_name
 from oarlock.machine import command, now, query
 from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.clock import deadline, running_epoch
-from oarlock.machine.declare import needs_level
+from oarlock.machine.levels import Since
 from oarlock.machine.topics import claims, topics
 
 CONSUMERS_MAX = 20_000
@@ -64,8 +64,7 @@ class ConsumerCommands(Registry):
     # ---- Leases
 
     @command
-    @needs_level(3)
-    @topics(lambda *_: [])
+    @operation(changes_nothing_watched, since=Since.CONSUMERS)
     def consumer_open(self, worker: str, ttl: float) -> int:
         """Begin a lease, and return its ID."""
         table, until = self._consumers, deadline(ttl)
@@ -77,8 +76,7 @@ class ConsumerCommands(Registry):
         return table.last_token
 
     @command
-    @needs_level(3)
-    @topics(lambda *_: [])
+    @operation(changes_nothing_watched, since=Since.CONSUMERS)
     def consumer_renew(self, consumer: int) -> bool:
         """Renew a lease, and return whether it still existed."""
         if (record := self._consumers.records.get(consumer)) is not None:
@@ -86,8 +84,7 @@ class ConsumerCommands(Registry):
         return record is not None
 
     @command
-    @needs_level(3)
-    @topics(_touched)
+    @operation(_touched, since=Since.CONSUMERS)
     def consumer_close(self, consumer: int, refund: bool) -> None:
         """End a lease. With `refund`, the attempts at the jobs that it holds do not count."""
         self._touched = []
@@ -100,7 +97,7 @@ class ConsumerCommands(Registry):
         for name in record.queues:
             if self._holds_any(record.id, name):
                 self._touch(name)
-                self._run("queue", name, "give_back_all", record.id, refund)
+                self._change(QueueKind, name, QueueKind.give_back_all, record.id, refund)
 
     def _holds_any(self, consumer: int, name: str) -> bool:
         return (queue := self._queue(name)) is not None and consumer in queue.battery.held
@@ -130,19 +127,18 @@ class ConsumerCommands(Registry):
     # ---- Taking and reporting
 
     @command
-    @needs_level(3)
-    @topics(lambda machine, arguments: changes_all(machine, [arguments[0].queue]))
+    @operation(lambda machine, arguments: changes_all(machine, [arguments[0].queue]), since=Since.JOBS)
     def job_report(self, report: Report) -> bool:
         """End an attempt. Return False if its token has lost the job, and nothing has changed."""
         check_delay(report.delay or 0.0)
-        return self._queue(report.queue) is not None and self._run("queue", report.queue, "report", report)
+        name = report.queue
+        return self._queue(name) is not None and self._change(QueueKind, name, QueueKind.report, report)
 
     @command
-    @needs_level(3)
-    @topics(changes_all)
+    @operation(changes_all, since=Since.JOBS)
     def queue_finish(self, name: str, token: int, job: int) -> bool:
         """Like `job_report` with the outcome "done"."""
-        return self.job_report(Report(name, token, "done", job))
+        return self._queue(name) is not None and self._change(QueueKind, name, QueueKind.finish, token, job)
 
     def _queue(self, name: str) -> QueueKind | None:
         """Return a queue, or None even if another kind of structure has taken its name."""
@@ -150,8 +146,7 @@ class ConsumerCommands(Registry):
         return found if isinstance(found, QueueKind) else None
 
     @command
-    @needs_level(3)
-    @topics(_touched)
+    @operation(_touched, since=Since.CONSUMERS)
     @claims
     def consumer_take(
         self,
@@ -174,7 +169,7 @@ class ConsumerCommands(Registry):
         check_batch(max(count, len(done)))
         check_attempts(attempts)
         for name in queues:
-            self._find("queue", name)
+            self._find(QueueKind, name)
         for name, token, job in done:
             if self.queue_finish(name, token, job):
                 self._touch(name)
@@ -203,15 +198,14 @@ class ConsumerCommands(Registry):
                 return jobs, False
             arguments = name, math.inf, attempts, record.worker, record.id, table.last_token
             self._touch(name)  # Even without a job, some may have become dead letters.
-            if (taken := self._run("queue", name, "take", *arguments)) is not None:
+            if (taken := self._change(QueueKind, name, QueueKind.take, *arguments)) is not None:
                 jobs.append(taken)
                 turns.append(name)
                 table.last_token, room = taken.token, room - len(taken.item)
         return jobs, room > 0
 
     @command
-    @needs_level(3)
-    @topics(_touched)
+    @operation(_touched, since=Since.CONSUMERS)
     def consumer_undo(self, consumer: int, serial: int) -> None:
         """Return the jobs of a take without counting their attempts, or prevent it if it has yet to come."""
         self._touched = []
@@ -225,17 +219,18 @@ class ConsumerCommands(Registry):
     # ---- Channels
 
     @command
-    @needs_level(3)
-    @topics(lambda _, arguments: [_channel(arguments[0])])
-    @step(lambda draft, name, message: check_name(name))
+    @operation(
+        lambda _, arguments: [_channel(arguments[0])],
+        since=Since.CONSUMERS,
+        step=lambda draft, name, message: check_name(name),
+    )
     def channel_broadcast(self, name: str, message: bytes) -> int:
         """Add a message for the current subscribers, and return their number."""
         check_name(name)
         return self._consumers.channels.broadcast(name, message)
 
     @command
-    @needs_level(3)
-    @topics(lambda *_: [])
+    @operation(changes_nothing_watched, since=Since.CONSUMERS)
     def consumer_subscribe(self, consumer: int, name: str) -> int | None:
         """Subscribe unless the consumer has already. Return its cursor, or None if the lease has ended."""
         check_name(name)
@@ -252,8 +247,7 @@ class ConsumerCommands(Registry):
         return cursor
 
     @command
-    @needs_level(3)
-    @topics(lambda _, arguments: [_consumer(arguments[0])])
+    @operation(lambda _, arguments: [_consumer(arguments[0])], since=Since.CONSUMERS)
     def consumer_unsubscribe(self, consumer: int, name: str) -> None:
         table = self._consumers
         if (record := table.records.get(consumer)) is not None and name in record.cursors:
@@ -262,7 +256,7 @@ class ConsumerCommands(Registry):
             table.change(consumer, cursors=cursors)
 
     @query
-    @topics(lambda _, arguments: [_consumer(arguments[0]), *map(_channel, arguments[1])])
+    @operation(lambda _, arguments: [_consumer(arguments[0]), *map(_channel, arguments[1])])
     def consumer_has_news(self, consumer: int, cursors: dict[str, int]) -> bool:
         """Return whether there are messages from these numbers on, or a subscription has ended."""
         record, channels = self._consumers.records.get(consumer), self._consumers.channels.by_name

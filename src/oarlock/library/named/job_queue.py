@@ -13,10 +13,10 @@ import heapq
 import math
 import struct
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, islice, takewhile
 from operator import attrgetter
-from typing import Any, Literal, cast
+from typing import Any, ClassVar, Literal, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -28,7 +28,7 @@ from oarlock.library.named.schemas import reference_of
 from oarlock.machine import now
 from oarlock.machine.built_in.cleanup import release
 from oarlock.machine.built_in.timeline import Bound, Run, Timeline
-from oarlock.machine.clock import running_epoch, running_extensions
+from oarlock.machine.clock import running_epoch
 
 STAMP = struct.Struct(">d")
 """Precedes each item of a queue: the cluster time from which it was first available."""
@@ -83,7 +83,8 @@ class JobEntry(msgspec.Struct, array_like=True):
 
     @property
     def stamp(self) -> float:
-        return cast("float", STAMP.unpack_from(self.item)[0])
+        stamp: float = STAMP.unpack_from(self.item)[0]
+        return stamp
 
     @property
     def arrival(self) -> Bound:
@@ -109,24 +110,23 @@ class JobEntry(msgspec.Struct, array_like=True):
         return JobEntry(id_, self.priority, self.item, attempts, 0, until, history)
 
 
-def has_histories() -> bool:
-    """Whether the running command is at feature level 3."""
-    return (extensions := running_extensions()) is not None and extensions.level >= 3
-
-
 class JobQueue(PriorityQueue[bytes]):
     """The battery of a named queue.
 
     Attributes:
+        has_histories: Whether the cluster's feature level has jobs.
         keys: The ID of the job that has each key.
         held: The tokens of each consumer's tasks.
         history_bytes: The total size of the keys and errors.
     """
 
     _entries: dict[int, JobEntry]  # type: ignore[assignment]
+    task: ClassVar[Callable[[JobQueue, int], JobEntry | None]] = cast("Any", PriorityQueue.__oarlock_task__)
+    """Returns the job that a token holds, or None."""
 
     def __init__(self) -> None:
         super().__init__()
+        self.has_histories = False
         self._index([])
 
     def _index(self, entries: list[JobEntry]) -> None:
@@ -162,7 +162,7 @@ class JobQueue(PriorityQueue[bytes]):
     def add(self, item: bytes, priority: int, delay: float, key: str) -> int:
         """Append an item, and return its ID. The caller has checked the key and the capacity."""
         due, history = due_after(delay), None
-        if has_histories():
+        if self.has_histories:
             # A new queue begins above the tokens and IDs of the deleted ones.
             self._last_id = max(self._last_id or self._last_token, running_epoch())
             if due or key:
@@ -174,19 +174,15 @@ class JobQueue(PriorityQueue[bytes]):
 
     def start(self, until: float, attempts: int | None, worker: str, consumer: int) -> JobEntry | None:
         """Hand out the first available job."""
-        entry = cast("JobEntry | None", self.__oarlock_start__(until, attempts))
+        entry: JobEntry | None = self.__oarlock_start__(until, attempts)  # type: ignore[assignment]
         if entry is None:
             return None
         self._started.add((entry.token, entry.id))
-        if has_histories():
+        if self.has_histories:
             entry.history = replace(entry.past(), worker=worker, consumer=consumer, started=now())
         if consumer:
             self.held.setdefault(consumer, {})[entry.token] = None
         return entry
-
-    def task(self, token: int) -> JobEntry | None:
-        """Return the job that a token holds, or None."""
-        return cast("JobEntry | None", self.__oarlock_task__(token))
 
     def record_error(self, entry: JobEntry, error: str) -> None:
         """Record why the current attempt has failed."""
@@ -195,17 +191,13 @@ class JobQueue(PriorityQueue[bytes]):
         cast("JobEntry", self._own(cast("Any", entry))).history = history
         self.history_bytes += history.size - past.size
 
-    def acknowledge(self, entry: JobEntry) -> None:
-        """Remove a job for good, in any state."""
-        self._detach(entry)
-        self.history_bytes -= 0 if entry.history is None else entry.history.size
-
     def retry(self, entry: Any) -> None:
         """Make a dead letter or a delayed job available now."""
-        self._detach(entry)
+        self.detach(entry)
         self.__oarlock_requeue__(entry, 0 if entry.token == DEAD else entry.attempts, 0.0)
 
-    def _detach(self, entry: Any) -> None:
+    def detach(self, entry: Any) -> None:
+        """Remove a job in any state. Its history still counts in `history_bytes`."""
         if entry.token != DEAD:
             self.__oarlock_discard__(entry)
             return
@@ -225,7 +217,7 @@ class JobQueue(PriorityQueue[bytes]):
         return self.clear_dead()
 
     def admit_retried(self) -> None:
-        """Give entries to the dead letters that were retried without a history, which has no order."""
+        """Admit the dead letters that were retried without a time, which listings need for their order."""
         for pending in self._retried():
             if pending.time is None:
                 self._admit_early(pending)
@@ -237,7 +229,7 @@ class JobQueue(PriorityQueue[bytes]):
     # ---- Following the battery
 
     def __oarlock_time__(self) -> float | None:
-        return now() if has_histories() else None
+        return now() if self.has_histories else None
 
     def __oarlock_insert__(self, entry: Any) -> None:
         super().__oarlock_insert__(entry)

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import math
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import filterfalse, islice
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Self
 
 import msgspec
 
@@ -21,15 +21,16 @@ from oarlock.batteries.battery import Stored as StoredItems
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
 from oarlock.library.named.ordered_keys import OrderedKeys
-from oarlock.library.named.rehearsal import ITEM_BYTES as ITEM_BYTES
-from oarlock.library.named.rehearsal import Change
 from oarlock.library.named.schemas import Schemas, by_digest, completed, reference_of, strip
 from oarlock.library.named.summaries import Summary
 from oarlock.machine import now
 from oarlock.machine.built_in.cleanup import Cleanup
 from oarlock.machine.built_in.deadlines import Deadlines, GroupOf, whole
 from oarlock.machine.built_in.extensions import prepare_expiry
+from oarlock.machine.levels import Since
 
+ITEM_BYTES = 200
+"""What an item or a key counts in addition to its content."""
 _UNLIMITED = 2**63 - 1
 PAGE_KEYS, PAGE_BYTES = 1000, 1 << 20
 """A page ends after this many keys, or once it has this many bytes."""
@@ -78,7 +79,12 @@ def _weigh(key_size: Callable[[str], int], table: dict[str, Any], key: str, unti
 class Structure:
     """One battery, with its size and the TTLs of its keys. Each kind has a subclass.
 
+    Change a structure only with its methods, which keep its size up to date, unless a command of the battery
+    adds and removes no item.
+
     Attributes:
+        level: The feature level whose rules it follows.
+        counted: The size with which it is included in the total of the `Registry`.
         item_bytes: The size of the items, whose values are stripped of their schemas.
         budget: The limit on the size, or None.
     """
@@ -94,39 +100,34 @@ class Structure:
         self.deadlines = Deadlines(weakref.ref(self.battery), partial(_weigh, len), group_of)
         self.battery.__oarlock_deadlines__ = self.deadlines
         self.budget: int | None = None
+        self.level = self.counted = 0
 
-    def check_kind(self, kind: str, name: str) -> None:
-        if self.kind != kind:
-            raise UsageError(f"{name!r} is a {self.kind}, not a {kind}: choose another name, or delete it")
+    def wrong_kind(self, wanted: str, name: str) -> UsageError:
+        return UsageError(f"{name!r} is a {self.kind}, not a {wanted}: choose another name, or delete it")
 
-    def size(self, shared: bool) -> int:
-        """Return the size that counts against the limit, with each schema once if they are `shared`."""
-        return self.item_bytes + (self.schemas.size if shared else self.schemas.stripped)
+    @property
+    def size(self) -> int:
+        """The number of bytes that count against the limits."""
+        if self.level < Since.COUNTS_SCHEMAS_ONCE:  # compat-data: 0.3 counts the schema of each value.
+            return self.item_bytes + self.schemas.stripped
+        return self.item_bytes + self.schemas.size
 
-    def run(self, method: str, arguments: Sequence[Any]) -> Any:
-        """Run a command of the battery, and keep the size up to date."""
-        if method == "clear":
-            self.item_bytes, self.schemas = 0, Schemas()
-        return getattr(self.battery, method)(*arguments)
+    def enter_level(self, level: int) -> None:
+        """Follow the rules of a feature level from now on."""
+        self.level = level
 
-    def count_bytes(self) -> None:
-        """Count keys in bytes from now on, as feature level 3 does, instead of in characters."""
+    def clear(self) -> None:
+        self.item_bytes, self.schemas = 0, Schemas()
+        self.battery.clear()
 
-    def growth(self, method: str, arguments: Sequence[Any]) -> int:
-        """Return by how many bytes a command would grow the structure, at feature level 3."""
-        return self.growth_by(arguments[:1])
-
-    def growth_by(self, values: Iterable[bytes]) -> int:
-        """Return by how many bytes new items with these values would grow the structure."""
-        change = Change(self)
-        change.add(values)
-        return change.growth
+    def limit(self, maxsize: int) -> None:
+        self.battery.limit(maxsize)
 
     def need_room(self, name: str, growth: int) -> None:
         """Raise `Full` if the structure would grow, and then be beyond its budget."""
-        if self.budget is not None and growth > 0 and self.size(True) + growth > self.budget:
+        if self.budget is not None and growth > 0 and self.size + growth > self.budget:
             raise Full(
-                f"{name!r} has {self.size(True):,} bytes, and {growth:,} more would exceed its budget of "
+                f"{name!r} has {self.size:,} bytes, and {growth:,} more would exceed its budget of "
                 f"{self.budget:,}: remove items, or raise the budget"
             )
 
@@ -139,21 +140,28 @@ class Structure:
             self.schemas.release(digest, count)
         return hidden
 
-    def info(self, name: str, shared: bool) -> StructureInfo:
-        return StructureInfo(name, self.kind, len(self.battery), self.size(shared))
+    def info(self, name: str) -> StructureInfo:
+        return StructureInfo(name, self.kind, len(self.battery), self.size, budget=self.budget)
 
-    def summary(self, name: str, shared: bool) -> Summary:
+    def summary(self, name: str) -> Summary:
         capacity = None if self.battery._maxsize == _UNLIMITED else self.battery._maxsize
-        return Summary(name, self.kind, len(self.battery), self.size(shared), self.budget, capacity)
+        return Summary(name, self.kind, len(self.battery), self.size, self.budget, capacity)
 
-    def rows(self, name: str, battery: Any, reading: list[bool], shared: bool) -> Iterable[Iterable[Any]]:
+    @property
+    def row_count(self) -> int:
+        """The number of rows in a snapshot."""
+        schemas = len(self.schemas.table) if self.level >= Since.COUNTS_SCHEMAS_ONCE else 0
+        return 1 + schemas + len(self.battery) + len(self.deadlines)
+
+    def rows(self, name: str, battery: Any, reading: list[bool]) -> Iterable[Iterable[Any]]:
         """Return a view of the rows for a snapshot. `battery` keeps it valid until `reading` is emptied."""
         battery._readers = (*filter(None, battery._readers), reading)
         frozen, deadlines, schemas = battery._freeze(), self.deadlines.freeze(), self.schemas.table.copy()
-        header = name, self.kind, self.size(shared), frozen.head, frozen.size, deadlines.size
-        if shared:
+        header = name, self.kind, self.size, frozen.head, frozen.size, deadlines.size
+        if self.level >= Since.COUNTS_SCHEMAS_ONCE:
             first = (*header, len(schemas), self.budget)
             return (first,), sorted(schemas.values()), frozen.items, deadlines.items()
+        # compat-level: 2, at which each value in a snapshot has its schema.
         items, complete = frozen.items, partial(completed, schemas=schemas)
         if schemas:
             items = (self._convert(each, complete) for each in frozen.items)
@@ -162,16 +170,16 @@ class Structure:
     def load(self, header: Header, rows: Iterator[bytes]) -> None:
         """Restore the structure from the rows that follow its header."""
         self.budget = header.budget
-        if shared := header.schemas is not None:
-            self.count_bytes()
+        if is_stripped := header.schemas is not None:
+            self.enter_level(Since.COUNTS_SCHEMAS_ONCE)
         found = by_digest(map(msgspec.msgpack.decode, islice(rows, header.schemas or 0)))
         items = map(self._item_decoder.decode, islice(rows, header.items))
-        if not shared:
+        if not is_stripped:  # compat-data: 0.3
             items = map(partial(self._convert, convert=partial(strip, found=found)), items)
-        if found or not shared:  # In the latter case, `found` is filled as the items are read.
+        if found or not is_stripped:  # In the latter case, `found` is filled as the items are read.
             items = map(partial(self._count_schema, found), items)
         self.battery.restore(self._stored_type(*header.head, items))
-        self.item_bytes = header.size - self.size(shared)
+        self.item_bytes = header.size - self.size
         self.deadlines.load(map(msgspec.msgpack.decode, islice(rows, header.deadlines)))
 
     def _count_schema(self, found: dict[bytes, bytes], item: Any) -> Any:
@@ -191,8 +199,6 @@ class Keyed(Structure):
     """A dictionary, a counter or a set. The items of a set are its keys."""
 
     _table_name: ClassVar[str] = "_items"
-    _own_calls: ClassVar[frozenset[str]] = frozenset({"set_ttl"})
-    """The commands that `run` finds in this class, because the battery lacks them."""
 
     def __init__(self, group_of: GroupOf | None = None) -> None:
         super().__init__(group_of)
@@ -208,61 +214,41 @@ class Keyed(Structure):
     def _table(self) -> Any:
         return getattr(self.battery, self._table_name)
 
-    def run(self, method: str, arguments: Sequence[Any]) -> Any:
-        if method in ("clear", "limit"):
-            if method == "clear":
-                self._ordered.clear()
-            return super().run(method, arguments)
-        call = getattr(self if method in self._own_calls else self.battery, method)
-        if method == "update":
-            before = {key: self._weight(key) for key in arguments[0]}
-            call(*arguments)
-            for key, old in before.items():
-                self._account(key, old, self._weight(key))
-            return None
-        old = self._weight(key := arguments[0])
-        result = call(*arguments)
-        if (new := self._weight(key)) != old:
-            self._account(key, old, new)
-        return result
+    def __contains__(self, key: str) -> bool:
+        return key in self.battery
 
-    def _account(self, key: str, old: int, new: int) -> None:
-        """Note that the size of a key has changed."""
-        self.item_bytes += new - old
-        if new and not old:
+    def clear(self) -> None:
+        self._ordered.clear()
+        super().clear()
+
+    def _count_key(self, key: str, existed: bool, exists: bool) -> None:
+        """Account for a key that a command may have added or removed, apart from its value."""
+        if exists and not existed:
+            self.item_bytes += ITEM_BYTES + self._key_size(key)
             self._ordered.add(key)
-        elif old and not new:
+        elif existed and not exists:
+            self.item_bytes -= ITEM_BYTES + self._key_size(key)
             self._ordered.remove(key)
 
     def set_ttl(self, key: str, ttl: float | None) -> bool:
+        """Make a key expire after `ttl` seconds, or never. Return whether the key exists."""
         expire = self.deadlines.discard if ttl is None else prepare_expiry(self.battery, ttl)
         if exists := key in self.battery:
             expire(key)
         return exists
 
-    @staticmethod
-    def keys_in(method: str, arguments: Sequence[Any]) -> Iterable[str]:
-        """Return the keys that a call touches, each once."""
-        return dict.fromkeys(arguments[0]) if method == "update" else arguments[:1]
+    def enter_level(self, level: int) -> None:
+        super().enter_level(level)
+        if level >= Since.COUNTS_KEYS_IN_BYTES and self._key_size is len:
+            self._count_keys_in_bytes()
 
-    def _weight(self, key: str) -> int:
-        """Return the size of a key, or 0 if it does not exist."""
-        return ITEM_BYTES + self._key_size(key) if key in getattr(self.battery, self._table_name) else 0
-
-    def count_bytes(self) -> None:
-        if self._key_size is not len:
-            return
+    def _count_keys_in_bytes(self) -> None:
         self._key_size = _bytes_in
         wide = [key for key in filterfalse(str.isascii, whole(self._table)) if key in self.battery]
         self.item_bytes += sum(_bytes_in(key) - len(key) for key in wide)
         self.deadlines.reweigh(partial(_weigh, _bytes_in), wide)
 
-    def growth(self, method: str, arguments: Sequence[Any]) -> int:
-        change = Change(self)
-        change.run(method, arguments)
-        return change.growth
-
-    def copy_key(self, key: str, excerpt: Keyed) -> bytes:
+    def copy_key(self, key: str, excerpt: Self) -> bytes:
         """Copy a key without its TTL, if it exists. Return the digest of its value's schema, or b""."""
         if key in self.battery:
             excerpt._table[key] = self._table[key]
@@ -298,64 +284,102 @@ class Keyed(Structure):
 class CounterKind(Keyed):
     kind, _battery_type, _item_decoder = "counter", Counter[str], msgpack_decoder(tuple[str, int])
     _table_name = "_numbers"
+    battery: Counter[str]
+
+    def add(self, key: str, amount: int, ttl: float | None) -> int:
+        count = self.battery.add(key, amount, ttl)
+        self._count_key(key, existed=count != amount, exists=count != 0)
+        return count
+
+    def pop(self, key: str) -> int:
+        count = self.battery.pop(key)
+        self._count_key(key, existed=count != 0, exists=False)
+        return count
 
 
 class SetKind(Keyed):
     kind, _battery_type, _item_decoder = "set", Set[str], msgpack_decoder(str)
+    battery: Set[str]
+
+    def add(self, item: str) -> bool:
+        is_new = self.battery.add(item)
+        self._count_key(item, existed=not is_new, exists=True)
+        return is_new
+
+    def update(self, items: list[str]) -> None:
+        new = dict.fromkeys(item for item in items if item not in self.battery)
+        self.battery.update(items)
+        for item in new:
+            self._count_key(item, existed=False, exists=True)
+
+    def discard(self, item: str) -> bool:
+        existed = self.battery.discard(item)
+        self._count_key(item, existed, exists=False)
+        return existed
 
 
 class DictKind(Keyed):
+    """A dictionary. Its methods take and return complete values, while the battery has stripped ones."""
+
     kind, _battery_type, _item_decoder = "dict", Dict[str, bytes], msgpack_decoder(tuple[str, bytes])
-    _own_calls = Keyed._own_calls | {"add", "set_keeping_ttl", "replace_keeping_ttl"}
+    battery: Dict[str, bytes]
 
     def __init__(self) -> None:
         super().__init__(_reference_under)
 
-    def run(self, method: str, arguments: Sequence[Any]) -> Any:
-        found: dict[bytes, bytes] = {}
-        if method == "update":
-            arguments = [{key: strip(value, found) for key, value in arguments[0].items()}]
-        elif method in ("replace", "replace_keeping_ttl"):
-            key, *values = arguments
-            arguments = [key, *(None if each is None else strip(each, found) for each in values)]
-        elif method in ("set", "setdefault", "add", "set_keeping_ttl"):
-            key, value, ttl = arguments
-            arguments = [key, strip(value, found), ttl]
-        if not (found or self.schemas.table):
-            return super().run(method, arguments)
-        before = self._values(method, arguments)
-        result = super().run(method, arguments)
-        self.schemas.add(self._values(method, arguments), found)
-        if type(result) is bytes:
-            result = completed(result, self.schemas.table)
-        self.schemas.remove(before)
-        return result
+    def get(self, key: str, default: bytes | None = None) -> bytes | None:
+        value = self.battery._items.get(key)
+        return default if value is None else completed(value, self.schemas.table)
 
-    def add(self, key: str, value: bytes, ttl: float | None) -> bool:
-        if is_new := key not in self.battery:
-            self.battery.set(key, value, ttl)
-        elif ttl is not None:  # An invalid TTL is refused whether or not the key exists.
-            prepare_expiry(self.battery, ttl)
-        return is_new
-
-    def set_keeping_ttl(self, key: str, value: bytes, ttl: float | None) -> None:
-        until = self.deadlines.until(key)
-        self.battery.set(key, value, ttl)
+    def set(self, key: str, value: bytes, ttl: float | None = None, *, keep_ttl: bool = False) -> None:
+        """Set a key, which expires after `ttl` seconds, or never. With `keep_ttl`, its old TTL prevails."""
+        schemas: dict[bytes, bytes] = {}
+        old, new = self.battery._items.get(key), strip(value, schemas)
+        until = self.deadlines.until(key) if keep_ttl else math.inf
+        self.battery.set(key, new, ttl)
         if until < math.inf:
             self.deadlines.add(key, until)
+        self._count_item(key, old, new, schemas)
 
-    def replace_keeping_ttl(self, key: str, expected: bytes | None, value: bytes | None) -> bool:
-        until = self.deadlines.until(key)
-        is_replaced: bool = self.battery.replace(key, expected, value)
-        if is_replaced and value is not None and until < math.inf:
-            self.deadlines.add(key, until)
-        return is_replaced
+    def update(self, items: dict[str, bytes]) -> None:
+        schemas: dict[bytes, bytes] = {}
+        stripped = {key: strip(value, schemas) for key, value in items.items()}
+        before = list(map(self.battery._items.get, items))
+        self.battery.update(stripped)
+        for (key, new), old in zip(stripped.items(), before, strict=True):
+            self._count_item(key, old, new, schemas)
 
-    def _weight(self, key: str) -> int:
-        value = self.battery._items.get(key)
-        return 0 if value is None else ITEM_BYTES + self._key_size(key) + len(value)
+    def pop(self, key: str, default: bytes | None = None) -> bytes | None:
+        if (old := self.battery.pop(key)) is None:
+            return default
+        value = completed(old, self.schemas.table)
+        self._count_item(key, old, None, {})
+        return value
 
-    def copy_key(self, key: str, excerpt: Keyed) -> bytes:
+    def replace(
+        self, key: str, expected: bytes | None, value: bytes | None, *, keep_ttl: bool = False
+    ) -> bool:
+        """Set a key if it has the expected value, and return whether it had. None stands for no key."""
+        if self.get(key) != expected:
+            return False
+        if value is None:
+            self.pop(key)
+        else:
+            self.set(key, value, keep_ttl=keep_ttl)
+        return True
+
+    def _count_item(
+        self, key: str, old: bytes | None, new: bytes | None, schemas: Mapping[bytes, bytes]
+    ) -> None:
+        """Account for a change of a key's stripped value. `schemas` has those that may be new."""
+        self._count_key(key, existed=old is not None, exists=new is not None)
+        old, new = old or b"", new or b""
+        self.item_bytes += len(new) - len(old)
+        if schemas or self.schemas.table:
+            self.schemas.add([new], schemas)
+            self.schemas.remove([old])
+
+    def copy_key(self, key: str, excerpt: Self) -> bytes:
         super().copy_key(key, excerpt)
         value = self._table.get(key, b"")
         excerpt.schemas.add([value], self.schemas.table)
@@ -363,10 +387,6 @@ class DictKind(Keyed):
 
     def _shown(self, value: bytes) -> bytes:
         return completed(value, self.schemas.table)
-
-    def _values(self, method: str, arguments: Sequence[Any]) -> list[bytes]:
-        """Return the current values that a command may remove or replace."""
-        return [self.battery[key] for key in self.keys_in(method, arguments) if key in self.battery]
 
     def _value_of(self, item: tuple[str, bytes]) -> bytes:
         return item[1]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import cast
-
 from oarlock.batteries.queue import Task
 from oarlock.library.named.job_messages import (
     WORKER_BYTES_MAX,
@@ -15,13 +13,14 @@ from oarlock.library.named.job_messages import (
     cut,
 )
 from oarlock.library.named.job_queue import FIRST, JobState
+from oarlock.library.named.operations import changes_all, operation, reads_all, touches_anything
 from oarlock.library.named.queue_kind import QueueKind, rehearse_done, rehearse_holds, rehearse_put
-from oarlock.library.named.registry import Registry, changes_all, reads_all
-from oarlock.library.named.steps import Draft, step
+from oarlock.library.named.registry import Registry
+from oarlock.library.named.steps import Draft, rehearse_size
 from oarlock.machine import command, query
 from oarlock.machine.clock import deadline, query_clock
-from oarlock.machine.declare import needs_level
-from oarlock.machine.topics import claims, supplies, topics
+from oarlock.machine.levels import Since
+from oarlock.machine.topics import claims, supplies
 
 _TIME_SECONDS = 1.0
 """How old the time in a listing may be."""
@@ -32,7 +31,7 @@ def _rehearse_add_all(
 ) -> None:
     check_keys(keys, len(items))
     check_delay(delay)
-    rehearse_put(draft.of("queue", name, creates=True), items, keys, delay)
+    rehearse_put(draft.of(QueueKind, name, creates=True), items, keys, delay)
 
 
 def _rehearse_add(draft: Draft, name: str, item: bytes, key: str | None, priority: int, delay: float) -> None:
@@ -43,9 +42,12 @@ def _rehearse_put(draft: Draft, name: str, item: bytes, priority: int, delay: fl
     _rehearse_add_all(draft, name, [item], [None], priority, delay)
 
 
-def _rehearse_size(draft: Draft, name: str) -> int:
-    change = draft.of("queue", name)
-    return len(change.found.battery) + change.items
+def _rehearse_holds(draft: Draft, name: str, token: int) -> bool:
+    return rehearse_holds(draft.of(QueueKind, name), token)
+
+
+def _rehearse_done(draft: Draft, name: str, token: int) -> bool:
+    return rehearse_done(draft.of(QueueKind, name), token)
 
 
 def _time_of_listing() -> float:
@@ -60,154 +62,171 @@ class QueueCommands(Registry):
     """The part of `Structures` that concerns queues."""
 
     @query
-    @topics(lambda *_: None)
+    @operation(touches_anything)
     def has_jobs(self) -> bool:
         """Return whether the cluster is at feature level 3, where jobs have IDs and histories."""
-        return self._shared
+        return self._level >= Since.JOBS
 
     # ---- Jobs
 
     @command
-    @needs_level(3)
-    @topics(changes_all)
+    @operation(changes_all, since=Since.JOBS, step=_rehearse_add)
     @supplies
-    @step(_rehearse_add)
     def queue_add(
         self, name: str, item: bytes, key: str | None = None, priority: int = 0, delay: float = 0.0
     ) -> int:
         """Add a job unless another one has its key. Return the ID of either."""
-        return self._add_jobs(name, [item], [key], priority, delay)[0]
+        if key is not None:
+            check_keys([key], 1)
+        check_delay(delay)
+        return self._change(
+            QueueKind,
+            name,
+            QueueKind.put,
+            item,
+            key,
+            priority,
+            delay,
+            creates=True,
+            growth=lambda change: rehearse_put(change, [item], [key], delay),
+        )
 
     @command
-    @needs_level(3)
-    @topics(changes_all)
-    @step(_rehearse_add_all)
+    @operation(changes_all, since=Since.JOBS, step=_rehearse_add_all)
     def queue_add_all(
         self, name: str, items: list[bytes], keys: list[str | None], priority: int = 0, delay: float = 0.0
     ) -> list[int]:
         """Like `queue_add` for each item, or for none."""
-        return self._add_jobs(name, items, keys, priority, delay)
-
-    def _add_jobs(
-        self, name: str, items: list[bytes], keys: list[str | None], priority: int, delay: float
-    ) -> list[int]:
         check_keys(keys, len(items))
         check_delay(delay)
-        return cast("list[int]", self._run("queue", name, "put", items, keys, priority, delay, grows=True))
+        return self._change(
+            QueueKind,
+            name,
+            QueueKind.put_all,
+            items,
+            keys,
+            priority,
+            delay,
+            creates=True,
+            growth=lambda change: rehearse_put(change, items, keys, delay),
+        )
 
     @command
-    @needs_level(3)
-    @topics(changes_all)
+    @operation(changes_all, since=Since.JOBS)
     @claims
     def queue_take(self, name: str, seconds: float, attempts: int | None, worker: str) -> Taken | None:
         """Like `queue_get`, with the job's ID."""
         check_attempts(attempts)
         until, worker = deadline(seconds), cut(worker, WORKER_BYTES_MAX)
-        return cast("Taken | None", self._run("queue", name, "take", name, until, attempts, worker))
+        return self._change(QueueKind, name, QueueKind.take, name, until, attempts, worker)
 
     @command
-    @needs_level(3)
-    @topics(changes_all)
+    @operation(changes_all, since=Since.JOBS)
     def queue_retry(self, name: str, job: int) -> bool:
-        return bool(self._run("queue", name, "retry", job))
+        return self._change(QueueKind, name, QueueKind.retry, job)
 
     @command
-    @needs_level(3)
-    @topics(changes_all)
+    @operation(changes_all, since=Since.JOBS)
     def queue_delete(self, name: str, job: int) -> bool:
-        return bool(self._run("queue", name, "delete", job))
+        return self._change(QueueKind, name, QueueKind.delete, job)
 
     @query
-    @topics(reads_all)
-    @step(lambda draft, name, token: rehearse_holds(draft.of("queue", name), token))
+    @operation(reads_all, step=_rehearse_holds)
     def queue_holds(self, name: str, token: int) -> bool:
         """Return whether `queue_done` would succeed."""
-        return self._read("queue", name, "task", token) is not None
+        return self._read(QueueKind, name).battery.task(token) is not None
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def queue_jobs(self, name: str, state: JobState, first: tuple[float, int] | None = None) -> Page:
-        found = cast("QueueKind", self._find("queue", name) or QueueKind())
+        found = self._read(QueueKind, name)
         return found.page(state, first or FIRST, _time_of_listing())
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def queue_job(self, name: str, job: int) -> Page:
-        found = cast("QueueKind", self._find("queue", name) or QueueKind())
+        found = self._read(QueueKind, name)
         entry, time = found.battery.find(job), _time_of_listing()
         return Page(time, [] if entry is None else [found.listed(entry, time)])
 
-    # ---- The calls of Oarlock 0.3
+    # ---- The calls that need no jobs
 
     @command
-    @topics(changes_all)
+    @operation(changes_all, step=_rehearse_put)
     @supplies
-    @step(_rehearse_put)
     def queue_put(self, name: str, item: bytes, priority: int = 0, delay: float = 0.0) -> None:
-        self._run("queue", name, "put", [item], [None], priority, delay, grows=True)
+        self._change(
+            QueueKind,
+            name,
+            QueueKind.put,
+            item,
+            None,
+            priority,
+            delay,
+            creates=True,
+            growth=lambda change: rehearse_put(change, [item], [None], delay),
+        )
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     @claims
     def queue_get(self, name: str, seconds: float = 60.0, attempts: int | None = None) -> Task[bytes] | None:
-        return cast("Task[bytes] | None", self._run("queue", name, "get", seconds, attempts))
+        return self._change(QueueKind, name, QueueKind.get, seconds, attempts)
 
     @command
-    @topics(changes_all)
-    @step(lambda draft, name, token: rehearse_done(draft.of("queue", name), token))
+    @operation(changes_all, step=_rehearse_done)
     def queue_done(self, name: str, token: int) -> bool:
-        return bool(self._run("queue", name, "done", token))
+        return self._change(QueueKind, name, QueueKind.finish, token)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def queue_extend(self, name: str, token: int, seconds: float = 60.0) -> bool:
-        return bool(self._run("queue", name, "extend", token, seconds))
+        return self._change(QueueKind, name, lambda found: found.battery.extend(token, seconds))
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def queue_give_back(
         self, name: str, token: int, delay: float | None = None, refund: bool = False
     ) -> bool:
-        return bool(self._run("queue", name, "give_back", token, delay, refund))
+        return self._change(QueueKind, name, lambda found: found.battery.give_back(token, delay, refund))
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def queue_bury(self, name: str, token: int) -> bool:
-        return bool(self._run("queue", name, "bury", token))
+        return self._change(QueueKind, name, lambda found: found.battery.bury(token))
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def queue_retry_dead(self, name: str) -> int:
-        return int(self._run("queue", name, "retry_dead"))
+        return self._change(QueueKind, name, lambda found: found.battery.retry_all_dead())
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def queue_clear_dead(self, name: str) -> int:
-        return int(self._run("queue", name, "clear_dead"))
+        return self._change(QueueKind, name, QueueKind.clear_dead)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def queue_clear(self, name: str) -> None:
-        self._run("queue", name, "clear")
+        self._change(QueueKind, name, QueueKind.clear)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def queue_limit(self, name: str, maxsize: int) -> None:
-        self._run("queue", name, "limit", maxsize)
+        self._change(QueueKind, name, QueueKind.limit, maxsize, creates=True)
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def queue_waiting(self, name: str) -> int:
-        return int(self._read("queue", name, "waiting"))
+        return self._read(QueueKind, name).battery.waiting()
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def queue_dead_letters(self, name: str, count: int = 100) -> list[bytes]:
-        found = self._find("queue", name) or QueueKind()
+        found = self._read(QueueKind, name)
         return found.schemas.complete_all(found.battery.dead_letters(count))
 
     @query
-    @topics(reads_all)
-    @step(_rehearse_size)
+    @operation(reads_all, step=rehearse_size(QueueKind))
     def queue_size(self, name: str) -> int:
-        return int(self._read("queue", name, "size"))
+        return self._read(QueueKind, name).battery.size()

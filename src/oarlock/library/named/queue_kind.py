@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any
 
@@ -15,13 +15,14 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.library.named.job_info import error_of
 from oarlock.library.named.job_messages import ERROR_BYTES_MAX, Listed, Page, Report, Taken, cut
 from oarlock.library.named.job_queue import FIRST, STAMP, JobEntry, JobQueue, JobState
-from oarlock.library.named.kinds import Structure, StructureInfo
-from oarlock.library.named.rehearsal import ITEM_BYTES, Change
+from oarlock.library.named.kinds import ITEM_BYTES, Structure, StructureInfo
+from oarlock.library.named.rehearsal import Change
 from oarlock.library.named.schemas import completed, reference_of, strip
 from oarlock.library.named.summaries import ERROR_LINE_BYTES_MAX, Summary, Traffic
 from oarlock.machine import now
 from oarlock.machine.built_in.timeline import Bound
 from oarlock.machine.clock import deadline, query_clock, running_epoch
+from oarlock.machine.levels import Since
 
 PAGE_JOBS, PAGE_BYTES = 500, 1 << 20
 """A page ends after this many jobs, or once it has this many bytes."""
@@ -32,7 +33,7 @@ _SUMMARY_VISITS = 100
 
 
 class QueueKind(Structure):
-    """A queue. `run` calls the methods of this class that change it, and else those of the battery."""
+    """A queue. Its methods take and return complete items, while the battery has stripped ones."""
 
     kind, _battery_type, _item_decoder = "queue", JobQueue, msgpack_decoder(JobEntry)
     _stored_type = StoredQueue
@@ -44,46 +45,46 @@ class QueueKind(Structure):
         self._worked_at: float | None = None
         """When a worker has last taken or ended a job. Like `_traffic`, this is no part of the state."""
 
-    def size(self, shared: bool) -> int:
-        return super().size(shared) + self.battery.history_bytes
+    @property
+    def size(self) -> int:
+        return super().size + self.battery.history_bytes
 
-    def run(self, method: str, arguments: Sequence[Any]) -> Any:
-        own = getattr(self, f"_{method}", None)
-        return super().run(method, arguments) if own is None else own(*arguments)
-
-    def count_bytes(self) -> None:
-        self.battery.admit_retried()
-
-    def growth(self, method: str, arguments: Sequence[Any]) -> int:
-        items, keys, _, delay = arguments
-        rehearse_put(change := Change(self), items, keys, delay)
-        return change.growth
+    def enter_level(self, level: int) -> None:
+        super().enter_level(level)
+        self.battery.has_histories = level >= Since.JOBS
+        if self.battery.has_histories:
+            self.battery.admit_retried()
 
     # ---- Commands
 
-    def _put(self, items: list[bytes], keys: list[str | None], priority: int, delay: float) -> list[int]:
-        battery, stamp, ids = self.battery, STAMP.pack(now() + delay), []
-        if new := keys.count(None) + len({key for key in keys if key and key not in battery.keys}):
-            battery._need_room(new)
-        for item, key in zip(items, keys, strict=True):
-            if key in battery.keys:
-                ids.append(battery.keys[key])
-                continue
-            found: dict[bytes, bytes] = {}
-            ids.append(battery.add(stored := strip(stamp + item, found), priority, delay, key or ""))
-            self.item_bytes += ITEM_BYTES + len(stored)
-            self._traffic.added += 1
-            if found:
-                self.schemas.add([stored], found)
-        return ids
+    def put(self, item: bytes, key: str | None, priority: int, delay: float) -> int:
+        """Add a job unless another one has its key. Return the ID of either."""
+        battery = self.battery
+        if key in battery.keys:
+            return battery.keys[key]
+        battery._need_room()
+        schemas: dict[bytes, bytes] = {}
+        stored = strip(STAMP.pack(now() + delay) + item, schemas)
+        job = battery.add(stored, priority, delay, key or "")
+        self.item_bytes += ITEM_BYTES + len(stored)
+        self._traffic.added += 1
+        if schemas:
+            self.schemas.add([stored], schemas)
+        return job
 
-    def _get(self, seconds: float, attempts: int | None) -> Task[bytes] | None:
+    def put_all(self, items: list[bytes], keys: list[str | None], priority: int, delay: float) -> list[int]:
+        """Like `put` for each item, or for none."""
+        if new := keys.count(None) + len({key for key in keys if key and key not in self.battery.keys}):
+            self.battery._need_room(new)
+        return [self.put(item, key, priority, delay) for item, key in zip(items, keys, strict=True)]
+
+    def get(self, seconds: float, attempts: int | None) -> Task[bytes] | None:
         until = deadline(seconds)
         check_attempt_limit(attempts)
-        taken = self._take("", until, attempts, "")
+        taken = self.take("", until, attempts, "")
         return None if taken is None else Task(taken.token, taken.item, taken.attempt)
 
-    def _take(
+    def take(
         self, name: str, until: float, attempts: int | None, worker: str, consumer: int = 0, above: int = 0
     ) -> Taken | None:
         """Hand out a job, with a token `above` a number."""
@@ -93,18 +94,26 @@ class QueueKind(Structure):
         self._worked_at = now()
         return Taken(entry.token, completed(entry.item, self.schemas.table), entry.attempts, name, entry.job)
 
-    def _done(self, token: int) -> bool:
-        return self._finish(self.battery.task(token))
-
-    def _report(self, report: Report) -> bool:
-        battery, token = self.battery, report.token
-        if (entry := battery.task(token)) is None:
-            # The work was done, so nobody should repeat it. But a restore may have undone its effects.
-            is_late = report.outcome == "done" and report.job and token > running_epoch()
-            return bool(is_late) and self._finish(battery.find(report.job, to_change=True))
+    def finish(self, token: int, job: int = 0) -> bool:
+        """Remove the job that a token holds, or else the one with this ID. Return whether it existed."""
+        entry = self.battery.task(token)
+        # The work was done, so nobody should repeat it. But a restore may have undone its effects.
+        if entry is None and job and token > running_epoch():
+            entry = self.battery.find(job, to_change=True)
+        if entry is None:
+            return False
+        self._traffic.done += 1
         self._worked_at = now()
+        self._remove(entry)
+        return True
+
+    def report(self, report: Report) -> bool:
+        battery, token = self.battery, report.token
         if report.outcome == "done":
-            return self._finish(entry)
+            return self.finish(token, report.job)
+        if (entry := battery.task(token)) is None:
+            return False
+        self._worked_at = now()
         if report.outcome != "refund":
             self._traffic.failed += 1
             battery.record_error(entry, cut(report.error, ERROR_BYTES_MAX))
@@ -112,38 +121,31 @@ class QueueKind(Structure):
             return battery.bury(token)
         return battery.give_back(token, report.delay, report.outcome == "refund")
 
-    def _give_back_all(self, consumer: int, refund: bool) -> None:
+    def give_back_all(self, consumer: int, refund: bool) -> None:
         for token in list(self.battery.held.get(consumer, ())):
             self.battery.give_back(token, None, refund)
 
-    def _retry(self, job: int) -> bool:
+    def retry(self, job: int) -> bool:
         entry = self.battery.find(job, to_change=True)
         if entry is None or entry.state(now()) not in ("dead", "delayed"):
             return False
         self.battery.retry(entry)
         return True
 
-    def _delete(self, job: int) -> bool:
-        return self._remove(self.battery.find(job, to_change=True))
+    def delete(self, job: int) -> bool:
+        if (entry := self.battery.find(job, to_change=True)) is not None:
+            self._remove(entry)
+        return entry is not None
 
-    def _finish(self, entry: JobEntry | None) -> bool:
-        if entry is not None:
-            self._traffic.done += 1
-            self._worked_at = now()
-        return self._remove(entry)
-
-    def _remove(self, entry: JobEntry | None) -> bool:
-        if entry is None:
-            return False
-        self.battery.acknowledge(entry)
+    def _remove(self, entry: JobEntry) -> None:
+        self.battery.detach(entry)
         self.item_bytes -= ITEM_BYTES + len(entry.item)
-        self.schemas.release(reference_of(entry.item), 1)
-        return True
+        if entry.history is not None:
+            self.battery.history_bytes -= entry.history.size
+        if self.schemas.table:
+            self.schemas.release(reference_of(entry.item), 1)
 
-    def _retry_dead(self) -> int:
-        return self.battery.retry_all_dead()
-
-    def _clear_dead(self) -> int:
+    def clear_dead(self) -> int:
         dead = self.battery.__oarlock_dead__()
         self.item_bytes -= ITEM_BYTES * len(dead) + dead.bytes
         for digest, count in dead.groups.items():
@@ -152,7 +154,7 @@ class QueueKind(Structure):
 
     # ---- Queries
 
-    def info(self, name: str, shared: bool) -> StructureInfo:
+    def info(self, name: str) -> StructureInfo:
         battery, clock = self.battery, query_clock.get()
         time = 0.0 if clock is None else clock.now
         since = battery.oldest_waiting(time)
@@ -161,10 +163,10 @@ class QueueKind(Structure):
         busy = len(battery._deadlines) - battery._deadlines.count((time, math.inf))
         counts = battery.waiting(), busy, len(battery.__oarlock_dead__())
         age = 0.0 if since is None else round(max(time - since, 0.0), 3)
-        return StructureInfo(name, self.kind, len(battery), self.size(shared), *counts, age)
+        return StructureInfo(name, self.kind, len(battery), self.size, *counts, age, self.budget)
 
-    def summary(self, name: str, shared: bool) -> Summary:
-        info, clock = self.info(name, shared), query_clock.get()
+    def summary(self, name: str) -> Summary:
+        info, clock = self.info(name), query_clock.get()
         time = 0.0 if clock is None else clock.now
         fields: dict[str, Any] = {
             "waiting": info.waiting,
@@ -184,7 +186,7 @@ class QueueKind(Structure):
             fields.update(worker=entry.past().worker, running_for=round(time - (started or time), 3))
         if info.dead_letters and (entry := self._first("dead", time)):
             fields.update(dead_error=_error_line(entry, time))
-        return msgspec.structs.replace(super().summary(name, shared), **fields)
+        return msgspec.structs.replace(super().summary(name), **fields)
 
     def _first(self, state: JobState, time: float) -> JobEntry | None:
         candidates = islice(self.battery.candidates(state, FIRST, time), _SUMMARY_VISITS)
@@ -210,12 +212,12 @@ class QueueKind(Structure):
 
     # ---- Snapshots
 
-    def rows(self, name: str, battery: Any, reading: list[bool], shared: bool) -> Iterable[Iterable[Any]]:
-        rows = super().rows(name, battery, reading, shared)
-        if shared:
+    def rows(self, name: str, battery: Any, reading: list[bool]) -> Iterable[Iterable[Any]]:
+        rows = super().rows(name, battery, reading)
+        if self.level >= Since.JOBS:
             return rows
-        header, entries, deadlines = rows
-        return header, (msgspec.structs.astuple(each)[:-1] for each in entries), deadlines  # compat: 0.3
+        header, entries, deadlines = rows  # compat-level: 2, at which an entry has no field for a history.
+        return header, (msgspec.structs.astuple(each)[:-1] for each in entries), deadlines
 
     def _value_of(self, item: JobEntry) -> bytes:
         return item.item
@@ -229,7 +231,7 @@ def _error_line(entry: JobEntry, time: float) -> str:
     return cut(error.partition("\n")[0], ERROR_LINE_BYTES_MAX)
 
 
-def rehearse_put(change: Change, items: list[bytes], keys: list[str | None], delay: float) -> None:
+def rehearse_put(change: Change[QueueKind], items: list[bytes], keys: list[str | None], delay: float) -> None:
     """Count the items that no key suppresses. `notes` says for each key that has changed if it is in use."""
     stamp, used = STAMP.pack(now() + delay), change.found.battery.keys
     for item, key in zip(items, keys, strict=True):
@@ -237,20 +239,19 @@ def rehearse_put(change: Change, items: list[bytes], keys: list[str | None], del
             if change.notes.get(key, key in used):
                 continue
             change.notes[key] = True
-            change.bytes += len(key.encode())
+            change.item_bytes += len(key.encode())
         change.add([stamp + item])
 
 
-def rehearse_holds(change: Change, token: int) -> bool:
+def rehearse_holds(change: Change[QueueKind], token: int) -> bool:
     """Return whether a token holds its job. `notes` has the tokens whose jobs have ended."""
     return token not in change.notes and change.found.battery.task(token) is not None
 
 
-def rehearse_done(change: Change, token: int) -> bool:
-    if not rehearse_holds(change, token):
+def rehearse_done(change: Change[QueueKind], token: int) -> bool:
+    if token in change.notes or (entry := change.found.battery.task(token)) is None:
         return False
-    entry: JobEntry = change.found.battery.task(token)
     change.notes[token] = change.notes[entry.past().key] = False
     change.remove([entry.item])
-    change.bytes -= entry.past().size
+    change.item_bytes -= entry.past().size
     return True

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from functools import cache, partial
 from itertools import chain
-from typing import Any
+from typing import Any, TypeVar, TypeVarTuple
 
 import msgspec
 
@@ -14,19 +14,21 @@ from oarlock.batteries import Full
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
 from oarlock.library.named.consumer_table import CONSUMERS, ConsumerTable
-from oarlock.library.named.kinds import (
-    CounterKind,
-    DictKind,
-    Header,
-    SetKind,
-    Structure,
-)
+from oarlock.library.named.kinds import CounterKind, DictKind, Header, Keyed, SetKind, Structure
+from oarlock.library.named.operations import changes_all
 from oarlock.library.named.queue_kind import QueueKind
+from oarlock.library.named.rehearsal import Change
 from oarlock.machine import StateMachine, now
 from oarlock.machine.built_in.cleanup import running_cleanup
 from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
+from oarlock.machine.levels import Since
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, freeze
 from oarlock.machine.topics import topics
+
+Arguments = TypeVarTuple("Arguments")
+K = TypeVar("K", bound=Keyed)
+R = TypeVar("R")
+S = TypeVar("S", bound=Structure)
 
 NAMES_MAX = 20_000
 """Limit on the structures, each of which a snapshot has to visit on the event loop."""
@@ -35,9 +37,7 @@ BYTES_MAX = 512 << 20
 """The initial limit on the total size, which approximates the memory that the structures take."""
 _encode = msgspec.msgpack.Encoder().encode
 _decode_header = msgpack_decoder(Header).decode
-_KINDS: dict[str, Callable[[], Structure]] = {
-    each.kind: each for each in (DictKind, CounterKind, SetKind, QueueKind)
-}
+_KINDS: dict[str, type[Structure]] = {each.kind: each for each in (DictKind, CounterKind, SetKind, QueueKind)}
 
 
 class Stored(msgspec.Struct, array_like=True, frozen=True):
@@ -52,35 +52,8 @@ class Stored(msgspec.Struct, array_like=True, frozen=True):
     """
 
 
-# The topics of a call, whose first argument is the name of a structure, and whose second one may be a key.
-
-
-def changes_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
-    return [(arguments[0], (arguments[1],)), (arguments[0], "any key")]
-
-
-def changes_all(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
-    return [(arguments[0], "any key"), (arguments[0], "all keys")]
-
-
-def reads_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
-    return [(arguments[0], (arguments[1],)), (arguments[0], "all keys")]
-
-
-def reads_keys(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
-    name, keys = arguments
-    return [*((name, (key,)) for key in dict.fromkeys(keys)), (name, "all keys")]
-
-
-def reads_all(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
-    return [(arguments[0], "any key")]
-
-
 class Registry(StateMachine, CopyOnWriteMachine):
     """The state of `Structures`, without its commands and queries."""
-
-    _shared = False
-    """Whether sizes and snapshots have each schema once, as they do from feature level 3."""
 
     def __init__(self) -> None:
         self._structures: dict[str, Structure] = {}
@@ -91,87 +64,130 @@ class Registry(StateMachine, CopyOnWriteMachine):
         self._touched: list[Hashable] = []
         """The topics of the latest command of a consumer. They are not part of the state."""
         self._captures: list[_Rows] = []
-        self._shared = False
+        self._level = 0
+        """The feature level of the cluster."""
         self._rehearsed = False
         """Whether the steps of a transaction are running, whose growth has been checked as a whole."""
         self._changed: list[Hashable] | None = None
         """The topics of the latest transaction."""
 
-    # ---- Running the methods of batteries
+    # ---- Reading and changing a structure
 
-    def _find(self, kind: str, name: str) -> Structure | None:
+    def _find(self, kind: type[S], name: str) -> S | None:
+        """Return a structure, or None. Raises `UsageError` if one of another kind has the name."""
         found = self._structures.get(name)
-        if found is not None and found.kind != kind:
-            found.check_kind(kind, name)
-        return found
+        if found is None or isinstance(found, kind):
+            return found
+        raise found.wrong_kind(kind.kind, name)
 
-    def _new(self, kind: str, name: str) -> Structure:
+    def _new(self, kind: type[S], name: str) -> S:
         """Return an empty structure, without storing it."""
         check_name(name)
-        if kind not in _KINDS:
-            raise UsageError(f"the kind of a structure is one of {', '.join(_KINDS)}, not {kind!r:.50}")
-        found = _KINDS[kind]()
-        if kind == "queue":
+        found = kind()
+        if isinstance(found, QueueKind):
             found.battery._last_token = self._last_token
-        if self._shared:
-            found.count_bytes()
+        found.enter_level(self._level)
         return found
 
-    def _read(self, kind: str, name: str, method: str, *arguments: Any) -> Any:
-        """Run a query of a battery. A structure that does not exist is empty."""
-        return getattr((self._find(kind, name) or _empty(kind)).battery, method)(*arguments)
+    def _read(self, kind: type[S], name: str) -> S:
+        """Return a structure for a query, which must not change it. One that does not exist is empty."""
+        found: S = self._find(kind, name) or _empty(kind.kind)
+        return found
 
-    def _run(self, kind: str, name: str, method: str, *arguments: Any, grows: bool = False) -> Any:
-        """Run a command of a battery. One that `grows` creates the structure, and fails at a limit."""
+    def _read_keys(self, kind: type[K], name: str, keys: Collection[str]) -> K:
+        """Like `_read`, for a query that reads only these keys, and so can be a step of a transaction."""
+        return self._read(kind, name)
+
+    def _change(
+        self,
+        kind: type[S],
+        name: str,
+        change: Callable[[S, *Arguments], R],
+        *arguments: *Arguments,
+        creates: bool = False,
+        growth: Callable[[Change[S]], object] | None = None,
+    ) -> R:
+        """Call `change` with a structure and the arguments, account for its effect, and return its result.
+
+        Args:
+            creates: Whether the command creates a structure that does not exist. Otherwise, it runs on an
+                empty one, which is then dropped.
+            growth: For a command that may make the structure grow: rehearses it, to tell if it fits.
+        """
         found = self._find(kind, name)
-        if grows and not self._shared and not (method == "replace" and arguments[2] is None):
-            self._need_total_room(1)  # compat: 0.3, which refuses every such command at the limit
-        creates = found is None and (grows or method == "limit")
-        if creates:
-            self._need_name()
+        if growth is not None and self._level < Since.REFUSES_ONLY_GROWTH:
+            self._need_total_room(1)  # compat-data: 0.3 refuses every such command at the limit.
+            growth = None
         if found is None:
+            if creates:
+                self._need_name()
             found = self._new(kind, name)
         is_limited = found.budget is not None or self._bytes >= self._bytes_max
-        if grows and is_limited and self._shared and not self._rehearsed:
-            self._need_room(name, found, found.growth(method, arguments))
-        before = self._before_change(name, found)
-        result = found.run(method, arguments)
+        if growth is not None and is_limited and not self._rehearsed:
+            self._need_room(name, found, growth)
+        self._preserve(name, found)
+        result = change(found, *arguments)
         if creates:
             self._structures[name] = found
-        self._settle(name, found, before)
+        self._settle(name, found)
         return result
+
+    def _change_keys(
+        self,
+        kind: type[K],
+        name: str,
+        keys: Collection[str],
+        change: Callable[[K], R],
+        *,
+        grows: bool,
+        creates: bool = False,
+    ) -> R:
+        """Call `change` with a dictionary, a counter or a set, of which it reads and changes only `keys`.
+
+        Near a limit and in a transaction, `change` is first called with a copy that has only these keys,
+        without their TTLs. It must raise before it changes anything.
+
+        Args:
+            grows: Whether it may add a key or lengthen a value. The command then creates a structure that
+                does not exist, and fails if it would exceed a limit.
+            creates: Whether the command creates the structure even though it does not grow.
+        """
+        if not grows:
+            return self._change(kind, name, change, creates=creates)
+        return self._change(kind, name, change, creates=True, growth=lambda copy: copy.on_keys(keys, change))
 
     def _need_name(self, created: int = 0) -> None:
         """Raise `Full` unless there can be one more structure, after `created` others."""
         if len(self._structures) + created >= NAMES_MAX:
             raise Full(f"there are {NAMES_MAX:,} structures, which is the limit: delete some, or use keys")
 
-    def _need_room(self, name: str, found: Structure, growth: int) -> None:
-        """Raise `Full` unless a structure may grow by this many bytes."""
-        if not self._rehearsed:
-            found.need_room(name, growth)
-            self._need_total_room(growth)
+    def _need_room(self, name: str, found: S, rehearse: Callable[[Change[S]], object]) -> None:
+        """Raise `Full` unless a structure may grow as much as it does in a rehearsal."""
+        rehearse(change := Change(found))
+        found.need_room(name, growth := change.growth)
+        self._need_total_room(growth)
 
     def _need_total_room(self, growth: int) -> None:
         if growth > 0 and self._bytes >= self._bytes_max:
-            # compat: 0.3, whose members store the same error for a retry
-            command = "limit" if self._shared else "call limit"
+            # compat-data: 0.3 has another text, which sessions store for a retry.
+            command = "limit" if self._level >= Since.REFUSES_ONLY_GROWTH else "call limit"
             raise Full(
                 f"the structures have {self._bytes:,} bytes, and their limit is {self._bytes_max:,}: remove "
                 f"items, or raise the limit with `oarlock replica {command} BYTES`"
             )
 
-    def _before_change(self, name: str, found: Structure) -> int:
-        """Preserve a structure for the snapshots in progress, and return its size."""
+    def _preserve(self, name: str, found: Structure) -> None:
+        """Keep the contents of a structure for the snapshots in progress, before it changes."""
         if self._captures:
             self._captures = [each for each in self._captures if each.reading]
             for each in self._captures:
                 each.preserve(name, found)
-        return found.size(self._shared)
 
-    def _settle(self, name: str, found: Structure, before: int) -> None:
+    def _settle(self, name: str, found: Structure) -> None:
         """Account for a change, and have the structure visited when its next key expires."""
-        self._bytes += found.size(self._shared) - before
+        size = found.size
+        self._bytes += size - found.counted
+        found.counted = size
         if (due := found.deadlines.earliest) < math.inf and due < deadlines_of(self).until(name):
             schedule: Callable[..., None] = prepare_expiry(self, due - now() + 1)
             schedule(name, until=due)
@@ -179,31 +195,34 @@ class Registry(StateMachine, CopyOnWriteMachine):
     @topics(changes_all)
     def __oarlock_expire__(self, key: str) -> None:
         found = self._structures[key]
-        before, cleanup = self._before_change(key, found), running_cleanup()
+        self._preserve(key, found)
+        cleanup = running_cleanup()
         if found.expire(cleanup) and cleanup is not None:
             cleanup.add_sweep(found, partial(self._sweep, key, found))
-        self._settle(key, found, before)
+        self._settle(key, found)
 
     def _sweep(self, name: str, found: Structure, limit: int) -> int:
-        self._before_change(name, found)
+        self._preserve(name, found)
         return found.deadlines.sweep(limit)
 
     def __oarlock_release__(self) -> None:
         for name, each in self._structures.items():
-            if each.kind == "queue":
-                self._before_change(name, each)
+            if isinstance(each, QueueKind):
+                self._preserve(name, each)
                 each.battery.__oarlock_release__()
 
     def __oarlock_level__(self, level: int) -> None:
-        if level >= 3 and not self._shared:
-            for name, each in self._structures.items():
-                self._before_change(name, each)
-                each.count_bytes()
-        self._shared = level >= 3
+        self._level = level
+        for name, each in self._structures.items():
+            if each.level != level:
+                self._preserve(name, each)
+                each.enter_level(level)
         self._add_up()
 
     def _add_up(self) -> None:
-        self._bytes = sum(each.size(self._shared) for each in self._structures.values())
+        for each in self._structures.values():
+            each.counted = each.size
+        self._bytes = sum(each.counted for each in self._structures.values())
 
     def __oarlock_size__(self) -> tuple[int, int]:
         return self._bytes + self._consumers.channels._bytes, self._bytes_max
@@ -221,11 +240,9 @@ class Registry(StateMachine, CopyOnWriteMachine):
         return Stored(self._bytes_max, self._last_token, rows)
 
     def _freeze(self) -> FrozenState:
-        size = sum(1 + len(each.battery) + len(each.deadlines) for each in self._structures.values())
-        if self._shared:
-            size += sum(len(each.schemas.table) for each in self._structures.values())
+        size = sum(each.row_count for each in self._structures.values())
         consumers = self._consumers.rows()
-        rows = _Rows(self._structures.copy(), self._readers[-1], self._shared, consumers)
+        rows = _Rows(self._structures.copy(), self._readers[-1], consumers)
         self._captures = [*(each for each in self._captures if each.reading), rows]
         return FrozenState((self._bytes_max, self._last_token), size + len(consumers), rows)
 
@@ -237,7 +254,6 @@ class Registry(StateMachine, CopyOnWriteMachine):
                 continue
             self._structures[header.name] = found = _KINDS[header.kind]()
             found.load(header, rows)
-            self._shared = header.schemas is not None
         self._add_up()
         self._bytes_max, self._last_token = state.bytes_max, state.last_token
 
@@ -260,16 +276,14 @@ class _Rows:
     its first change, and until then the thread reads the structure itself.
     """
 
-    def __init__(
-        self, structures: dict[str, Structure], reading: list[bool], shared: bool, last: list[Any]
-    ) -> None:
+    def __init__(self, structures: dict[str, Structure], reading: list[bool], last: list[Any]) -> None:
         self._last = last
-        self._structures, self.reading, self._shared = structures, reading, shared
+        self._structures, self.reading = structures, reading
         self._preserved: dict[str, Iterable[Iterable[Any]]] = {}
 
     def preserve(self, name: str, found: Structure) -> None:
         if name not in self._preserved and self._structures.get(name) is found:
-            self._preserved[name] = found.rows(name, found.battery, self.reading, self._shared)
+            self._preserved[name] = found.rows(name, found.battery, self.reading)
 
     def __iter__(self) -> Iterator[bytes]:
         preserved = self._preserved
@@ -289,7 +303,7 @@ class _Rows:
             return
         try:
             # Freezing changes a battery, which this thread must not do.
-            live = found.rows(name, _twin(found.battery), self.reading, self._shared)
+            live = found.rows(name, _twin(found.battery), self.reading)
             for row in map(_encode, chain.from_iterable(live)):
                 if (
                     name in self._preserved
@@ -302,7 +316,7 @@ class _Rows:
 
 
 @cache
-def _empty(kind: str) -> Structure:
+def _empty(kind: str) -> Any:
     """Return what a query reads in place of a structure that does not exist. It must not be changed."""
     return _KINDS[kind]()
 
@@ -312,6 +326,13 @@ def _twin(battery: Any) -> Any:
     twin = object.__new__(type(battery))
     vars(twin).update(vars(battery).copy())
     return twin
+
+
+def kind_named(kind: str) -> type[Structure]:
+    """Return the class of a kind of structure. Raises `UsageError`."""
+    if kind not in _KINDS:
+        raise UsageError(f"the kind of a structure is one of {', '.join(_KINDS)}, not {kind!r:.50}")
+    return _KINDS[kind]
 
 
 def check_name(name: object) -> None:

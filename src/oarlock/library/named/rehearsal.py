@@ -2,39 +2,42 @@
 
 A change cannot be undone without a trace: a key that is put back has lost its place in the order. So whatever
 has to be all or nothing is first *rehearsed*. The commands of dictionaries, counters and sets run on an
-*excerpt*, a structure of the same kind that has only the keys which they touch.
+*excerpt*, a structure of the same kind that has only the keys which they touch, without their TTLs.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import Any, Generic, TypeVar
 
+from oarlock.library.named.kinds import ITEM_BYTES, Keyed, Structure
 from oarlock.library.named.schemas import reference_of, strip
+from oarlock.machine.levels import Since
 
-ITEM_BYTES = 200
-"""What an item or a key counts in addition to its content."""
+K = TypeVar("K", bound=Keyed)
+R = TypeVar("R")
+S = TypeVar("S", bound=Structure)
 
 
-class Change:
+class Change(Generic[S]):
     """The rehearsed effect of some commands on one structure, at feature level 3.
 
     Attributes:
-        found: The `Structure`, which must not be changed.
+        found: The structure, which must not be changed.
         items: How many items it would gain.
-        bytes: How much its items would grow, without their schemas.
+        item_bytes: How much its items would grow, without their schemas.
         notes: What a rehearsal has to remember for later ones.
     """
 
-    def __init__(self, found: Any) -> None:
+    def __init__(self, found: S) -> None:
         self.found = found
-        self.items = self.bytes = 0
+        self.items = self.item_bytes = 0
         self.notes: dict[Any, Any] = {}
-        self._uses: Counter[Any] = Counter()
+        self._uses: Counter[bytes] = Counter()
         """How many values each schema would gain, by its digest, apart from the values in the excerpt."""
-        self._schemas: dict[Any, Any] = {}
-        self._excerpt: Any = None
+        self._schemas: dict[bytes, bytes] = {}
+        self._excerpt: S | None = None
         self._copied: set[str] = set()
 
     @property
@@ -44,7 +47,7 @@ class Change:
         if self._excerpt is not None:
             uses.update(self._excerpt.schemas.uses)
             schemas.update(self._excerpt.schemas.table)
-        growth = self.bytes
+        growth = self.item_bytes
         for digest in filter(None, uses):
             if digest not in real.table:
                 growth += len(schemas[digest]) if uses[digest] else 0
@@ -52,36 +55,41 @@ class Change:
                 growth -= len(real.table[digest])
         return growth
 
-    def add(self, values: Iterable[Any]) -> None:
+    def add(self, values: Iterable[bytes]) -> None:
         """Count new items, given their complete values. Raises `Full` beyond the structure's `maxsize`."""
         items = 0
         for value in values:
             stripped = strip(value, self._schemas)
             self._uses[reference_of(stripped)] += 1
-            self.bytes += ITEM_BYTES + len(stripped)
+            self.item_bytes += ITEM_BYTES + len(stripped)
             items += 1
         self._count(items)
 
-    def remove(self, values: Iterable[Any]) -> None:
+    def remove(self, values: Iterable[bytes]) -> None:
         """Count items that would be removed, given their values as they are stored."""
         for stripped in values:
             self._uses[reference_of(stripped)] -= 1
-            self.bytes -= ITEM_BYTES + len(stripped)
+            self.item_bytes -= ITEM_BYTES + len(stripped)
             self.items -= 1
 
-    def run(self, method: str, arguments: Sequence[Any]) -> Any:
-        """Rehearse a call on some keys of a dictionary, a counter or a set, and return its result."""
+    def excerpt(self: Change[K], keys: Iterable[str]) -> K:
+        """Return the excerpt, after adding the keys that it has not had yet."""
         found = self.found
         if (excerpt := self._excerpt) is None:
             excerpt = self._excerpt = type(found)()
-            excerpt.count_bytes()
-        for key in found.keys_in(method, arguments):
+            excerpt.enter_level(max(found.level, Since.COUNTS_KEYS_IN_BYTES))
+        for key in keys:
             if key not in self._copied:
                 self._copied.add(key)
                 self._uses[found.copy_key(key, excerpt)] -= 1
+        return excerpt
+
+    def on_keys(self: Change[K], keys: Iterable[str], change: Callable[[K], R]) -> R:
+        """Rehearse a change of some keys of a dictionary, a counter or a set, and return its result."""
+        excerpt = self.excerpt(keys)
         items, size = len(excerpt.battery), excerpt.item_bytes
-        result = excerpt.run(method, arguments)
-        self.bytes += excerpt.item_bytes - size
+        result = change(excerpt)
+        self.item_bytes += excerpt.item_bytes - size
         self._count(len(excerpt.battery) - items)
         return result
 

@@ -7,30 +7,36 @@ with an expected result.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Collection, Hashable, Sequence
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, UsageError
+from oarlock.library.named.kinds import Keyed, Structure
+from oarlock.library.named.operations import Rehearsal, rehearsal_of
 from oarlock.library.named.registry import Registry
 from oarlock.library.named.rehearsal import Change
-from oarlock.machine.declare import Function, kind_of
+from oarlock.machine.declare import kind_of, level_of
+from oarlock.machine.levels import Since
 from oarlock.machine.topics import scope_of
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call, is_too_deep, spec_of
+
+K = TypeVar("K", bound=Keyed)
+R = TypeVar("R")
+S = TypeVar("S", bound=Structure)
 
 STEPS_MAX = 2000
 """Limit on the steps of a transaction, which blocks the members while it runs."""
 RESULTS_BYTES_MAX = 16 << 20
 """Limit on the values that the steps of a transaction return, which every member keeps for a retry."""
-_REHEARSAL = "__oarlock_rehearsal__"
 
 
 class LoggedStep(msgspec.Struct, array_like=True, frozen=True):
     """One step of a transaction, as the log stores it. A field that is added later needs a default."""
 
     call: bytes
-    """An encoded `Call` of a method that is marked with `step`."""
+    """An encoded `Call` of a method whose `operation` is a `step`."""
     expected: bytes | None = None
     """For a condition: the encoded result that the call must have."""
 
@@ -44,45 +50,43 @@ class Outcome(msgspec.Struct, array_like=True, frozen=True):
     """The position and the encoded result of each condition that does not hold."""
 
 
-def step(rehearse: Callable[..., Any]) -> Callable[[Function], Function]:
-    """Declare that a transaction may call a method, and how the call is rehearsed.
-
-    `rehearse` gets a `Draft` and all arguments. It raises whatever the method would raise. It returns the
-    method's result if that can be large or is used as a condition, and otherwise anything.
-    """
-
-    def declare(function: Function) -> Function:
-        setattr(function, _REHEARSAL, rehearse)
-        return function
-
-    return declare
-
-
-def on_keys(kind: str, method: str, *, creates: bool = False) -> Callable[..., Any]:
-    """Return the rehearsal of a method that runs one call on some keys of a structure."""
-    return lambda draft, name, *arguments: draft.of(kind, name, creates=creates).run(method, arguments)
-
-
 class Draft:
     """The rehearsed effect of some commands on all structures."""
 
     def __init__(self, machine: Registry) -> None:
-        self.machine: Any = machine
-        self._changes: dict[tuple[str, str], Change] = {}
-        self._created: dict[str, Change] = {}
+        self.machine = machine
+        self._changes: dict[tuple[type[Structure], str], Change[Any]] = {}
+        self._created: dict[str, Structure] = {}
 
-    def of(self, kind: str, name: str, *, creates: bool = False) -> Change:
+    def of(self, kind: type[S], name: str, *, creates: bool = False) -> Change[S]:
         """Return the change of one structure. Raises what a command raises if it cannot use that name."""
         machine = self.machine
-        if name in self._created:
-            self._created[name].found.check_kind(kind, name)
+        if name in self._created and not isinstance(self._created[name], kind):
+            raise self._created[name].wrong_kind(kind.kind, name)
         if (change := self._changes.get((kind, name))) is None:
             found = machine._find(kind, name) or machine._new(kind, name)
             change = self._changes[kind, name] = Change(found)
         if creates and name not in machine._structures and name not in self._created:
             machine._need_name(len(self._created))
-            self._created[name] = change
+            self._created[name] = change.found
         return change
+
+    def _read_keys(self, kind: type[K], name: str, keys: Collection[str]) -> K:
+        """Stand in for `Registry._read_keys`, in a method that is its own rehearsal."""
+        return self.of(kind, name).excerpt(keys)
+
+    def _change_keys(
+        self,
+        kind: type[K],
+        name: str,
+        keys: Collection[str],
+        change: Callable[[K], R],
+        *,
+        grows: bool,
+        creates: bool = False,
+    ) -> R:
+        """Stand in for `Registry._change_keys`, in a method that is its own rehearsal."""
+        return self.of(kind, name, creates=grows or creates).on_keys(keys, change)
 
     @property
     def growth(self) -> int:
@@ -100,28 +104,24 @@ class Prepared(NamedTuple):
     """A decoded step."""
 
     method: Callable[..., Any]
+    rehearsal: Rehearsal
     spec: MethodSignature
     arguments: list[Any]
     expected: bytes | None
 
-    def rehearse(self, draft: Draft) -> Any:
-        return getattr(self.method, _REHEARSAL)(draft, *self.arguments)
-
-
-def is_step(machine: Registry, name: str) -> bool:
-    return hasattr(getattr(type(machine), name, None), _REHEARSAL)
-
 
 def prepare(machine: Registry, call: Call, expected: bytes | None = None) -> Prepared:
     """Decode the arguments of a step, and add the defaults. Raises `UsageError`."""
-    if not is_step(machine, call.name):
+    method: Any = getattr(type(machine), call.name, None)
+    # Until the cluster has the level of a method, a member may lack it, and all have to fail alike.
+    is_enabled = level_of(method) <= max(machine._level, Since.TRANSACTIONS)
+    if (rehearsal := rehearsal_of(method)) is None or not is_enabled:
         raise UsageError(f"{call.name!r:.100} cannot be a step of a transaction")
-    method = getattr(type(machine), call.name)
     spec = spec_of(method, machine)
-    arguments = spec.logged_arguments(call, 3)
+    arguments = spec.logged_arguments(call, Since.TRANSACTIONS)
     if len(arguments) < len(spec.names):
         arguments += (spec.signature.parameters[name].default for name in spec.names[len(arguments) :])
-    return Prepared(method, spec, arguments, expected)
+    return Prepared(method, rehearsal, spec, arguments, expected)
 
 
 def prepare_all(machine: Registry, steps: Sequence[LoggedStep]) -> list[Prepared]:
@@ -157,7 +157,7 @@ def rehearse_all(steps: Sequence[Prepared], draft: Draft) -> list[tuple[int, byt
     size = 0
     for place, each in enumerate(steps):
         try:
-            result = each.rehearse(draft)
+            result = each.rehearsal(draft, *each.arguments)
             size += len(result) if type(result) is bytes else 0
             if size > RESULTS_BYTES_MAX:
                 raise UsageError(f"the steps of a transaction can read at most {RESULTS_BYTES_MAX:,} bytes")
@@ -179,6 +179,16 @@ def run_all(machine: Registry, steps: Sequence[Prepared]) -> list[bytes]:
         result = each.method(machine, *each.arguments)
         results.append(each.spec.results.encode(result) if each.expected is None else b"")
     return results
+
+
+def rehearse_size(kind: type[Structure]) -> Rehearsal:
+    """Return the rehearsal of the query for the number of items."""
+
+    def rehearse(draft: Draft, name: str) -> int:
+        change = draft.of(kind, name)
+        return len(change.found.battery) + change.items
+
+    return rehearse
 
 
 def commands_among(steps: Sequence[Prepared]) -> list[Prepared]:

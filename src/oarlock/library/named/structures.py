@@ -11,37 +11,42 @@ import math
 from collections import Counter
 from collections.abc import Hashable, Sequence
 from heapq import nsmallest
-from typing import Any, cast
-
-from msgspec.structs import replace
+from typing import Any
 
 from oarlock.errors import OarlockError, UsageError
 from oarlock.library.named.consumer_commands import ConsumerCommands
-from oarlock.library.named.kinds import ITEM_BYTES, DictKind, Keyed, StructureInfo
+from oarlock.library.named.kinds import ITEM_BYTES, CounterKind, DictKind, Keyed, SetKind, StructureInfo
+from oarlock.library.named.operations import (
+    Rehearsal,
+    changes_all,
+    changes_key,
+    changes_nothing_watched,
+    operation,
+    reads_all,
+    reads_key,
+    reads_keys,
+)
 from oarlock.library.named.queue_commands import QueueCommands
-from oarlock.library.named.registry import changes_all, changes_key, reads_all, reads_key, reads_keys
-from oarlock.library.named.schemas import completed
+from oarlock.library.named.queue_kind import QueueKind
+from oarlock.library.named.registry import check_name, kind_named
 from oarlock.library.named.steps import (
     Draft,
     LoggedStep,
     Outcome,
     Prepared,
     commands_among,
-    is_step,
-    on_keys,
     prepare,
     prepare_all,
     rehearse_all,
+    rehearse_size,
     run_all,
-    step,
     topics_of,
 )
 from oarlock.library.named.summaries import SUMMARIES_MAX, Overview
 from oarlock.machine import command, now, query
-from oarlock.machine.built_in.extensions import deadlines_of
+from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.clock import query_clock, running_extensions
-from oarlock.machine.declare import needs_level
-from oarlock.machine.topics import topics
+from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, spec_of
 
 KEYS_MAX = 10_000
@@ -52,24 +57,13 @@ _UNREAD_BYTES = 64 << 10
 """How much a channel may hold even on a full disk, so that workers can still be sent instructions."""
 
 
-def _size_of(kind: str) -> Any:
-    def rehearse(draft: Draft, name: str) -> int:
-        change = draft.of(kind, name)
-        return len(change.found.battery) + change.items
-
-    return rehearse
+def _rehearse_ttl(kind: type[Keyed]) -> Rehearsal:
+    """Return a rehearsal that only checks the kind, because the result of a TTL query is no condition."""
+    return lambda draft, name, key: draft.of(kind, name)
 
 
-def _with_default(method: str) -> Any:
-    def rehearse(draft: Draft, name: str, key: str, default: bytes | None) -> Any:
-        value = draft.of("dict", name).run(method, (key,))
-        return default if value is None else value
-
-    return rehearse
-
-
-def _has_kind(kind: str) -> Any:
-    return lambda draft, name, *_: draft.of(kind, name)
+def _rehearse_lock_held(draft: Draft, name: str, owner: str) -> bool:
+    return bool(running_extensions().locks.is_held(name, owner))
 
 
 def _applied_topics(machine: Structures, arguments: Sequence[Any]) -> list[Hashable] | None:
@@ -88,31 +82,29 @@ class Structures(QueueCommands, ConsumerCommands):
         return [self._describe(name) for name in sorted(self._structures)]
 
     def _describe(self, name: str) -> StructureInfo:
-        found = self._structures[name]
-        info = found.info(name, self._shared)
-        return info if found.budget is None else replace(info, budget=found.budget)
+        return self._structures[name].info(name)
 
     @query
     def overview(self, first: str = "", count: int = SUMMARIES_MAX) -> Overview:
         """Summarize some structures for an operator, from one name on."""
         count = min(max(count, 0), SUMMARIES_MAX)
         names = nsmallest(count + 1, filter(first.__le__, self._structures))
-        summaries = [self._structures[name].summary(name, self._shared) for name in names[:count]]
+        summaries = [self._structures[name].summary(name) for name in names[:count]]
         following = names[count] if len(names) > count else None
         return Overview(summaries, following, len(self._structures), self._bytes, self._bytes_max)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def delete(self, name: str) -> bool:
         """Delete a structure with its contents, and return whether it existed."""
         if (found := self._structures.pop(name, None)) is not None:
-            self._bytes -= found.size(self._shared)
-            self._last_token = max(self._last_token, getattr(found.battery, "_last_token", 0))
-            if self._shared:
-                self._last_token = max(self._last_token, getattr(found.battery, "_last_id", 0))
+            self._bytes -= found.counted
+            if isinstance(found, QueueKind):
+                last_job = found.battery._last_id if self._level >= Since.JOBS else 0
+                self._last_token = max(self._last_token, found.battery._last_token, last_job)
             deadlines_of(self).discard(name)
-            self._before_change(name, found)
-            found.run("clear", ())  # which frees a large structure in steps
+            self._preserve(name, found)
+            found.clear()  # which frees a large structure in steps
         return found is not None
 
     @command
@@ -123,25 +115,26 @@ class Structures(QueueCommands, ConsumerCommands):
         self._bytes_max = total_bytes
 
     @command
-    @needs_level(3)
-    @topics(lambda *_: [])
+    @operation(changes_nothing_watched, since=Since.BUDGETS)
     def budget(self, name: str, kind: str, total_bytes: int | None) -> None:
         """Set the limit on the size of one structure, or remove it. Existing items are kept."""
         if total_bytes is not None and total_bytes < 0:
             raise ValueError(f"the budget must not be negative: {total_bytes}")
-        if (found := self._find(kind, name)) is None:
+        if (found := self._structures.get(name)) is None:
             if total_bytes is None:
                 return
             self._need_name()
-            found = self._structures[name] = self._new(kind, name)
-        self._before_change(name, found)
+            check_name(name)
+            found = self._structures[name] = self._new(kind_named(kind), name)
+        elif found.kind != kind:
+            raise found.wrong_kind(kind, name)
+        self._preserve(name, found)
         found.budget = total_bytes
 
     # ---- Transactions
 
     @command
-    @needs_level(3)
-    @topics(_applied_topics)
+    @operation(_applied_topics, since=Since.TRANSACTIONS)
     def transaction(self, steps: list[LoggedStep]) -> Outcome:
         """Run all steps, or none: see `oarlock.library.named.steps`."""
         self._changed = []
@@ -178,35 +171,30 @@ class Structures(QueueCommands, ConsumerCommands):
                 [steps] = spec_of(Structures.transaction, self).arguments_of(call)
                 prepared = prepare_all(self, steps)
             else:
-                prepared = [prepare(self, call)] if is_step(self, call.name) else []
+                prepared = [prepare(self, call)]
             rehearse_all(prepared, draft)
-        except (OarlockError, OverflowError, ValueError):  # The command itself reports this.
+        except (OarlockError, OverflowError, ValueError):  # It is no step, or will fail by itself.
             return 0
         return draft.growth + self._backlog_added_by(prepared)
 
     def _backlog_added_by(self, steps: list[Prepared]) -> int:
         """Return the size of the messages that steps broadcast to channels with many unread bytes."""
         channels, added = self._consumers.channels.by_name, Counter[str]()
-        for name, message in (each.arguments for each in steps if each.spec.name == "channel_broadcast"):
+        broadcasts = (each.arguments for each in steps if each.method is Structures.channel_broadcast)
+        for name, message in broadcasts:
             if name in channels:
                 added[name] += ITEM_BYTES + len(message)
         return sum(size for name, size in added.items() if channels[name].bytes + size > _UNREAD_BYTES)
 
     @command
-    @needs_level(3)
-    @topics(lambda *_: [])
-    @step(lambda draft, name, owner: running_extensions().locks.is_held(name, owner))
+    @operation(changes_nothing_watched, since=Since.TRANSACTIONS, step=_rehearse_lock_held)
     def lock_held(self, name: str, owner: str) -> bool:
         """Return whether an owner holds a built-in lock. This is a command because it needs the clock."""
         return bool(running_extensions().locks.is_held(name, owner))
 
     # ---- What dictionaries, counters and sets have in common
 
-    def _page(self, kind: str, name: str, first: str, prefix: str) -> tuple[dict[str, Any], str | None]:
-        found = self._find(kind, name)
-        return ({}, None) if found is None else cast("Keyed", found).page(first, prefix)
-
-    def _ttl(self, kind: str, name: str, key: str) -> float | None:
+    def _ttl(self, kind: type[Keyed], name: str, key: str) -> float | None:
         found = self._find(kind, name)
         if found is None or key not in found.battery:
             return None
@@ -218,247 +206,238 @@ class Structures(QueueCommands, ConsumerCommands):
     # ---- Dictionaries
 
     @command
-    @topics(changes_key)
-    @step(on_keys("dict", "set", creates=True))
+    @operation(changes_key, step=True)
     def dict_set(self, name: str, key: str, value: bytes, ttl: float | None = None) -> None:
-        self._run("dict", name, "set", key, value, ttl, grows=True)
+        self._change_keys(DictKind, name, [key], lambda found: found.set(key, value, ttl), grows=True)
 
     @command
-    @topics(changes_key)
-    @step(on_keys("dict", "setdefault", creates=True))
+    @operation(changes_key, step=True)
     def dict_setdefault(self, name: str, key: str, value: bytes, ttl: float | None = None) -> bytes:
-        return cast("bytes", self._run("dict", name, "setdefault", key, value, ttl, grows=True))
+        def setdefault(found: DictKind) -> bytes:
+            if (existing := found.get(key)) is not None:
+                return existing
+            found.set(key, value, ttl)
+            return value
+
+        return self._change_keys(DictKind, name, [key], setdefault, grows=True)
 
     @command
-    @topics(changes_key)
-    @step(on_keys("dict", "replace", creates=True))
+    @operation(changes_key, step=True)
     def dict_replace(self, name: str, key: str, expected: bytes | None, value: bytes | None) -> bool:
-        return bool(self._run("dict", name, "replace", key, expected, value, grows=True))
+        def replace(found: DictKind) -> bool:
+            return found.replace(key, expected, value)
+
+        return self._change_keys(DictKind, name, [key], replace, grows=value is not None, creates=True)
 
     @command
-    @needs_level(3)
-    @topics(changes_key)
-    @step(on_keys("dict", "add", creates=True))
+    @operation(changes_key, since=Since.TTL_COMMANDS, step=True)
     def dict_add(self, name: str, key: str, value: bytes, ttl: float | None = None) -> bool:
-        return bool(self._run("dict", name, "add", key, value, ttl, grows=True))
+        def add(found: DictKind) -> bool:
+            if is_new := key not in found:
+                found.set(key, value, ttl)
+            elif ttl is not None:  # An invalid TTL is refused whether or not the key exists.
+                prepare_expiry(found.battery, ttl)
+            return is_new
+
+        return self._change_keys(DictKind, name, [key], add, grows=True)
 
     @command
-    @needs_level(3)
-    @topics(changes_key)
-    @step(on_keys("dict", "set_keeping_ttl", creates=True))
+    @operation(changes_key, since=Since.TTL_COMMANDS, step=True)
     def dict_set_keeping_ttl(self, name: str, key: str, value: bytes, ttl: float | None = None) -> None:
-        self._run("dict", name, "set_keeping_ttl", key, value, ttl, grows=True)
+        self._change_keys(
+            DictKind, name, [key], lambda found: found.set(key, value, ttl, keep_ttl=True), grows=True
+        )
 
     @command
-    @needs_level(3)
-    @topics(changes_key)
-    @step(on_keys("dict", "replace_keeping_ttl", creates=True))
+    @operation(changes_key, since=Since.TTL_COMMANDS, step=True)
     def dict_replace_keeping_ttl(
         self, name: str, key: str, expected: bytes | None, value: bytes | None
     ) -> bool:
-        return bool(self._run("dict", name, "replace_keeping_ttl", key, expected, value, grows=True))
+        def replace(found: DictKind) -> bool:
+            return found.replace(key, expected, value, keep_ttl=True)
+
+        return self._change_keys(DictKind, name, [key], replace, grows=value is not None, creates=True)
 
     @command
-    @needs_level(3)
-    @topics(changes_key)
-    @step(on_keys("dict", "set_ttl"))
+    @operation(changes_key, since=Since.TTL_COMMANDS, step=True)
     def dict_expire(self, name: str, key: str, ttl: float | None) -> bool:
-        return bool(self._run("dict", name, "set_ttl", key, ttl))
+        return self._change_keys(DictKind, name, [key], lambda found: found.set_ttl(key, ttl), grows=False)
 
     @command
-    @topics(changes_all)
-    @step(on_keys("dict", "update", creates=True))
+    @operation(changes_all, step=True)
     def dict_update(self, name: str, items: dict[str, bytes]) -> None:
-        self._run("dict", name, "update", items, grows=True)
+        self._change_keys(DictKind, name, items, lambda found: found.update(items), grows=True)
 
     @command
-    @topics(changes_key)
-    @step(_with_default("pop"))
+    @operation(changes_key, step=True)
     def dict_pop(self, name: str, key: str, default: bytes | None = None) -> bytes | None:
-        value: bytes | None = self._run("dict", name, "pop", key)
-        return default if value is None else value
+        return self._change_keys(DictKind, name, [key], lambda found: found.pop(key, default), grows=False)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def dict_clear(self, name: str) -> None:
-        self._run("dict", name, "clear")
+        self._change(DictKind, name, DictKind.clear)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def dict_limit(self, name: str, maxsize: int) -> None:
-        self._run("dict", name, "limit", maxsize)
+        self._change(DictKind, name, DictKind.limit, maxsize, creates=True)
 
     @query
-    @topics(reads_key)
-    @step(_with_default("get"))
+    @operation(reads_key, step=True)
     def dict_get(self, name: str, key: str, default: bytes | None = None) -> bytes | None:
-        found = self._find("dict", name)
-        if found is None or (value := found.battery.get(key)) is None:
-            return default
-        return completed(value, found.schemas.table)
+        return self._read_keys(DictKind, name, [key]).get(key, default)
 
     @query
-    @topics(reads_keys)
+    @operation(reads_keys)
     def dict_get_many(self, name: str, keys: list[str]) -> dict[str, bytes]:
         check_keys(len(keys))
-        found = self._find("dict", name) or DictKind()
+        found = self._read(DictKind, name)
         items = {key: found.battery[key] for key in keys if key in found.battery}
         return dict(zip(items, found.schemas.complete_all(items.values()), strict=True))
 
     @query
-    @topics(reads_key)
-    @step(_has_kind("dict"))
+    @operation(reads_key, step=_rehearse_ttl(DictKind))
     def dict_ttl(self, name: str, key: str) -> float | None:
-        return self._ttl("dict", name, key)
+        return self._ttl(DictKind, name, key)
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def dict_page(self, name: str, first: str, prefix: str) -> tuple[dict[str, bytes], str | None]:
-        return self._page("dict", name, first, prefix)
+        return self._read(DictKind, name).page(first, prefix)
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def dict_keys(self, name: str) -> list[str]:
-        return cast("list[str]", self._read("dict", name, "keys"))
+        return self._read(DictKind, name).battery.keys()
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def dict_copy(self, name: str) -> dict[str, bytes]:
-        found = self._find("dict", name) or DictKind()
-        items: dict[str, bytes] = found.battery.copy()
+        found = self._read(DictKind, name)
+        items = found.battery.copy()
         if not found.schemas.table:
             return items
         return dict(zip(items, found.schemas.complete_all(items.values()), strict=True))
 
     @query
-    @topics(reads_all)
-    @step(_size_of("dict"))
+    @operation(reads_all, step=rehearse_size(DictKind))
     def dict_size(self, name: str) -> int:
-        return int(self._read("dict", name, "size"))
+        return self._read(DictKind, name).battery.size()
 
     # ---- Counters
 
     @command
-    @topics(changes_key)
-    @step(on_keys("counter", "add", creates=True))
+    @operation(changes_key, step=True)
     def counter_add(self, name: str, key: str, amount: int = 1, ttl: float | None = None) -> int:
-        return int(self._run("counter", name, "add", key, amount, ttl, grows=True))
+        return self._change_keys(
+            CounterKind, name, [key], lambda found: found.add(key, amount, ttl), grows=True
+        )
 
     @command
-    @topics(changes_key)
-    @step(on_keys("counter", "pop"))
+    @operation(changes_key, step=True)
     def counter_pop(self, name: str, key: str) -> int:
-        return int(self._run("counter", name, "pop", key))
+        return self._change_keys(CounterKind, name, [key], lambda found: found.pop(key), grows=False)
 
     @command
-    @needs_level(3)
-    @topics(changes_key)
-    @step(on_keys("counter", "set_ttl"))
+    @operation(changes_key, since=Since.TTL_COMMANDS, step=True)
     def counter_expire(self, name: str, key: str, ttl: float | None) -> bool:
-        return bool(self._run("counter", name, "set_ttl", key, ttl))
+        return self._change_keys(CounterKind, name, [key], lambda found: found.set_ttl(key, ttl), grows=False)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def counter_clear(self, name: str) -> None:
-        self._run("counter", name, "clear")
+        self._change(CounterKind, name, CounterKind.clear)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def counter_limit(self, name: str, maxsize: int) -> None:
-        self._run("counter", name, "limit", maxsize)
+        self._change(CounterKind, name, CounterKind.limit, maxsize, creates=True)
 
     @query
-    @topics(reads_key)
-    @step(on_keys("counter", "get"))
+    @operation(reads_key, step=True)
     def counter_get(self, name: str, key: str) -> int:
-        return int(self._read("counter", name, "get", key))
+        return self._read_keys(CounterKind, name, [key]).battery.get(key)
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def counter_get_many(self, name: str, keys: list[str]) -> dict[str, int]:
         check_keys(len(keys))
-        found = self._find("counter", name)
-        return {key: 0 if found is None else found.battery[key] for key in keys}
+        found = self._read(CounterKind, name)
+        return {key: found.battery[key] for key in keys}
 
     @query
-    @topics(reads_key)
-    @step(_has_kind("counter"))
+    @operation(reads_key, step=_rehearse_ttl(CounterKind))
     def counter_ttl(self, name: str, key: str) -> float | None:
-        return self._ttl("counter", name, key)
+        return self._ttl(CounterKind, name, key)
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def counter_page(self, name: str, first: str, prefix: str) -> tuple[dict[str, int], str | None]:
-        return self._page("counter", name, first, prefix)
+        return self._read(CounterKind, name).page(first, prefix)
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def counter_copy(self, name: str) -> dict[str, int]:
-        return cast("dict[str, int]", self._read("counter", name, "copy"))
+        return self._read(CounterKind, name).battery.copy()
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def counter_most_common(self, name: str, count: int) -> list[tuple[str, int]]:
-        return cast("list[tuple[str, int]]", self._read("counter", name, "most_common", count))
+        return self._read(CounterKind, name).battery.most_common(count)
 
     @query
-    @topics(reads_all)
-    @step(_size_of("counter"))
+    @operation(reads_all, step=rehearse_size(CounterKind))
     def counter_size(self, name: str) -> int:
-        return int(self._read("counter", name, "size"))
+        return self._read(CounterKind, name).battery.size()
 
     # ---- Sets
 
     @command
-    @topics(changes_key)
-    @step(on_keys("set", "add", creates=True))
+    @operation(changes_key, step=True)
     def set_add(self, name: str, item: str) -> bool:
-        return bool(self._run("set", name, "add", item, grows=True))
+        return self._change_keys(SetKind, name, [item], lambda found: found.add(item), grows=True)
 
     @command
-    @topics(changes_all)
-    @step(on_keys("set", "update", creates=True))
+    @operation(changes_all, step=True)
     def set_update(self, name: str, items: list[str]) -> None:
-        self._run("set", name, "update", items, grows=True)
+        self._change_keys(SetKind, name, items, lambda found: found.update(items), grows=True)
 
     @command
-    @topics(changes_key)
-    @step(on_keys("set", "discard"))
+    @operation(changes_key, step=True)
     def set_discard(self, name: str, item: str) -> bool:
-        return bool(self._run("set", name, "discard", item))
+        return self._change_keys(SetKind, name, [item], lambda found: found.discard(item), grows=False)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def set_clear(self, name: str) -> None:
-        self._run("set", name, "clear")
+        self._change(SetKind, name, SetKind.clear)
 
     @command
-    @topics(changes_all)
+    @operation(changes_all)
     def set_limit(self, name: str, maxsize: int) -> None:
-        self._run("set", name, "limit", maxsize)
+        self._change(SetKind, name, SetKind.limit, maxsize, creates=True)
 
     @query
-    @topics(reads_key)
-    @step(on_keys("set", "contains"))
+    @operation(reads_key, step=True)
     def set_contains(self, name: str, item: str) -> bool:
-        return bool(self._read("set", name, "contains", item))
+        return item in self._read_keys(SetKind, name, [item])
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def set_page(self, name: str, first: str, prefix: str) -> tuple[list[str], str | None]:
-        items, following = self._page("set", name, first, prefix)
+        items, following = self._read(SetKind, name).page(first, prefix)
         return list(items), following
 
     @query
-    @topics(reads_all)
+    @operation(reads_all)
     def set_copy(self, name: str) -> set[str]:
-        return cast("set[str]", self._read("set", name, "copy"))
+        return self._read(SetKind, name).battery.copy()
 
     @query
-    @topics(reads_all)
-    @step(_size_of("set"))
+    @operation(reads_all, step=rehearse_size(SetKind))
     def set_size(self, name: str) -> int:
-        return int(self._read("set", name, "size"))
+        return self._read(SetKind, name).battery.size()
 
 
 def check_keys(count: int) -> None:
