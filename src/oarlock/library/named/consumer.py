@@ -49,9 +49,10 @@ from oarlock.library.named.job_messages import (
     check_delay,
     check_sources,
 )
+from oarlock.library.named.named_job import report_of
 from oarlock.library.named.queue_handles import QueueCalls
 from oarlock.library.named.structures import Structures
-from oarlock.library.recipes.job import backoff
+from oarlock.library.recipes.verdicts import judge, judge_unreadable
 from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.library.requests import Requests
 from oarlock.machine.clock import SECONDS_MAX
@@ -96,7 +97,8 @@ class Delivery(Generic[V_co]):
         """Called by `Consumer`."""
         self.source, self._item, self._holder = source, item, holder
         self.id, self.token, self.attempt = (taken.job, taken.token, taken.attempt) if taken else (0, 0, 1)
-        self._may_end_late = True
+        self._may_be_incomplete = False
+        """See `judge`."""
 
     def __repr__(self) -> str:
         return f"<delivery of job {self.id} from {self.source!r}>" if self.id else f"<from {self.source!r}>"
@@ -121,7 +123,7 @@ class Delivery(Generic[V_co]):
         if self._holder is None:
             raise UsageError("a message of a channel is not held, and needs no acknowledgement")
         self._holder.consumer._check_process()
-        self._may_end_late = False  # That would end a job whose effects a failed transaction has not had.
+        self._may_be_incomplete = True
         return _InTransaction(self._holder.consumer, self.source.name, self.token)
 
 
@@ -292,7 +294,7 @@ class ConsumerCalls(Generic[V]):
                     "another `take` of this consumer is running: give each taker its own consumer"
                 )
             for delivery in filter(None, map(self._find, ack)):
-                self._unsent[delivery.token] = self._done(delivery)
+                self._unsent[delivery.token] = self._report(delivery)
                 self._held.pop(delivery.token, None)
             return await self._take_until(timeout)
         finally:
@@ -420,11 +422,9 @@ class ConsumerCalls(Generic[V]):
         queue = arrival.queues[taken.queue]
         try:
             item = queue._item(taken.item)
-        except UsageError as error:  # A worker with newer code may get the next attempt.
-            text = f"this worker cannot read the item: {error}"
-            _log.error("attempt %d of job %d has failed, because %s", taken.attempt, taken.job, text)
-            delivery = Delivery(queue, None, taken)
-            self._unsent[taken.token] = self._failure(delivery, backoff(1.0, taken.attempt), text)
+        except UsageError as error:
+            verdict = judge_unreadable(error, taken.job, taken.attempt, self._attempts)
+            self._unsent[taken.token] = report_of(taken.queue, taken.token, taken.job, verdict)
             return None
         self._held[taken.token] = delivery = Delivery(queue, item, taken, _Holder(self, arrival.lease))
         return delivery
@@ -518,7 +518,7 @@ class ConsumerCalls(Generic[V]):
         This also succeeds after the lease was lost, so that nobody repeats finished work.
         """
         found = self._find(delivery)
-        return found is not None and await self._settle(self._done(found))
+        return found is not None and await self._settle(self._report(found))
 
     @Either
     async def requeue(
@@ -542,7 +542,7 @@ class ConsumerCalls(Generic[V]):
             return False
         if error is None:
             return await self._settle(Report(found.source.name, found.token, "refund", delay=seconds))
-        return await self._settle(self._failure(found, seconds, error))
+        return await self._settle(self._report(found, error_text(error), seconds))
 
     @Either
     async def reject(self, delivery: Delivery[Any] | int, error: BaseException | str = "rejected") -> bool:
@@ -561,15 +561,14 @@ class ConsumerCalls(Generic[V]):
             raise UsageError(f"{delivery!r} belongs to another consumer")
         return self._held.get(delivery.token)
 
-    def _done(self, delivery: Delivery[V]) -> Report:
-        return Report(
-            delivery.source.name, delivery.token, "done", delivery.id if delivery._may_end_late else 0
+    def _report(
+        self, delivery: Delivery[Any], error: str | None = None, delay: float | None = None
+    ) -> Report:
+        """Return the report of an attempt, which has succeeded unless there is an error."""
+        verdict = judge(
+            error, delivery.attempt, self._attempts, delay, may_be_incomplete=delivery._may_be_incomplete
         )
-
-    def _failure(self, delivery: Delivery[Any], delay: float | None, error: BaseException | str) -> Report:
-        is_last = self._attempts is not None and delivery.attempt >= self._attempts
-        name, token = delivery.source.name, delivery.token
-        return Report(name, token, "bury" if is_last else "retry", 0, delay, error_text(error))
+        return report_of(delivery.source.name, delivery.token, delivery.id, verdict)
 
     async def _settle(self, report: Report) -> bool:
         """Send a report. If that fails or is interrupted, the background task keeps trying."""

@@ -1,66 +1,81 @@
-"""`NamedJob`: the `Job` of a named queue, which has an ID, reports its errors, and joins transactions."""
+"""The `Job` of a named queue, which has an ID, reports its errors, and joins transactions, and its source."""
 
 from __future__ import annotations
 
 import enum
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
 
-from oarlock.batteries.queue import Queue, Task
+from oarlock.batteries.queue import Task
 from oarlock.errors import LockLost, UsageError
 from oarlock.library.named.failures import error_text, this_worker
-from oarlock.library.named.handles import Named
 from oarlock.library.named.job_level import has_jobs
 from oarlock.library.named.job_messages import Report
 from oarlock.library.named.structures import Structures
 from oarlock.library.recipes.job import Job
+from oarlock.library.recipes.job_source import JobSource
 from oarlock.library.recipes.lease import Handle
-from oarlock.library.recipes.watch import Watch
+from oarlock.library.recipes.verdicts import Verdict
 from oarlock.library.requests import Requests
 from oarlock.machine.values.results import UnreadableResult
 
 V = TypeVar("V")
 
 
-class AsBattery:
-    """Lets a `Job` call a named queue with the methods of `Queue`."""
+def report_of(queue: str, token: int, job: int, verdict: Verdict) -> Report:
+    """Return a verdict as the log stores it."""
+    error = "" if verdict.outcome == "done" else error_text(verdict.error)
+    return Report(queue, token, verdict.outcome, job if verdict.even_if_lost else 0, verdict.delay, error)
 
-    machine: Any = Queue[Any]()
 
-    def __init__(self, queue: Named, decode: Callable[[bytes], Any]) -> None:
-        self.queue, self._decode = queue, decode
-        self._access = queue._requests._access
-        self.timeout = queue._requests.timeout
+class NamedSource(JobSource[Requests[Structures]]):
+    """A named queue, whose items a function decodes."""
 
-    @property
-    def epoch(self) -> int:
-        return self.queue._requests.epoch
+    def __init__(self, requests: Requests[Structures], name: str, decode: Callable[[bytes], Any]) -> None:
+        super().__init__(requests.watch(Structures.queue_waiting, name))
+        self.name, self._decode = name, decode
 
-    def within(self, seconds: float) -> AsBattery:
-        return AsBattery(self.queue.within(seconds), self._decode)
+    def count_available(self, handle: Requests[Structures]) -> Awaitable[int]:
+        return handle.query(Structures.queue_waiting, self.name)
 
-    async def submit(self, command: Any, /, *args: Any) -> Any:
-        if command is not Queue.get:
-            return await self.queue._submit(command.__name__, *args)
-        if await has_jobs(self.queue._requests):
-            task = await self.queue._submit("take", *args, this_worker(self._access))
-        else:  # compat: 0.3
-            task = await self.queue._submit("get", *args)
+    async def take(self, handle: Requests[Structures], ttl: float, attempts: int | None) -> Task[Any] | None:
+        task: Any
+        if await has_jobs(handle):
+            worker = this_worker(handle._access)
+            task = await handle.submit(Structures.queue_take, self.name, ttl, attempts, worker)
+        else:  # compat-level: 2
+            task = await handle.submit(Structures.queue_get, self.name, ttl, attempts)
         if task is None:
             return None
         try:
-            return msgspec.structs.replace(task, item=self._decode(task.item))
+            return cast("Task[Any]", msgspec.structs.replace(task, item=self._decode(task.item)))
         except UsageError as error:
             raise UnreadableResult(str(error), msgspec.msgpack.encode(task)) from None
 
-    async def query(self, query: Any, /, *args: Any) -> Any:
-        return await self.queue._query(query.__name__, *args)
+    def renew(self, handle: Requests[Structures], token: int, ttl: float) -> Awaitable[bool]:
+        return handle.submit(Structures.queue_extend, self.name, token, ttl)
 
-    def watch(self, query: Any, /, *args: Any) -> Watch[Any]:
-        return self.queue._watch(query.__name__, *args)
+    def settle(self, handle: Requests[Structures], token: int, job: int, verdict: Verdict) -> Awaitable[bool]:
+        match verdict.outcome:
+            case "done" if job and verdict.even_if_lost:
+                return handle.submit(Structures.queue_finish, self.name, token, job)
+            case "done":
+                return handle.submit(Structures.queue_done, self.name, token)
+            case "refund":
+                return handle.submit(Structures.queue_give_back, self.name, token, verdict.delay, True)
+            case "retry" | "bury":
+                return self._report_failure(handle, token, verdict)
+
+    async def _report_failure(self, handle: Requests[Structures], token: int, verdict: Verdict) -> bool:
+        if await has_jobs(handle):
+            return await handle.submit(Structures.job_report, report_of(self.name, token, 0, verdict))
+        # compat-level: 2, which records no errors
+        if verdict.outcome == "bury":
+            return await handle.submit(Structures.queue_bury, self.name, token)
+        return await handle.submit(Structures.queue_give_back, self.name, token, verdict.delay)
 
 
 class _Acknowledgement(enum.Enum):
@@ -75,8 +90,8 @@ class _Acknowledgement(enum.Enum):
 class NamedJob(Job[V]):
     """A job of a named queue."""
 
+    _source: NamedSource
     _acknowledgement = _Acknowledgement.NONE
-    _may_end_late = True
     _was_gone = False
     """Whether a renewal has not found the job, which a transaction may have ended."""
 
@@ -87,26 +102,12 @@ class NamedJob(Job[V]):
         try:
             super().check()
         except LockLost:
-            self._may_end_late = False  # A block that knows of the loss may return early.
+            self._may_be_incomplete = True  # A block that knows of the loss may return early.
             raise
 
     async def _cancel_block_when_lost(self) -> None:
         await super()._cancel_block_when_lost()
-        self._may_end_late = False
-
-    async def _done(self, handle: Handle) -> bool:
-        if not (self.id and self._may_end_late):
-            return await super()._done(handle)
-        return bool(await cast("AsBattery", handle).queue._submit("finish", self.token, self.id))
-
-    async def _report(
-        self, token: int, delay: float | None, error: BaseException | str, handle: Handle
-    ) -> bool:
-        queue = cast("AsBattery", handle).queue
-        if not await has_jobs(queue._requests):  # compat: 0.3
-            return await super()._report(token, delay, error, handle)
-        report = Report(queue.name, token, "bury" if delay is None else "retry", 0, delay, error_text(error))
-        return await queue._requests.submit(Structures.job_report, report)
+        self._may_be_incomplete = True
 
     # ---- After a transaction has acknowledged the job, its block goes on without a lease
 
@@ -139,25 +140,25 @@ class NamedJob(Job[V]):
     def _in_transaction(self) -> _InTransaction:
         if not self.token:
             raise UsageError("this job is not held yet: use it in a transaction inside its block")
-        self._may_end_late = False  # That would end a job whose effects a failed transaction has not had.
-        return _InTransaction(self, cast("AsBattery", self._handle).queue)
+        self._may_be_incomplete = True
+        return _InTransaction(self, self._source.name)
 
 
 class _InTransaction(NamedTuple):
     """The `HeldJob` of a job."""
 
     job: NamedJob[Any]
-    queue: Named
+    queue: str
 
     @property
     def requests(self) -> Requests[Any]:
-        return self.queue._requests
+        return cast("Requests[Any]", self.job._handle)
 
     def held(self) -> tuple[Any, ...]:
-        return Structures.queue_holds, self.queue.name, self.job.token
+        return Structures.queue_holds, self.queue, self.job.token
 
     def done(self) -> tuple[Any, ...]:
-        return Structures.queue_done, self.queue.name, self.job.token
+        return Structures.queue_done, self.queue, self.job.token
 
     def acknowledging(self) -> None:
         if self.job._acknowledgement is _Acknowledgement.NONE:

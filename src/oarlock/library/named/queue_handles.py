@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Iterable
-from typing import Any, Generic, TypeVar, get_args
+from typing import Generic, TypeVar, get_args
 
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
@@ -13,7 +13,8 @@ from oarlock.library.named.job_info import JobInfo, describe
 from oarlock.library.named.job_level import has_jobs, require_jobs
 from oarlock.library.named.job_messages import Page, check_keys
 from oarlock.library.named.job_queue import STAMP, JobState
-from oarlock.library.named.named_job import AsBattery, NamedJob
+from oarlock.library.named.named_job import NamedJob, NamedSource
+from oarlock.library.named.structures import Structures
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.watch import Watch
 
@@ -26,6 +27,8 @@ class QueueCalls(Named, Generic[V]):
     """The calls of `oarlock.batteries.PriorityQueue`. Workers use `take`."""
 
     _kind = "queue"
+    _source: NamedSource | None = None
+    """Is shared by the jobs that this handle takes."""
 
     @Either
     async def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0, key: str | None = None) -> int:
@@ -41,10 +44,10 @@ class QueueCalls(Named, Generic[V]):
         if key is not None:
             check_keys([key], 1)
             await require_jobs(self._requests, "a job's key")
-        elif not await has_jobs(self._requests):  # compat: 0.3
+        elif not await has_jobs(self._requests):  # compat-level: 2
             await self._store([encoded], "put", encoded, priority, *later)
             return 0
-        return int(await self._submit("add", encoded, key, priority, *later))
+        return await self._requests.submit(Structures.queue_add, self.name, encoded, key, priority, *later)
 
     @Either
     async def put_many(
@@ -58,7 +61,9 @@ class QueueCalls(Named, Generic[V]):
         """Add up to 1,000 jobs, all or none, and return their IDs. `keys` has one key for each: see `put`."""
         batch = self._batch(items, keys)
         await require_jobs(self._requests, "put_many")
-        return list(await self._submit("add_all", *batch, priority, in_seconds(delay)))
+        return await self._requests.submit(
+            Structures.queue_add_all, self.name, *batch, priority, in_seconds(delay)
+        )
 
     @EitherIterator
     async def jobs(self, state: JobState) -> AsyncIterator[list[JobInfo[V]]]:
@@ -69,40 +74,42 @@ class QueueCalls(Named, Generic[V]):
         if state not in get_args(JobState):
             raise UsageError(f"the state of a job is one of {get_args(JobState)}, not {state!r:.50}")
         await require_jobs(self._requests, "a list of jobs")
-        page: Page = await self._query("jobs", state, None)
+        page: Page = await self._requests.query(Structures.queue_jobs, self.name, state, None)
         yield self._describe(page)
         while page.next is not None:
-            page = await self._query("jobs", state, page.next)
+            page = await self._requests.query(Structures.queue_jobs, self.name, state, page.next)
             yield self._describe(page)
 
     @Either
     async def job(self, id: int) -> JobInfo[V] | None:
         """Return the job with this ID, or None if it has ended."""
         await require_jobs(self._requests, "a job's ID")
-        return next(iter(self._describe(await self._query("job", id))), None)
+        return next(
+            iter(self._describe(await self._requests.query(Structures.queue_job, self.name, id))), None
+        )
 
     @Either
     async def retry(self, id: int) -> bool:
         """Make a delayed job available now, or a dead one with new attempts. Return False for any other."""
         await require_jobs(self._requests, "a job's ID")
-        return bool(await self._submit("retry", id))
+        return await self._requests.submit(Structures.queue_retry, self.name, id)
 
     @Either
     async def delete(self, id: int) -> bool:
         """Delete a job in any state, and return whether it existed."""
         await require_jobs(self._requests, "a job's ID")
-        return bool(await self._submit("delete", id))
+        return await self._requests.submit(Structures.queue_delete, self.name, id)
 
     @Either
     async def waiting(self) -> int:
         """Return the number of available items."""
-        return int(await self._query("waiting"))
+        return await self._requests.query(Structures.queue_waiting, self.name)
 
     @Either
     async def dead_letters(self, count: int = 100) -> list[V]:
         """Return the oldest dead letters. Those that do not fit the type are logged, and left out."""
         items, errors = [], []
-        for stored in await self._query("dead_letters", count):
+        for stored in await self._requests.query(Structures.queue_dead_letters, self.name, count):
             try:
                 items.append(self._item(stored))
             except UsageError as error:
@@ -116,12 +123,12 @@ class QueueCalls(Named, Generic[V]):
     @Either
     async def retry_dead(self) -> int:
         """Append all dead letters to the queue, and return their number."""
-        return int(await self._submit("retry_dead"))
+        return await self._requests.submit(Structures.queue_retry_dead, self.name)
 
     @Either
     async def clear_dead(self) -> int:
         """Delete all dead letters, and return their number."""
-        return int(await self._submit("clear_dead"))
+        return await self._requests.submit(Structures.queue_clear_dead, self.name)
 
     def _item(self, stored: bytes) -> V:
         item: V = self._values.decode(stored[STAMP.size :], self.name, self._retired)
@@ -140,8 +147,19 @@ class QueueCalls(Named, Generic[V]):
         check_keys(listed, len(encoded))
         return encoded, listed
 
-    def _take(self, *settings: Any) -> Job[V]:
-        return NamedJob(AsBattery(self._linearizable(), self._item), *settings)
+    def _take(
+        self,
+        ttl: Duration,
+        timeout: Duration | None,
+        attempts: int | None,
+        retry_delay: Duration,
+        time_limit: Duration | None,
+    ) -> Job[V]:
+        requests = self._requests._with(self._requests.machine, "")  # Its reads are linearizable.
+        if self._source is None:
+            # With this handle's own method, a reference cycle would keep a dropped client connected.
+            self._source = NamedSource(requests, self.name, self._with(requests)._item)
+        return NamedJob(requests, ttl, timeout, attempts, retry_delay, time_limit, self._source)
 
 
 class NamedQueue(QueueCalls[V]):
@@ -165,4 +183,4 @@ class NamedQueue(QueueCalls[V]):
 
     def watch(self) -> Watch[int]:
         """Iterate over the number of available items."""
-        return self._watch("waiting")
+        return self._requests.watch(Structures.queue_waiting, self.name)

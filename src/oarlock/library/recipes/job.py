@@ -1,4 +1,4 @@
-"""`Job`: waits for an item of a `Queue`, and holds it while a worker processes it.
+"""`Job`: waits for an item of a queue, and holds it while a worker processes it.
 
 ::
 
@@ -23,14 +23,13 @@ from typing import Any, Generic, Self, TypeVar
 
 import msgspec
 
-from oarlock.batteries.queue import Queue, Task
+from oarlock.batteries.queue import Task
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import (
     LockLost,
     OarlockError,
     OutcomeUnknown,
     QueueEmpty,
-    Reject,
     RequestError,
     RequestTimeout,
     Retry,
@@ -43,7 +42,9 @@ from oarlock.host.concurrency.termination import begin_work, end_work, is_shutdo
 from oarlock.library.access import Claim
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.long_polls import GLANCE_SECONDS
+from oarlock.library.recipes.job_source import BatterySource, JobSource
 from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
+from oarlock.library.recipes.verdicts import REFUND, Verdict, backoff, judge, judge_unreadable
 from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.machine.values.results import UnreadableResult, split_result
 
@@ -51,17 +52,10 @@ T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
 
-_DOUBLINGS_MAX = 10
-"""The retry delay doubles with each failed attempt, up to this many times."""
 _decode_task = msgpack_decoder(Task[msgspec.Raw]).decode
 _NO_TASK = msgspec.msgpack.encode(None)
 _entered: ContextVar[tuple[weakref.ref[Job[Any]], ...]] = ContextVar("oarlock_jobs", default=())
 """The jobs whose blocks the current thread or task has entered. Some may have ended since."""
-
-
-def backoff(retry_delay: float, attempt: int) -> float:
-    """Return the delay after a failed attempt."""
-    return retry_delay * 2.0 ** min(attempt - 1, _DOUBLINGS_MAX)
 
 
 def items_in_progress() -> list[Any]:
@@ -103,6 +97,8 @@ class Job(Lease, Generic[T]):
     item: T
     attempt: int
     id = 0
+    _may_be_incomplete = False
+    """See `judge`."""
 
     def __init__(
         self,
@@ -112,11 +108,10 @@ class Job(Lease, Generic[T]):
         attempts: int | None,
         retry_delay: Duration,
         time_limit: Duration | None = None,
+        source: JobSource[Any] | None = None,
     ) -> None:
-        """Called by `Replica`."""
-        if not isinstance(queue.machine, Queue):
-            name = type(queue.machine).__name__
-            raise UsageError(f"take needs a Queue, not {name}: use replica.part(machine.queue).take()")
+        """Called by `Replica`. Without a `source`, the state machine of `queue` is a `Queue`."""
+        self._source = source or BatterySource(queue)
         if attempts is not None and not (type(attempts) is int and attempts > 0):
             raise UsageError(f"attempts must be None or an integer from 1, not {attempts!r}")
         if not 0 <= (retry_delay := in_seconds(retry_delay)) < math.inf:
@@ -129,7 +124,7 @@ class Job(Lease, Generic[T]):
         self._stop = _Stop()
         self._in_run = False
         self._claiming: Claim | None = None
-        """The `Queue.get` whose item, if there is one, this object has not taken over yet."""
+        """The take whose item, if there is one, this object has not taken over yet."""
         self._attempts = attempts
         self._retry_delay = float(retry_delay)
 
@@ -178,7 +173,7 @@ class Job(Lease, Generic[T]):
 
     def _another(self) -> Job[T]:
         settings = self._ttl, self._timeout, self._attempts, self._retry_delay, self._time_limit
-        job = type(self)(self._handle, *settings)
+        job = type(self)(self._handle, *settings, self._source)
         job._stop, job._in_run = self._stop, True
         return job
 
@@ -226,15 +221,18 @@ class Job(Lease, Generic[T]):
             uninterrupted(self._fail_overdue())
 
     async def _fail_overdue(self) -> None:
-        await self._fail(self.token, self.attempt, f"the job has failed, because {self._overdue}")
+        await self._try(self.token, self._judge_failure(f"the job has failed, because {self._overdue}"))
 
     # ---- Taking
 
     async def _acquire(self, deadline: float) -> None:
         self._maybe_taken = False
         while not self._stop.requested:
-            seconds = deadline - self._loop.time()
-            available = await (self._await_item(seconds) if seconds > 0 else self._require_item(deadline))
+            seconds = deadline - (now := self._loop.time())
+            if seconds > 0:
+                available = self._source.backlog.draw(now) or await self._await_item(seconds)
+            else:
+                available = await self._require_item(deadline)
             self._check_wanted()
             if not available or self._stop.requested:
                 continue
@@ -262,8 +260,10 @@ class Job(Lease, Generic[T]):
             seconds = end - self._loop.time()
         return seconds > 0 and await self._on_loop(partial(self._await_item_or_stop, seconds))
 
-    def _watch_items(self, seconds: float) -> Awaitable[int]:
-        return self._handle.watch(Queue.waiting).wait_while(0, seconds, claim=True)
+    async def _watch_items(self, seconds: float) -> bool:
+        available = await self._source.watch.wait_while(0, seconds, claim=True)
+        self._source.backlog.note(available, self._loop.time())
+        return bool(available)
 
     async def _await_item_or_stop(self, seconds: float) -> bool:
         wait = asyncio.timeout(None)
@@ -271,7 +271,7 @@ class Job(Lease, Generic[T]):
             async with wait:
                 self._stop.waits[wait] = self._loop
                 if not self._stop.requested:
-                    return bool(await self._watch_items(seconds))
+                    return await self._watch_items(seconds)
         except TimeoutError:
             pass
         except OUTAGE as error:
@@ -284,7 +284,7 @@ class Job(Lease, Generic[T]):
     async def _require_item(self, deadline: float) -> bool:
         """Raise `QueueEmpty` if no item is available, which only a linearizable read can confirm."""
         try:
-            if await self._until(deadline).query(Queue.waiting):
+            if await self._source.count_available(self._until(deadline)):
                 return True
         except RequestTimeout as error:
             if not self._maybe_taken:
@@ -299,23 +299,20 @@ class Job(Lease, Generic[T]):
             task = await self._get(deadline)
         except OUTAGE as error:  # an item that was handed out returns after the TTL
             self._claiming = None
+            self._source.backlog.forget()
             self._maybe_taken |= error.outcome_unknown
             if last:
                 raise RequestTimeout(self._timeout or 0.0, self._maybe_taken, str(error)) from None
             await self._pause_after(error)
             return False
-        except UnreadableResult as error:  # a worker with newer code may get the next attempt
+        except UnreadableResult as error:
             raw = _decode_task(error.encoded)
-            _log.error(
-                "attempt %d of job %d has failed, because this worker cannot read the item: %s",
-                raw.attempt,
-                raw.token,
-                error,
-            )
-            await self._fail(raw.token, raw.attempt, f"this worker cannot read the item: {error}")
+            verdict = judge_unreadable(error, raw.token, raw.attempt, self._attempts, self._retry_delay)
+            await self._try(raw.token, verdict)
             task = None
         if task is None:
             self._claiming = None
+            self._source.backlog.forget()
             return False
         self.token, self.item, self.attempt = task.token, task.item, task.attempt
         self._note_taken(task)
@@ -335,7 +332,7 @@ class Job(Lease, Generic[T]):
         """Keep what a subclass needs of a task."""
 
     async def _get(self, deadline: float) -> Task[T] | None:
-        """Call `Queue.get`. If the caller is cancelled, try to return the item to the queue."""
+        """Take an item. If the caller is cancelled, try to return the item to the queue."""
         if is_inline():  # After an interruption, `_withdraw` finds the item.
             return await self._submit_get(deadline)
         getting = self._loop.create_task(self._submit_get(deadline))
@@ -348,10 +345,7 @@ class Job(Lease, Generic[T]):
     async def _submit_get(self, deadline: float) -> Task[T] | None:
         # A large item may take longer than a request's timeout to arrive, and is of use until its TTL ends.
         self._claiming = claim = Claim(self._ttl)
-        task: Task[T] | None = await claim.during(
-            self._until(deadline).submit(Queue.get, self._ttl, self._attempts)
-        )
-        return task
+        return await claim.during(self._source.take(self._until(deadline), self._ttl, self._attempts))
 
     @property
     def _may_hold(self) -> bool:
@@ -365,17 +359,17 @@ class Job(Lease, Generic[T]):
                 if encoded is not None and encoded != _NO_TASK:
                     token = _decode_task(split_result(encoded)[0]).token
             if token:
-                await self._try(Queue.give_back, token, None, True)
+                await self._try(token, REFUND)
         finally:
             end_work(self)
 
     async def _give_back(self, getting: Awaitable[Task[T] | None]) -> None:
         with suppress(OarlockError):  # the task then expires
             if (task := await getting) is not None:
-                await self._try(Queue.give_back, task.token, None, True)
+                await self._try(task.token, REFUND)
 
     async def _refresh(self) -> bool:
-        """Renew the item's lease after a slow `Queue.get`, so that this delivery attempt is not wasted."""
+        """Renew the item's lease after a slow take, so that this delivery attempt is not wasted."""
         if await self._retry(self._renew, self._loop.time() + self._ttl):
             self._renewed_at = self._sent_at
         return self._is_fresh
@@ -383,42 +377,30 @@ class Job(Lease, Generic[T]):
     async def _refund(self) -> None:
         """Give back an item that no handler has seen, without counting the attempt."""
         token, self.token = self.token, 0
-        await self._abandon(partial(self._try, Queue.give_back, token, None, True))
+        await self._abandon(partial(self._try, token, REFUND))
 
     # ---- Renewing and releasing
 
     def _renew(self, handle: Handle) -> Awaitable[bool]:
-        return handle.submit(Queue.extend, self.token, self._ttl)
+        return self._source.renew(handle, self.token, self._ttl)
 
     def _release(self, error: BaseException | None) -> Coroutine[Any, Any, None]:
         if error is None:
             return self._acknowledge()
         if _is_worker_stopping(error):  # which is not the item's fault
-            return self._try(Queue.give_back, self.token, None, True)
-        return self._fail(self.token, self.attempt, error)
+            return self._try(self.token, REFUND)
+        return self._try(self.token, self._judge_failure(error))
 
-    async def _fail(self, token: int, attempt: int, error: BaseException | str) -> None:
-        delay: float | None = backoff(self._retry_delay, attempt)
-        if isinstance(error, Retry) and error.delay is not None:
-            delay = error.delay
-        if isinstance(error, Reject) or (self._attempts is not None and attempt >= self._attempts):
-            delay = None
-        await self._attempt(partial(self._report, token, delay, error))
+    def _judge_failure(self, error: BaseException | str) -> Verdict:
+        return judge(error, self.attempt, self._attempts, backoff(self._retry_delay, self.attempt))
 
-    async def _report(
-        self, token: int, delay: float | None, error: BaseException | str, handle: Handle
-    ) -> bool:
-        """Have the item retried after a delay, or with None, make it a dead letter."""
-        if delay is None:
-            return bool(await handle.submit(Queue.bury, token))
-        return bool(await handle.submit(Queue.give_back, token, delay))
-
-    async def _try(self, *call: Any) -> None:
-        await self._attempt(lambda handle: handle.submit(*call))
-
-    async def _attempt(self, request: Callable[[Handle], Awaitable[bool]]) -> None:
+    async def _try(self, token: int, verdict: Verdict) -> None:
+        """Report an attempt that has not succeeded, for a limited time."""
         with suppress(OarlockError):  # the task then expires
-            await self._retry(request, self._loop.time() + min(self._handle.timeout, self._ttl))
+            await self._retry(
+                lambda handle: self._source.settle(handle, token, 0, verdict),
+                self._loop.time() + min(self._handle.timeout, self._ttl),
+            )
 
     async def _release_lost(self, completed: bool) -> bool:
         if self._ended == self._overdue:
@@ -428,15 +410,13 @@ class Job(Lease, Generic[T]):
             await self._acknowledge()
         return completed
 
-    async def _done(self, handle: Handle) -> bool:
-        """Acknowledge the item, which succeeds unless another worker has been given it."""
-        return bool(await handle.submit(Queue.done, self.token))
-
     async def _acknowledge(self, *, maybe_applied: bool = False) -> None:
+        verdict = judge(None, self.attempt, self._attempts, may_be_incomplete=self._may_be_incomplete)
+
         async def done(handle: Handle) -> bool:
             nonlocal maybe_applied
             try:
-                return await self._done(handle)
+                return await self._source.settle(handle, self.token, self.id, verdict)
             except RequestError as error:
                 maybe_applied |= error.outcome_unknown
                 raise

@@ -1,0 +1,71 @@
+"""What becomes of a job after an attempt. `Job` and `Consumer` both decide that here."""
+
+from __future__ import annotations
+
+import logging
+from typing import Literal
+
+import msgspec
+
+from oarlock.errors import Reject, Retry
+
+_log = logging.getLogger("oarlock.library")
+
+_DOUBLINGS_MAX = 10
+"""The retry delay doubles with each failed attempt, up to this many times."""
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """What a worker tells the queue about an attempt."""
+
+    outcome: Literal["done", "retry", "refund", "bury"]
+    """With "refund", the job is retried, and the attempt does not count."""
+    delay: float | None = None
+    """When a job that is retried is available again. None: it regains its position at once."""
+    error: BaseException | str = ""
+    even_if_lost: bool = False
+    """With "done": whether the job also ends if its lease has, so that nobody repeats finished work."""
+
+
+REFUND = Verdict("refund")
+"""The verdict on an attempt that has not taken place, or that has ended through no fault of the job."""
+
+
+def judge(
+    error: BaseException | str | None,
+    attempt: int,
+    attempts: int | None,
+    delay: float | None = None,
+    *,
+    may_be_incomplete: bool = False,
+) -> Verdict:
+    """Return the verdict on an attempt.
+
+    Args:
+        error: Why the attempt has failed, or None if it has not.
+        attempts: The limit on attempts, or None.
+        delay: The delay of a retry, unless the error is a `Retry` with one of its own.
+        may_be_incomplete: The worker may have left work undone because the job was lost: it has noticed the
+            loss, or the work was part of a transaction, which then fails.
+    """
+    if error is None:
+        return Verdict("done", even_if_lost=not may_be_incomplete)
+    if isinstance(error, Reject) or (attempts is not None and attempt >= attempts):
+        return Verdict("bury", error=error)
+    if isinstance(error, Retry) and error.delay is not None:
+        delay = error.delay
+    return Verdict("retry", delay, error)
+
+
+def judge_unreadable(
+    error: Exception, job: int, attempt: int, attempts: int | None, retry_delay: float = 1.0
+) -> Verdict:
+    """Log that an item cannot be decoded, and fail its attempt. A worker with newer code may get the next."""
+    text = f"this worker cannot read the item: {error}"
+    _log.error("attempt %d of job %d has failed, because %s", attempt, job, text)
+    return judge(text, attempt, attempts, backoff(retry_delay, attempt))
+
+
+def backoff(retry_delay: float, attempt: int) -> float:
+    """Return the delay after a failed attempt."""
+    return retry_delay * 2.0 ** min(attempt - 1, _DOUBLINGS_MAX)
