@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 import textwrap
+import weakref
+from contextlib import closing
 from types import ModuleType
 from typing import Any
 
@@ -12,6 +14,8 @@ from tests.machine.snapshots.test_caches import call, member
 
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.machine import CaptureFailed
+from oarlock.machine.snapshots import reach
+from oarlock.machine.snapshots.contents import items_of
 
 PROGRAM = """
 import collections, contextvars, enum, functools, io, itertools, logging, queue, random, types, typing
@@ -144,3 +148,36 @@ def test_what_only_other_methods_change_is_no_state(monkeypatch: pytest.MonkeyPa
     adapter = run(monkeypatch, COUNTING + "class N:\n def note(self): count()", "getattr(self, 'kind', N)")
     sys.modules["hall"].N().note()
     adapter.capture().close()
+
+
+def test_the_search_for_outside_state_does_not_visit_the_records_of_a_large_state(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    adapter = run(monkeypatch, "", "self.seats += [Seat(str(n)) for n in range(2000)]")
+    visited: list[Any] = []
+    monkeypatch.setattr(reach, "items_of", lambda value: visited.append(value) or items_of(value))
+    adapter.capture_steps().close()
+    assert visited
+    assert not any(each is adapter.machine.seats for each in visited)
+
+
+def test_the_search_for_outside_state_does_not_keep_a_replaced_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    adapter = run(monkeypatch, "@dataclass\nclass T: n: int", "self.seats.append(T(1))", "T")
+    record = weakref.ref(adapter.machine.seats[0])
+    with closing(adapter.capture()) as capture:
+        adapter.install(adapter.prepare(list(capture.chunks())), adapter.applied_index)
+    assert len(adapter.machine.seats) == 2
+    assert record() is None
+
+
+def test_the_code_of_an_attribute_still_counts_once_that_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    definitions = COUNTING + "@dataclass\nclass T:\n n: int\n def take(self): count()"
+    adapter = run(monkeypatch, definitions, "self.seats += self.seats[:1] * 2000", "typing.Any")
+    seats = adapter.machine.seats
+    seats.append(sys.modules["hall"].T(1))
+    sys.modules["hall"].T.__call__ = sys.modules["hall"].T.take
+    OutsideState(adapter)
+    call(adapter, "run")
+    seats[0]()
+    with pytest.raises(CaptureFailed, match="commands use LOG,"):
+        adapter.capture()

@@ -13,6 +13,7 @@ from typing import Any
 
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.snapshots.census import weight
 from oarlock.machine.snapshots.contents import (
     Program,
     all_attributes,
@@ -33,6 +34,8 @@ from oarlock.machine.values.graph import OBJECT, Checksums, caches_of, layout
 
 _VALUES_MAX = 10_000
 """Up to this size, the objects of a global are walked. A larger one is only encoded."""
+_HELPER_VALUES_MAX = 1000
+"""Up to this size, an attribute is searched for code before each snapshot, which blocks the event loop."""
 _CACHED_FUNCTION: Any = type(cache(len))
 _STREAMS = ("_io", "_queue", "queue", "sqlite3")
 """The modules whose objects give a command back what earlier ones have put in, and cannot be compared."""
@@ -60,22 +63,30 @@ class OutsideState:
         classes = [type(each) for each in (backend.machine, *adapter.parts)]
         classes += [*backend.classes(), *(cls for each in commands for cls in each.spec.classes)]
         self._program, self._caches = Program(classes), caches_of(type(backend.machine))
-        helpers = [  # The subscribers of a cache are no part of a command.
-            each
+        helpers = {  # The subscribers of a cache are no part of a command.
+            name: each
             for name, each in all_attributes(backend.machine).items()
             if name not in self._caches or is_self_contained(each, self._program)
-        ]
+        }
+        self._helpers = {name: id(each) for name, each in helpers.items()}
+        """A reference to these objects would keep the state that a snapshot has replaced."""
         methods = [*(each.method for each in commands), *(each for _, each in adapter.commands.upgrades)]
-        self._roots = [*methods, *classes, *helpers]
-        self._initial = self._describe(Reach(self._program, self._roots))
+        self._roots = [*methods, *classes, *Reach(self._program, helpers.values()).code()]
+        self._initial = self._describe(self._reach())
         backend.veto = self.check
+
+    def _reach(self) -> Reach:
+        """Follow the commands. An attribute that has grown large only adds the code that it had at first."""
+        own = all_attributes(self._adapter.backend.machine)
+        helpers = [each for name, each in own.items() if id(each) == self._helpers.get(name)]
+        return Reach(self._program, [*self._roots, *filter(_is_small, helpers)])
 
     def check(self) -> Callable[[], str]:
         """Look for changes. Return a function that also looks for sentinels, and returns `problem`.
 
         That function may walk the whole state, so it is left to the child that captures a large one.
         """
-        reach = Reach(self._program, self._roots)
+        reach = self._reach()
         now = self._describe(reach)
         changed = [name for name in self._initial if now.get(name) != self._initial[name]]
         for name in [*changed, *self._new_state(reach, now)][:1]:
@@ -171,6 +182,13 @@ class OutsideState:
                     is_identified = not any("__eq__" in vars(base) for base in cls.__mro__[:-1])
                     if is_identified or (uses.compares_identity and is_immutable(each)):
                         yield id(each), name
+
+
+def _is_small(value: Any) -> bool:
+    try:
+        return weight([value], _HELPER_VALUES_MAX) <= _HELPER_VALUES_MAX
+    except Exception:  # For example, another thread changes it.
+        return False
 
 
 def _is_unique(value: Any) -> bool:

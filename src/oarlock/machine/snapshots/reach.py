@@ -50,6 +50,10 @@ class Reach:
             for scope in self._scopes:
                 self._look_up(scope)
 
+    def code(self) -> list[Any]:
+        """Return the functions, classes and modules that were reached. As roots, they reach the same."""
+        return [*self.functions, *self._scopes]
+
     def uses(self) -> Uses:
         machines = [each for each in self._scopes if _is_machine_class(each)]
         return Uses(self.functions, [vars(each).get(name) for each in machines for name in CONSTRUCTORS])
