@@ -52,27 +52,36 @@ class Meter:
     """The longest step of a member's loop, without full garbage collections, and its slowest call."""
 
     def __init__(self) -> None:
-        self._collecting = self._collection_began = 0.0
+        self._began: tuple[float, float] | None = None
+        """When the running collection began, by the clock and by the CPU time of its thread."""
+        self._collected = self._collected_cpu = 0.0
+        """The seconds of all collections, and the CPU seconds of those in the loop's thread."""
+        self._loop_thread: int | None = None
         self._last: tuple[float, float] | None = None
         self.longest = dict.fromkeys(("step", "step_cpu", "collection", "call"), 0.0)
         gc.callbacks.append(self._on_collection)
 
     def _on_collection(self, phase: str, info: dict[str, int]) -> None:
         if info["generation"] == 2 and phase == "start":
-            self._collection_began = time.monotonic()
-        elif info["generation"] == 2:
-            self.note("collection", seconds := time.monotonic() - self._collection_began)
-            self._collecting += seconds
+            self._began = time.monotonic(), time.thread_time()
+        elif info["generation"] == 2 and self._began is not None:
+            self.note("collection", seconds := time.monotonic() - self._began[0])
+            if threading.get_ident() == self._loop_thread:
+                self._collected_cpu += time.thread_time() - self._began[1]
+            self._collected, self._began = self._collected + seconds, None
 
     def note(self, what: str, seconds: float) -> None:
         self.longest[what] = max(self.longest[what], seconds)
 
     def tick(self) -> None:
-        now = time.monotonic(), time.thread_time()
+        self._loop_thread = threading.get_ident()
+        # After a collection in another thread, the loop gets the GIL before that thread has noted the end.
+        clock = time.monotonic() if self._began is None else self._began[0]
+        now = clock - self._collected, time.thread_time() - self._collected_cpu
         if self._last is not None:
-            self.note("step", now[0] - self._last[0] - self._collecting - TICK)
-            self.note("step_cpu", now[1] - self._last[1] - self._collecting)
-        self._last, self._collecting = now, 0.0
+            self.note("step", now[0] - self._last[0] - TICK)
+            self.note("step_cpu", now[1] - self._last[1])
+        self._last = now
 
     def take(self) -> dict[str, float]:
         longest, self.longest = self.longest, dict.fromkeys(self.longest, 0.0)
