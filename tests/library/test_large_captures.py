@@ -123,6 +123,7 @@ async def test_commands_go_on_while_a_child_captures_the_earlier_state(
     assert await member.submit(Shop.sell) == 2
     descriptors = {os.readlink(each) for each in Path(f"/proc/{children[0]}/fd").iterdir()}  # noqa: ASYNC240
     assert sorted(each.partition(":")[0] for each in descriptors) == [os.devnull, "pipe"]
+    assert os.getpriority(os.PRIO_PROCESS, children[0]) == min(os.nice(0) + forked_work.NICENESS, 19)
     os.kill(children[0], signal.SIGTERM)  # A handler of the application must not run in the child.
     await until(lambda: backing_up.done() or is_gone(children[0]) or os.kill(children[0], signal.SIGCONT))
     await backing_up

@@ -27,6 +27,8 @@ from oarlock.host.pauses import Cause, activity
 POLL_SECONDS = 0.5
 IDLE_POLLS_MAX = 10
 """A child hangs if it has used no CPU time at this many looks. A stopped container makes no looks."""
+NICENESS = 5
+"""On a busy core, a child gets a third as much time as its parent, whose callers are waiting."""
 _CPU_SECONDS_MIN, _CPU_SECONDS_PER_BYTE = 60.0, 1e-6
 """A child is in an endless loop if it has computed for about twenty times as long as the work should take."""
 _REAP_SECONDS, _REAP_POLLS_MAX = 0.005, 400
@@ -202,6 +204,8 @@ def _be_child(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool, li
     pipe = _close_all_but(pipe)
     with suppress(OSError):  # If memory runs out, the kernel is to kill the child rather than the member.
         Path("/proc/self/oom_score_adj").write_text("1000")
+    with suppress(OSError):
+        os.nice(NICENESS)
     gc.freeze()
     gc.enable()
     if confined:
