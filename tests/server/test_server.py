@@ -235,6 +235,18 @@ async def test_an_address_of_another_machine_is_refused(settings: Settings) -> N
         await Server(replace(settings, listen_client=(foreign,))).start()
 
 
+async def test_a_new_member_takes_at_most_16_mb(settings: Settings) -> None:
+    server = Server(settings)
+    await server.start()
+    try:
+        async with Client(endpoint(settings), timeout=PATIENCE) as client:
+            for key in "abc":
+                await client.put(key, "x")
+    finally:
+        await server.close()
+    assert sum(path.stat().st_size for path in settings.data_dir.rglob("*")) <= 16_000_000
+
+
 @pytest.mark.slow
 async def test_after_a_power_failure_the_store_is_rebuilt_from_the_log(settings: Settings) -> None:
     server = Server(settings)

@@ -25,6 +25,14 @@ from tests.server.kv.conftest import Feeder, put_command
 
 
 @pytest.fixture
+def kv(tmp_path: Path) -> Iterator[Feeder]:
+    """A store with room for what the tests write during a copy, which growing the file would abort."""
+    opened = Store.open(tmp_path / "kv", map_bytes=16 << 20)
+    yield Feeder(opened)
+    opened.close()
+
+
+@pytest.fixture
 def other(tmp_path: Path) -> Iterator[Store]:
     """A second member's store, with different content."""
     opened = Store.open(tmp_path / "other")

@@ -24,8 +24,8 @@ DATA_FILE = "data.mdb"
 LOCK_FILE = "lock.mdb"
 LOCK_BYTES = 8192
 """Size that LMDB gives the lock file, for 126 readers."""
-INITIAL_MAP_BYTES = 16 << 20
-"""The initial size of the memory map, which holds about 40,000 small keys."""
+INITIAL_MAP_BYTES = 4 << 20
+"""The initial size of the memory map, which holds about 10,000 small keys."""
 MAX_TABLES = 16
 """Maximum number of LMDB tables, with a margin because unused handles cost nothing."""
 
