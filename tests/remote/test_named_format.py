@@ -6,8 +6,11 @@ from __future__ import annotations
 import inspect
 
 from oarlock.library.named.structures import Structures
-from oarlock.machine.declare import commands_of, queries_of
+from oarlock.machine.declare import commands_of, level_of, queries_of
+from oarlock.machine.levels import LEVEL, RELEASES
 
+RELEASED_LEVEL = 3
+"""The feature level of the latest release, whose methods are listed here."""
 COMMANDS = """
 budget(name: str, kind: str, total_bytes: int | None) -> None
 channel_broadcast(name: str, message: bytes) -> int
@@ -99,6 +102,17 @@ def signatures(methods):
     return sorted(line.replace("'", "").replace("self, ", "").replace("self", "") for line in lines)
 
 
-def test_the_methods_keep_their_names_parameters_and_defaults():
-    assert signatures(commands_of(Structures).values()) == COMMANDS.strip().splitlines()
-    assert signatures(queries_of(Structures)) == QUERIES.strip().splitlines()
+def released(methods):
+    return [each for each in methods if level_of(each) <= RELEASED_LEVEL]
+
+
+def test_the_released_methods_keep_their_signatures_and_a_new_one_has_a_higher_feature_level():
+    advice = "a released method must not change, and a new one needs `since`, with a new level in `Since`"
+    assert signatures(released(commands_of(Structures).values())) == COMMANDS.strip().splitlines(), advice
+    assert signatures(released(queries_of(Structures))) == QUERIES.strip().splitlines(), advice
+
+
+def test_a_cluster_can_reach_the_feature_level_of_every_method():
+    highest = max(map(level_of, (*commands_of(Structures).values(), *queries_of(Structures))))
+    assert highest <= LEVEL, "raise `LEVEL`"
+    assert highest in RELEASES, "add the level to `RELEASES`"

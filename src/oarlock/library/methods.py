@@ -13,8 +13,8 @@ import msgspec
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.library.results import Draft, draft_of, is_small_atom
-from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_part
-from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS
+from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_part, query
+from oarlock.machine.built_in.extensions import BUILT_IN, Extensions
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.values.calls import (
     Call,
@@ -49,6 +49,18 @@ class PreparedQuery(NamedTuple):
     """The limit on the encoded result; None for a caller in the member's own process."""
 
 
+class Facts(StateMachine):
+    """The queries that every member answers, whatever its class is. Their prefix is `BUILT_IN`."""
+
+    def __init__(self, extensions: Extensions) -> None:
+        self._extensions = extensions
+
+    @query
+    def feature_level(self) -> int:
+        """Return the feature level of the cluster."""
+        return self._extensions.level
+
+
 class Methods:
     """The commands and queries of a state machine, including nested state machines and built-in locks.
 
@@ -63,7 +75,8 @@ class Methods:
         self.machines = {name: each for name, each in adapter.commands.machines.items() if name != BUILT_IN}
         self._label = adapter.commands.label
         self._by_name: dict[str, _Method] = {}
-        for prefix, each in self.machines.items():
+        self.facts = Facts(adapter.extensions)
+        for prefix, each in (*self.machines.items(), (BUILT_IN, self.facts)):
             for function in (*queries_of(type(each)), *commands_of(type(each)).values()):
                 spec = spec_of(function, each)
                 for name in (spec.name, *spec.former_names):
@@ -104,7 +117,7 @@ class Methods:
             UsageError: There is no such method, or the arguments do not match its annotations.
         """
         if name not in self._by_name:
-            known = ", ".join(sorted(each for each in self._by_name if not each.startswith(LOCKS)))
+            known = ", ".join(sorted(each for each in self._by_name if not each.startswith(BUILT_IN)))
             raise UsageError(f"{self._label} has no command or query {name!r:.100}; it has {known}")
         prefix, machine, function, spec = self._by_name[name]
         hints = hints_of(function, machine)

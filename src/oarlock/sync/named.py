@@ -36,15 +36,17 @@ class NamedDict(DictCalls[V], _Blocks):
 
     def watch(self, key: str) -> QueryWatch[V | None]:
         """Iterate over the value of a key: first the current one, then each changed one."""
-        return QueryWatch(self._watch("get", key, convert=self._read))
+        return QueryWatch(self._watch(Structures.dict_get, key, convert=self._read))
 
     def watch_many(self, keys: Iterable[str]) -> QueryWatch[dict[str, V]]:
         """Like `watch`, for those of several keys that exist."""
-        return QueryWatch(self._watch("get_many", self._listed(keys, "watch_many"), convert=self._read_all))
+        return QueryWatch(
+            self._watch(Structures.dict_get_many, self._listed(keys, "watch_many"), convert=self._read_all)
+        )
 
     def watch_all(self) -> QueryWatch[dict[str, V]]:
         """Like `watch`, for all items."""
-        return QueryWatch(self._watch("copy", convert=self._read_all))
+        return QueryWatch(self._watch(Structures.dict_copy, convert=self._read_all))
 
 
 class NamedCounter(CounterCalls, _Blocks):
@@ -52,7 +54,7 @@ class NamedCounter(CounterCalls, _Blocks):
 
     def watch(self, key: str) -> QueryWatch[int]:
         """Iterate over the count of a key: first the current one, then each changed one."""
-        return QueryWatch(self._watch("get", key))
+        return QueryWatch(self._watch(Structures.counter_get, key))
 
 
 class NamedSet(SetCalls, _Blocks):
@@ -60,7 +62,7 @@ class NamedSet(SetCalls, _Blocks):
 
     def watch(self, item: str) -> QueryWatch[bool]:
         """Iterate over whether an item is in the set: first now, then after each change."""
-        return QueryWatch(self._watch("contains", item))
+        return QueryWatch(self._watch(Structures.set_contains, item))
 
 
 class NamedQueue(QueueCalls[V], _Blocks):
@@ -81,7 +83,7 @@ class NamedQueue(QueueCalls[V], _Blocks):
 
     def watch(self) -> QueryWatch[int]:
         """Iterate over the number of available items."""
-        return QueryWatch(self._watch("waiting"))
+        return QueryWatch(self._watch(Structures.queue_waiting))
 
 
 class NamedChannel(ChannelCalls[V], _Blocks):

@@ -12,32 +12,70 @@ from collections.abc import (
     Iterator,
     Mapping,
 )
-from functools import cache, partial, update_wrapper
+from functools import partial, update_wrapper
 from types import MethodType
-from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import (
+    Any,
+    ClassVar,
+    Concatenate,
+    Generic,
+    Literal,
+    NamedTuple,
+    ParamSpec,
+    Self,
+    TypeVar,
+    TypeVarTuple,
+    cast,
+    overload,
+)
 
 import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
-from oarlock.library.named.job_level import require_jobs
+from oarlock.library.named.job_level import require_level
 from oarlock.library.named.registry import check_name
 from oarlock.library.named.structures import Structures, check_keys
 from oarlock.library.named.values import values_of
 from oarlock.library.recipes.watch import Watch
 from oarlock.library.requests import Requests
+from oarlock.machine.declare import level_of
+from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import decode_call, encode_decoded, spec_of_command
 from oarlock.machine.values.results import UnreadableResult
 
+Arguments = TypeVarTuple("Arguments")
 P = ParamSpec("P")
 R = TypeVar("R")
 V = TypeVar("V")
 
 
-@cache
-def method_of(kind: str, name: str) -> Any:
-    """Return the command or query of `Structures` for a call on one kind of structure."""
-    return getattr(Structures, f"{kind}_{name}")
+class CommonMethods(NamedTuple):
+    """The methods of `Structures` for the calls that all kinds of structures have."""
+
+    size: Callable[[Structures, str], int]
+    clear: Callable[[Structures, str], None]
+    limit: Callable[[Structures, str, int], None]
+
+
+class TtlMethods(NamedTuple):
+    """The methods of `Structures` for the TTLs in a dictionary or a counter."""
+
+    ttl: Callable[[Structures, str, str], float | None]
+    expire: Callable[[Structures, str, str, float | None], bool]
+
+
+COMMON_METHODS = {
+    "dict": CommonMethods(Structures.dict_size, Structures.dict_clear, Structures.dict_limit),
+    "counter": CommonMethods(Structures.counter_size, Structures.counter_clear, Structures.counter_limit),
+    "set": CommonMethods(Structures.set_size, Structures.set_clear, Structures.set_limit),
+    "queue": CommonMethods(Structures.queue_size, Structures.queue_clear, Structures.queue_limit),
+}
+
+
+def as_list(items: Iterable[str]) -> list[str]:
+    """Return several items as an argument. A single string stays one, so that the call refuses it."""
+    return cast("list[str]", items) if isinstance(items, str) else list(items)
 
 
 class Blocking:
@@ -145,53 +183,76 @@ class Named(Handle):
     @Either
     async def size(self) -> int:
         """Return the number of items. A queue also counts delayed items, those in progress and dead ones."""
-        return int(await self._query("size"))
+        return await self._query(COMMON_METHODS[self._kind].size)
 
     @Either
     async def clear(self) -> None:
         """Remove all items."""
-        await self._submit("clear")
+        await self._submit(COMMON_METHODS[self._kind].clear)
 
     @Either
     async def limit(self, maxsize: int) -> None:
         """Limit the number of items, which is initially unlimited."""
-        await self._submit("limit", maxsize)
+        await self._submit(COMMON_METHODS[self._kind].limit, maxsize)
 
     @Either
     async def budget(self, total_bytes: int | None) -> None:
         """Limit the size of this structure in bytes. With None, only the limit on all structures applies."""
-        await require_jobs(self._requests, "a budget")
-        await self._requests.submit(Structures.budget, self.name, self._kind, total_bytes)
+        await self._submit(Structures.budget, self._kind, total_bytes)
 
     def _linearizable(self) -> Self:
         return self._with(self._requests._with(self._requests.machine, ""))
 
-    def _submit(self, method: str, *args: Any) -> Awaitable[Any]:
-        return self._requests.submit(method_of(self._kind, method), self.name, *args)
+    def _submit(self, command: Callable[[Structures, str, *Arguments], R], *args: *Arguments) -> Awaitable[R]:
+        """Submit a command on this structure. Raises `WrongVersion` below the command's feature level."""
+        if level_of(command):
+            return self._if_enabled(self._requests.submit, command, args)
+        return self._requests.submit(command, self.name, *args)
 
-    def _store(self, values: Iterable[bytes], method: str, *args: Any) -> Awaitable[Any]:
-        """Submit a command that stores values. Members cannot see the tags in them, so the call says so."""
-        if not any(map(self._values.has_tags, values)):
-            return self._submit(method, *args)
+    def _query(self, query: Callable[[Structures, str, *Arguments], R], *args: *Arguments) -> Awaitable[R]:
+        """Like `_submit`, for a query."""
+        if level_of(query):
+            return self._if_enabled(self._requests.query, query, args)
+        return self._requests.query(query, self.name, *args)
+
+    async def _if_enabled(self, send: Callable[..., Awaitable[R]], method: Callable[..., R], args: Any) -> R:
+        call = method.__name__.removeprefix(f"{self._kind}_")
+        await require_level(self._requests, level_of(method), f"`{call}`")
+        return await send(method, self.name, *args)
+
+    def _write(
+        self, values: Iterable[bytes], command: Callable[[Structures, str, *Arguments], R], *args: *Arguments
+    ) -> Awaitable[R]:
+        """Like `_submit`, for a command that stores values, and that a cluster without tags also accepts."""
+        if level_of(command) >= Since.TAGS or not any(map(self._values.has_tags, values)):
+            return self._submit(command, *args)
+        # compat-level: 2 has to refuse the values. Members cannot see the tags in them, so the call says so.
         requests = self._requests
         if requests._fail_fast:
             requests._check_outage()
-        spec = spec_of_command(method_of(self._kind, method), requests.machine)
+        spec = spec_of_command(command, requests.machine)
         call = decode_call(spec.encode(requests._prefix, (self.name, *args), {}))
         data = encode_decoded(msgspec.structs.replace(call, tagged=True))
         return requests._access.submit(data, spec.results.decode, requests.timeout)
 
-    def _query(self, method: str, *args: Any) -> Awaitable[Any]:
-        return self._requests.query(method_of(self._kind, method), self.name, *args)
+    def _store(self, values: Iterable[bytes], method: Literal["put"], *args: Any) -> Awaitable[None]:
+        return self._write(values, Structures.queue_put, *args)
 
-    async def _pages(self, prefix: str) -> AsyncIterator[Any]:
+    async def _pages(
+        self, query: Callable[[Structures, str, str, str], tuple[R, str | None]], prefix: str
+    ) -> AsyncIterator[R]:
         first: str | None = ""
         while first is not None:
-            page, first = await self._query("page", first, prefix)
+            page, first = await self._query(query, first, prefix)
             yield page
 
-    def _watch(self, method: str, *args: Any, convert: Callable[[Any], Any] | None = None) -> Watch[Any]:
-        watch = self._requests.watch(method_of(self._kind, method), self.name, *args)
+    def _watch(
+        self,
+        query: Callable[[Structures, str, *Arguments], R],
+        *args: *Arguments,
+        convert: Callable[[R], Any] | None = None,
+    ) -> Watch[Any]:
+        watch = self._requests.watch(query, self.name, *args)
         if convert is not None:
             decode = watch._decode
             watch._decode = lambda encoded: convert(decode(encoded))
@@ -201,20 +262,17 @@ class Named(Handle):
 class KeyCalls(Named):
     """The calls that dictionaries and counters have in common."""
 
+    _ttl_methods: ClassVar[TtlMethods]
+
     @Either
     async def ttl(self, key: str) -> float | None:
         """Return the seconds until a key expires: `math.inf` if it never does, and None if it is missing."""
-        seconds: float | None = await self._query("ttl", key)
-        return seconds
+        return await self._query(self._ttl_methods.ttl, key)
 
     @Either
     async def expire(self, key: str, ttl: Duration | None) -> bool:
         """Make a key expire after `ttl` from now, or never. Return whether the key exists."""
-        await require_jobs(self._requests, "`expire`")
-        return bool(await self._submit("expire", key, in_seconds(ttl)))
-
-    def _get_many(self, keys: Iterable[str]) -> Awaitable[Any]:
-        return self._query("get_many", self._listed(keys, "get_many"))
+        return await self._submit(self._ttl_methods.expire, key, in_seconds(ttl))
 
     def _listed(self, keys: Iterable[str], call: str) -> list[str]:
         if isinstance(keys, str):
@@ -227,29 +285,28 @@ class DictCalls(KeyCalls, Generic[V]):
     """The calls of `oarlock.batteries.Dict`, with strings as keys."""
 
     _kind = "dict"
+    _ttl_methods = TtlMethods(Structures.dict_ttl, Structures.dict_expire)
 
     @Either
     async def get(self, key: str, default: V | None = None) -> V | None:
         """Return the value of a key, or `default`."""
-        return self._read(await self._query("get", key, None), default)
+        return self._read(await self._query(Structures.dict_get, key, None), default)
 
     @Either
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """Return the values of those keys that exist, all from one state."""
-        return self._read_all(await self._get_many(keys))
+        return self._read_all(await self._query(Structures.dict_get_many, self._listed(keys, "get_many")))
 
     @EitherIterator
     async def scan(self, prefix: str = "") -> AsyncIterator[list[tuple[str, V]]]:
         """Iterate over the items whose keys have a prefix, sorted by key. They are read in pages."""
-        async for page in self._pages(prefix):
+        async for page in self._pages(Structures.dict_page, prefix):
             yield list(self._read_all(page).items())
 
     @Either
     async def add(self, key: str, value: V, ttl: Duration | None = None) -> bool:
         """Set a key only if it is missing, and return whether it was."""
-        encoded = self._encode(value)
-        await require_jobs(self._requests, "`add`")
-        return bool(await self._store([encoded], "add", key, encoded, in_seconds(ttl)))
+        return await self._submit(Structures.dict_add, key, self._encode(value), in_seconds(ttl))
 
     @Either
     async def set(self, key: str, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
@@ -259,27 +316,29 @@ class DictCalls(KeyCalls, Generic[V]):
         """
         encoded = self._encode(value)
         if keep_ttl:
-            await require_jobs(self._requests, "`keep_ttl`")
+            await require_level(self._requests, Since.TTL_COMMANDS, "`keep_ttl`")
         if self._values.is_outdated:
             await self._check_overwrite(key, value)
-        await self._store([encoded], "set_keeping_ttl" if keep_ttl else "set", key, encoded, in_seconds(ttl))
+        command = Structures.dict_set_keeping_ttl if keep_ttl else Structures.dict_set
+        await self._write([encoded], command, key, encoded, in_seconds(ttl))
 
     @Either
     async def setdefault(self, key: str, value: V, ttl: Duration | None = None) -> V:
         """Return the value of a key. If the key is missing, first set it with this TTL."""
         encoded = self._encode(value)
-        return self._read(await self._store([encoded], "setdefault", key, encoded, in_seconds(ttl)), value)
+        return self._read(
+            await self._write([encoded], Structures.dict_setdefault, key, encoded, in_seconds(ttl)), value
+        )
 
     @Either
     async def replace(self, key: str, expected: V | None, value: V | None, *, keep_ttl: bool = False) -> bool:
         """Store `value` if the key's value equals `expected`, and return whether it did. None: no key."""
-        method = "replace_keeping_ttl" if keep_ttl else "replace"
         if keep_ttl:
-            await require_jobs(self._requests, "`keep_ttl`")
+            await require_level(self._requests, Since.TTL_COMMANDS, "`keep_ttl`")
         stored = None if expected is None else self._values.encode(expected, self.name)
-        while not await self._replace(method, key, stored, value):
+        while not await self._replace(key, stored, value, keep_ttl):
             # Members compare bytes, but an equal value may have another encoding. The read cannot be stale.
-            stored = await self._query("get", key, None)
+            stored = await self._query(Structures.dict_get, key, None)
             if not self._is_equal(key, expected, stored):
                 return False
             self._values.check_overwrite(stored, key, self.name, self._retired)
@@ -291,31 +350,32 @@ class DictCalls(KeyCalls, Generic[V]):
         encoded = {key: self._encode(value) for key, value in items.items()}
         for key, value in dict(items).items() if self._values.is_outdated else ():
             await self._check_overwrite(key, value)
-        await self._store(encoded.values(), "update", encoded)
+        await self._write(encoded.values(), Structures.dict_update, encoded)
 
     @Either
     async def pop(self, key: str, default: V | None = None) -> V | None:
         """Delete a key, and return its value, or `default`."""
-        encoded = await self._submit("pop", key, None)
+        if (encoded := await self._submit(Structures.dict_pop, key, None)) is None:
+            return default
         try:
-            return self._read(encoded, default)
+            return self._read(encoded)
         except UsageError as error:
             raise UnreadableResult(f"{key!r:.100} was deleted, but {error}", encoded) from None
 
     @Either
     async def keys(self) -> list[str]:
         """Return all keys, in the order of their insertion."""
-        return list(await self._query("keys"))
+        return await self._query(Structures.dict_keys)
 
     @Either
     async def copy(self) -> dict[str, V]:
         """Return all items."""
-        return self._read_all(await self._query("copy"))
+        return self._read_all(await self._query(Structures.dict_copy))
 
     @Either
     async def items(self) -> list[tuple[str, V]]:
         """Return all items as pairs."""
-        return list(self._read_all(await self._query("copy")).items())
+        return list(self._read_all(await self._query(Structures.dict_copy)).items())
 
     def _is_equal(self, key: str, expected: V | None, stored: bytes | None) -> bool:
         if (found := self._read(stored)) == expected:
@@ -327,9 +387,10 @@ class DictCalls(KeyCalls, Generic[V]):
             )
         return False
 
-    def _replace(self, method: str, key: str, stored: bytes | None, value: V | None) -> Awaitable[Any]:
+    def _replace(self, key: str, stored: bytes | None, value: V | None, keep_ttl: bool) -> Awaitable[bool]:
+        command = Structures.dict_replace_keeping_ttl if keep_ttl else Structures.dict_replace
         encoded = None if value is None else self._encode(value)
-        return self._store([encoded] if encoded else [], method, key, stored, encoded)
+        return self._write([encoded] if encoded else [], command, key, stored, encoded)
 
     async def _check_overwrite(self, key: str, value: V) -> None:
         """Raise `WrongVersion` if a value would replace one that has fields which the type lacks.
@@ -341,7 +402,7 @@ class DictCalls(KeyCalls, Generic[V]):
             await self._check_stored(key)
 
     async def _check_stored(self, key: str) -> None:
-        stored = await self._linearizable()._query("get", key, None)
+        stored = await self._linearizable()._query(Structures.dict_get, key, None)
         self._values.check_overwrite(stored, key, self.name, self._retired)
 
     def _read(self, encoded: bytes | None, default: Any = None) -> V:
@@ -356,42 +417,43 @@ class CounterCalls(KeyCalls):
     """The calls of `oarlock.batteries.Counter`, with strings as keys."""
 
     _kind = "counter"
+    _ttl_methods = TtlMethods(Structures.counter_ttl, Structures.counter_expire)
 
     @Either
     async def add(self, key: str, amount: int = 1, ttl: Duration | None = None) -> int:
         """Change the count of a key, and return the new one. `ttl` only applies if the key has none."""
-        return int(await self._submit("add", key, amount, in_seconds(ttl)))
+        return await self._submit(Structures.counter_add, key, amount, in_seconds(ttl))
 
     @Either
     async def get(self, key: str) -> int:
         """Return the count of a key, which is initially 0."""
-        return int(await self._query("get", key))
+        return await self._query(Structures.counter_get, key)
 
     @Either
     async def get_many(self, keys: Iterable[str]) -> dict[str, int]:
         """Return the counts of several keys, all from one state."""
-        return dict(await self._get_many(keys))
+        return await self._query(Structures.counter_get_many, self._listed(keys, "get_many"))
 
     @EitherIterator
     async def scan(self, prefix: str = "") -> AsyncIterator[list[tuple[str, int]]]:
         """Iterate over the nonzero counts whose keys have a prefix, sorted by key. They are read in pages."""
-        async for page in self._pages(prefix):
+        async for page in self._pages(Structures.counter_page, prefix):
             yield list(page.items())
 
     @Either
     async def pop(self, key: str) -> int:
         """Reset the count of a key to 0, and return the previous one."""
-        return int(await self._submit("pop", key))
+        return await self._submit(Structures.counter_pop, key)
 
     @Either
     async def copy(self) -> dict[str, int]:
         """Return all nonzero counts."""
-        return dict(await self._query("copy"))
+        return await self._query(Structures.counter_copy)
 
     @Either
     async def most_common(self, count: int) -> list[tuple[str, int]]:
         """Return the keys with the highest counts, in descending order."""
-        return list(await self._query("most_common", count))
+        return await self._query(Structures.counter_most_common, count)
 
 
 class SetCalls(Named):
@@ -402,33 +464,33 @@ class SetCalls(Named):
     @Either
     async def add(self, item: str) -> bool:
         """Add an item, and return whether it is new."""
-        return bool(await self._submit("add", item))
+        return await self._submit(Structures.set_add, item)
 
     @Either
     async def update(self, items: Iterable[str]) -> None:
         """Add several items atomically."""
-        await self._submit("update", items if isinstance(items, str) else list(items))
+        await self._submit(Structures.set_update, as_list(items))
 
     @Either
     async def discard(self, item: str) -> bool:
         """Remove an item, and return whether it was in the set."""
-        return bool(await self._submit("discard", item))
+        return await self._submit(Structures.set_discard, item)
 
     @Either
     async def contains(self, item: str) -> bool:
         """Return whether an item is in the set."""
-        return bool(await self._query("contains", item))
+        return await self._query(Structures.set_contains, item)
 
     @EitherIterator
     async def scan(self, prefix: str = "") -> AsyncIterator[list[str]]:
         """Iterate over the items that have a prefix, in sorted order. They are read in pages."""
-        async for page in self._pages(prefix):
+        async for page in self._pages(Structures.set_page, prefix):
             yield page
 
     @Either
     async def copy(self) -> set[str]:
         """Return all items."""
-        return set(await self._query("copy"))
+        return await self._query(Structures.set_copy)
 
 
 class NamedDict(DictCalls[V]):
@@ -436,15 +498,15 @@ class NamedDict(DictCalls[V]):
 
     def watch(self, key: str) -> Watch[V | None]:
         """Iterate over the value of a key: first the current one, then each changed one."""
-        return self._watch("get", key, convert=self._read)
+        return self._watch(Structures.dict_get, key, convert=self._read)
 
     def watch_many(self, keys: Iterable[str]) -> Watch[dict[str, V]]:
         """Like `watch`, for those of several keys that exist."""
-        return self._watch("get_many", self._listed(keys, "watch_many"), convert=self._read_all)
+        return self._watch(Structures.dict_get_many, self._listed(keys, "watch_many"), convert=self._read_all)
 
     def watch_all(self) -> Watch[dict[str, V]]:
         """Like `watch`, for all items."""
-        return self._watch("copy", convert=self._read_all)
+        return self._watch(Structures.dict_copy, convert=self._read_all)
 
 
 class NamedCounter(CounterCalls):
@@ -452,7 +514,7 @@ class NamedCounter(CounterCalls):
 
     def watch(self, key: str) -> Watch[int]:
         """Iterate over the count of a key: first the current one, then each changed one."""
-        return self._watch("get", key)
+        return self._watch(Structures.counter_get, key)
 
 
 class NamedSet(SetCalls):
@@ -460,4 +522,4 @@ class NamedSet(SetCalls):
 
     def watch(self, item: str) -> Watch[bool]:
         """Iterate over whether an item is in the set: first now, then after each change."""
-        return self._watch("contains", item)
+        return self._watch(Structures.set_contains, item)

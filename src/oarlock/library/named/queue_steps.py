@@ -18,7 +18,7 @@ class QueueSteps(Steps[QueueCalls[V]]):
     """The steps on a queue."""
 
     def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0, key: str | None = None) -> Step[int]:
-        return self._add("add", self._handle._encode(item), key, priority, in_seconds(delay))
+        return self._add(Structures.queue_add, self._handle._encode(item), key, priority, in_seconds(delay))
 
     def put_many(
         self,
@@ -28,10 +28,8 @@ class QueueSteps(Steps[QueueCalls[V]]):
         priority: int = 0,
         keys: Iterable[str | None] | None = None,
     ) -> Step[list[int]]:
-        return self._add("add_all", *self._handle._batch(items, keys), priority, in_seconds(delay))
-
-    def size(self) -> Step[int]:
-        return self._add("size")
+        encoded, listed = self._handle._batch(items, keys)
+        return self._add(Structures.queue_add_all, encoded, listed, priority, in_seconds(delay))
 
 
 class ChannelSteps(Generic[V]):

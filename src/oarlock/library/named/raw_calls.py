@@ -5,6 +5,7 @@ Members treat values as opaque, and a logged command must keep its effect. So th
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -12,6 +13,8 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.library.named.json_values import read_plain
+from oarlock.library.named.structures import Structures
+from oarlock.machine.declare import commands_of
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.values.compatibility import ClassSchema
 
@@ -19,12 +22,26 @@ ADVICE = (
     "`call` takes a value only in its stored form, in base64, as `dict_get` prints it. To write JSON, run "
     "`oarlock replica set NAME KEY VALUE`"
 )
+_NEVER_STORED = ("default", "expected")
+"""The parameters that take a value only to return it, or to compare it."""
+
+
+def _places_of_values(command: Callable[..., Any]) -> list[int]:
+    """Return the positions of the arguments whose values a command may store."""
+    *parameters, _ = command.__annotations__.items()
+    return [
+        place
+        for place, (name, annotation) in enumerate(parameters)
+        if "bytes" in annotation and name not in _NEVER_STORED
+    ]
+
+
 STORING = {
-    **dict.fromkeys(("dict_set", "dict_setdefault", "dict_add", "dict_set_keeping_ttl"), 2),
-    **dict.fromkeys(("dict_replace", "dict_replace_keeping_ttl"), 3),
-    **dict.fromkeys(("dict_update", "queue_put", "queue_add", "queue_add_all", "channel_broadcast"), 1),
+    name: places
+    for name, command in commands_of(Structures).items()
+    if (places := _places_of_values(command))
 }
-"""The commands that store values, each with the position of the argument that has them."""
+"""The commands that store values, each with the positions of the arguments that have them."""
 
 
 def has_structures(schema: ClassSchema) -> bool:
@@ -39,9 +56,10 @@ def stores_garbage(call: bytes) -> bool:
         if decoded.name == "transaction":
             steps = msgspec.msgpack.decode(decoded.arguments[0])
             return any(stores_garbage(step[0]) for step in steps)
-        if decoded.name in STORING:
-            values = _values_in(msgspec.msgpack.decode(decoded.arguments[STORING[decoded.name]]))
-            return any(read_plain(each) is None for each in values)
+        for place in STORING.get(decoded.name, ()):
+            values = _values_in(msgspec.msgpack.decode(decoded.arguments[place]))
+            if any(read_plain(each) is None for each in values):
+                return True
     return False
 
 

@@ -6,20 +6,32 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from operator import eq
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar, TypeVarTuple
 
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
-from oarlock.library.named.handles import CounterCalls, DictCalls, Named, SetCalls, method_of
+from oarlock.library.named.handles import (
+    COMMON_METHODS,
+    CounterCalls,
+    DictCalls,
+    KeyCalls,
+    Named,
+    SetCalls,
+    as_list,
+)
 from oarlock.library.named.steps import LoggedStep, check_count
 from oarlock.library.named.structures import Structures
 from oarlock.library.requests import Requests
-from oarlock.machine.declare import kind_of
+from oarlock.machine.declare import kind_of, level_of
+from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import MethodSignature, spec_of
 from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.results import UnreadableResult
 
+Arguments = TypeVarTuple("Arguments")
 H = TypeVar("H", bound=Named)
+K = TypeVar("K", bound=KeyCalls)
+R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 V = TypeVar("V")
 
@@ -95,12 +107,14 @@ class Plan:
     """The steps that a transaction has collected.
 
     Attributes:
+        level: The feature level that the steps need.
         checks: Raise `WrongVersion` if a step would erase unknown fields. They run before each attempt.
     """
 
     machine: Structures
     is_open: bool = False
     writes: bool = False
+    level: int = Since.TRANSACTIONS
     steps: list[Pending] = field(default_factory=list)
     checks: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
 
@@ -114,6 +128,7 @@ class Plan:
         spec = spec_of(method, self.machine)
         self.steps.append(Pending(Step(text), spec, LoggedStep(spec.encode("", args, {})), convert))
         self.writes |= kind_of(method) == "command"
+        self.level = max(self.level, level_of(method))
         return self.steps[-1].step
 
     def require(
@@ -134,33 +149,42 @@ class Steps(Generic[H]):
         """Called by `Transaction`."""
         self._plan, self._handle = plan, handle
 
-    def _method(self, name: str) -> Any:
-        return method_of(self._handle._kind, name)
+    def size(self) -> Step[int]:
+        return self._add(COMMON_METHODS[self._handle._kind].size)
 
-    def _add(self, method: str, *args: Any, convert: Callable[[Any], Any] | None = None) -> Step[Any]:
-        name = self._handle.name
-        return self._plan.add(f"{method} on {name!r}", self._method(method), name, *args, convert=convert)
+    def _add(
+        self,
+        method: Callable[[Structures, str, *Arguments], R],
+        *args: *Arguments,
+        convert: Callable[[R], Any] | None = None,
+    ) -> Step[Any]:
+        """Add a call on this structure. `convert` turns its result into that of the step."""
+        name, call = self._handle.name, method.__name__.removeprefix(f"{self._handle._kind}_")
+        return self._plan.add(f"{call} on {name!r}", method, name, *args, convert=convert)
 
     def _require(
-        self, claim: str, expected: Any, method: str, *args: Any, accepts: Callable[[Any], bool] | None = None
+        self,
+        claim: str,
+        expected: R,
+        query: Callable[[Structures, str, str, *Arguments], R],
+        key: str,
+        *args: *Arguments,
+        accepts: Callable[[R], bool] | None = None,
     ) -> Step[None]:
-        """Add a condition on a key, which is the first argument."""
+        """Add a condition on a key."""
         name = self._handle.name
-        text = f"{args[0]!r:.100} in {name!r} {claim}"
-        return self._plan.require(text, expected, self._method(method), name, *args, accepts=accepts)
+        text = f"{key!r:.100} in {name!r} {claim}"
+        return self._plan.require(text, expected, query, name, key, *args, accepts=accepts)
 
 
-class KeySteps(Steps[H]):
+class KeySteps(Steps[K]):
     """The steps that dictionaries and counters have in common."""
 
-    def size(self) -> Step[int]:
-        return self._add("size")
-
     def ttl(self, key: str) -> Step[float | None]:
-        return self._add("ttl", key)
+        return self._add(self._handle._ttl_methods.ttl, key)
 
     def expire(self, key: str, ttl: Duration | None) -> Step[bool]:
-        return self._add("expire", key, in_seconds(ttl))
+        return self._add(self._handle._ttl_methods.expire, key, in_seconds(ttl))
 
 
 class DictSteps(KeySteps[DictCalls[V]]):
@@ -172,32 +196,36 @@ class DictSteps(KeySteps[DictCalls[V]]):
         expected = None if value is None else handle._values.encode(value, handle.name)
         # The program may change its object later in the block, to write it back.
         accepts = partial(handle._is_equal, key, deep_copy(value))
-        return self._require("has the expected value", expected, "get", key, None, accepts=accepts)
+        return self._require(
+            "has the expected value", expected, Structures.dict_get, key, None, accepts=accepts
+        )
 
     def require_absent(self, key: str) -> Step[None]:
         """Require that a key does not exist, not even with the value None."""
-        return self._require("is absent", None, "get", key, None)
+        return self._require("is absent", None, Structures.dict_get, key, None)
 
     def get(self, key: str, default: V | None = None) -> Step[V | None]:
-        return self._add("get", key, None, convert=partial(self._handle._read, default=default))
+        return self._add(Structures.dict_get, key, None, convert=partial(self._handle._read, default=default))
 
     def set(self, key: str, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> Step[None]:
-        method = "set_keeping_ttl" if keep_ttl else "set"
+        method = Structures.dict_set_keeping_ttl if keep_ttl else Structures.dict_set
         step = self._add(method, key, self._handle._encode(value), in_seconds(ttl))
         self._protect(key, value)
         return step
 
     def add(self, key: str, value: V, ttl: Duration | None = None) -> Step[bool]:
-        return self._add("add", key, self._handle._encode(value), in_seconds(ttl))
+        return self._add(Structures.dict_add, key, self._handle._encode(value), in_seconds(ttl))
 
     def update(self, items: Mapping[str, V]) -> Step[None]:
-        step = self._add("update", {key: self._handle._encode(value) for key, value in items.items()})
+        step = self._add(
+            Structures.dict_update, {key: self._handle._encode(value) for key, value in items.items()}
+        )
         for key, value in items.items():
             self._protect(key, value)
         return step
 
     def pop(self, key: str, default: V | None = None) -> Step[V | None]:
-        return self._add("pop", key, None, convert=partial(self._handle._read, default=default))
+        return self._add(Structures.dict_pop, key, None, convert=partial(self._handle._read, default=default))
 
     def _protect(self, key: str, value: V) -> None:
         """Keep a write from erasing unknown fields, of which this process may only learn from a condition."""
@@ -216,16 +244,18 @@ class CounterSteps(KeySteps[CounterCalls]):
 
     def require(self, key: str, count: int) -> Step[None]:
         """Require that a key has this count. A missing key has the count 0."""
-        return self._require(f"has the count {count!r}", count, "get", key, accepts=partial(eq, count))
+        return self._require(
+            f"has the count {count!r}", count, Structures.counter_get, key, accepts=partial(eq, count)
+        )
 
     def get(self, key: str) -> Step[int]:
-        return self._add("get", key)
+        return self._add(Structures.counter_get, key)
 
     def add(self, key: str, amount: int = 1, ttl: Duration | None = None) -> Step[int]:
-        return self._add("add", key, amount, in_seconds(ttl))
+        return self._add(Structures.counter_add, key, amount, in_seconds(ttl))
 
     def pop(self, key: str) -> Step[int]:
-        return self._add("pop", key)
+        return self._add(Structures.counter_pop, key)
 
 
 class SetSteps(Steps[SetCalls]):
@@ -233,23 +263,20 @@ class SetSteps(Steps[SetCalls]):
 
     def require(self, item: str) -> Step[None]:
         """Require that an item is in the set."""
-        return self._require("is present", True, "contains", item)
+        return self._require("is present", True, Structures.set_contains, item)
 
     def require_absent(self, item: str) -> Step[None]:
         """Require that an item is not in the set."""
-        return self._require("is absent", False, "contains", item)
-
-    def size(self) -> Step[int]:
-        return self._add("size")
+        return self._require("is absent", False, Structures.set_contains, item)
 
     def contains(self, item: str) -> Step[bool]:
-        return self._add("contains", item)
+        return self._add(Structures.set_contains, item)
 
     def add(self, item: str) -> Step[bool]:
-        return self._add("add", item)
+        return self._add(Structures.set_add, item)
 
     def update(self, items: Iterable[str]) -> Step[None]:
-        return self._add("update", items if isinstance(items, str) else list(items))
+        return self._add(Structures.set_update, as_list(items))
 
     def discard(self, item: str) -> Step[bool]:
-        return self._add("discard", item)
+        return self._add(Structures.set_discard, item)

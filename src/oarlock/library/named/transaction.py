@@ -21,7 +21,7 @@ from oarlock.errors import ConditionFailed, RequestError, UsageError
 from oarlock.library.durations import Duration
 from oarlock.library.named.channel_handles import ChannelCalls
 from oarlock.library.named.handles import CounterCalls, DictCalls, Named, SetCalls
-from oarlock.library.named.job_level import require_jobs
+from oarlock.library.named.job_level import require_level
 from oarlock.library.named.queue_handles import QueueCalls
 from oarlock.library.named.queue_steps import ChannelSteps, QueueSteps
 from oarlock.library.named.step_handles import (
@@ -128,7 +128,7 @@ class TransactionCalls:
         return error is None and bool(self._plan.steps)
 
     async def _commit(self) -> None:
-        await require_jobs(self._requests, "a transaction")
+        await require_level(self._requests, self._plan.level, "a transaction")
         while True:
             for check in self._plan.checks:
                 await check()

@@ -1,0 +1,132 @@
+"""Each named operation has all of its parts. These tests find a new operation by themselves."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from types import ModuleType
+
+import msgspec
+import pytest
+
+import oarlock
+from oarlock.library.named import handles, job_level, step_handles
+from oarlock.library.named.operations import rehearsal_of
+from oarlock.library.named.raw_calls import STORING
+from oarlock.library.named.steps import Draft, LoggedStep
+from oarlock.library.named.structures import Structures
+from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine.built_in.extensions import encode_enable
+from oarlock.machine.clock import CommandClock
+from oarlock.machine.declare import commands_of, queries_of
+from oarlock.machine.levels import LEVEL, RELEASES
+
+METHODS = {each.__name__: each for each in (*commands_of(Structures).values(), *queries_of(Structures))}
+KEYED = {name for name in METHODS if name.startswith(("dict_", "counter_", "set_"))}
+STEPS = {name for name in KEYED if rehearsal_of(METHODS[name])}
+STEPS_WITHOUT_CALLS = {"dict_replace", "dict_replace_keeping_ttl", "dict_setdefault"}
+"""A transaction has `require` and `add` instead."""
+NEEDS_LEVEL = "__oarlock_needs_level__"
+SAMPLES = {
+    "str": "k",
+    "bytes": b"new",
+    "int": 2,
+    "float": 5.0,
+    "bool": True,
+    "list[str]": ["k", "other"],
+    "dict[str, bytes]": {"k": b"new", "other": b""},
+}
+"""An argument for each annotation."""
+
+
+def used_in(module: ModuleType) -> set[str]:
+    return KEYED & set(re.findall(r"\bStructures\.(\w+)", inspect.getsource(module)))
+
+
+def member() -> MachineAdapter:
+    adapter = MachineAdapter(Structures())
+    adapter.apply([Command(1, 1, encode_enable(LEVEL), None, 0)], 1)
+    return adapter
+
+
+def test_every_operation_has_a_call_on_its_handle():
+    assert KEYED - used_in(handles) == set(), "add a call to handles.py"
+
+
+def test_the_steps_are_the_operations_that_have_a_call_on_the_handle_of_a_transaction():
+    common = {each.size.__name__ for each in handles.COMMON_METHODS.values()}
+    ttls = {each.__name__ for each in (*handles.DictCalls._ttl_methods, *handles.CounterCalls._ttl_methods)}
+    assert STEPS - STEPS_WITHOUT_CALLS - common - ttls - used_in(step_handles) == set(), (
+        "add a call to step_handles.py"
+    )
+    assert used_in(step_handles) - STEPS == set(), "declare the operation with `step=True`"
+
+
+def test_every_operation_that_names_its_keys_is_a_step():
+    on_keys = {name for name in KEYED if {"_change_keys", "_read_keys"} & {*METHODS[name].__code__.co_names}}
+    assert len(on_keys) > 10
+    assert on_keys - STEPS == set(), "declare the operation with `step=True`"
+
+
+@pytest.mark.parametrize("exists", [False, True])
+@pytest.mark.parametrize(
+    "name", sorted(name for name in STEPS if rehearsal_of(METHODS[name]) is METHODS[name])
+)
+def test_a_rehearsal_changes_nothing_and_predicts_the_result_and_the_growth(name, exists):
+    adapter, method, kind = member(), METHODS[name], name.partition("_")[0]
+    machine = adapter.machine
+    _, *annotations, _ = method.__annotations__.values()
+    arguments = [kind, *(SAMPLES[each.removesuffix(" | None")] for each in annotations)]
+    with CommandClock(0, adapter.extensions):
+        if exists:
+            machine.dict_set("dict", "k", b"old value")
+            machine.counter_add("counter", "k")
+            machine.set_add("set", "k")
+        before, size, draft = machine.snapshot(), machine._bytes, Draft(machine)
+        rehearsed = method(draft, *arguments)
+        assert machine.snapshot() == before
+        growth = draft.growth
+        assert method(machine, *arguments) == rehearsed
+    assert machine._bytes - size == growth
+    assert growth <= 0 or machine.structures(), "declare the change with `grows=True`"
+
+
+def test_the_arguments_that_hold_values_follow_from_the_annotations():
+    expected = {
+        **{name: [2] for name in ("dict_set", "dict_setdefault", "dict_add", "dict_set_keeping_ttl")},
+        **{name: [3] for name in ("dict_replace", "dict_replace_keeping_ttl")},
+        **{name: [1] for name in ("dict_update", "queue_put", "queue_add", "queue_add_all")},
+        "channel_broadcast": [1],
+    }
+    assert expected.items() <= STORING.items()
+    assert {"dict_pop", "limit", "budget", "transaction"}.isdisjoint(STORING)
+
+
+def test_a_step_above_the_level_of_the_cluster_fails_as_on_a_member_that_lacks_it(monkeypatch):
+    def error_of(method: str) -> str:
+        step = LoggedStep(msgspec.msgpack.encode((method, ["d", "k", b"value"])))
+        call = encode_call(Structures.transaction, ([step],), {})
+        [error] = member().apply([Command(2, 1, call, True, 0)], 2)
+        return str(error).replace(method, "NAME")
+
+    monkeypatch.setattr(Structures.dict_add, NEEDS_LEVEL, LEVEL + 1)
+    assert error_of("dict_add") == error_of("dict_unknown")
+
+
+async def test_handles_send_no_call_above_the_level_of_the_cluster(oarlock_member, monkeypatch):
+    monkeypatch.setattr(job_level, "LEVEL", LEVEL + 1)
+    monkeypatch.setitem(RELEASES, LEVEL + 1, "9.9")
+    async with oarlock.connect() as client:
+        flags = client.dict("flags", bool)
+        assert await flags.add("enabled", True)
+        assert job_level._level_of(client).number == LEVEL
+        for method in (Structures.dict_add, Structures.dict_get):
+            monkeypatch.setattr(method, NEEDS_LEVEL, LEVEL + 1)
+        with pytest.raises(oarlock.WrongVersion, match=r"`add` needs the features of Oarlock 9\.9"):
+            await flags.add("later", True)
+        with pytest.raises(oarlock.WrongVersion, match=r"`get` needs the features of Oarlock 9\.9"):
+            await flags.get("enabled")
+        with pytest.raises(oarlock.WrongVersion, match=r"a transaction needs the features of Oarlock 9\.9"):
+            async with client.transaction() as tx:
+                tx.on(flags).add("later", True)
+        assert await flags.keys() == ["enabled"]
