@@ -61,4 +61,4 @@ class Overview(msgspec.Struct, frozen=True):
     count: int
     bytes: int
     limit: int | None
-    """The limit on `bytes`. It is None if it is unknown, because the member runs Oarlock 0.3."""
+    """The limit on `bytes`. It is never None, but another type would change the schema of `Structures`."""
