@@ -159,7 +159,8 @@ def new_environment(directory: Path) -> Path:
 
 
 def install(python: Path, *arguments: str | Path) -> None:
-    run(sys.executable, "-m", "pip", "--python", python, "install", "--quiet", *arguments, cwd=python.parent)
+    options = ("--quiet", "--no-compile")  # Most modules of the dependencies are never imported.
+    run(sys.executable, "-m", "pip", "--python", python, "install", *options, *arguments, cwd=python.parent)
 
 
 def export(commit: str, to: Path) -> Path:
@@ -182,7 +183,7 @@ def run_tests(python: Path) -> None:
     if not imported.startswith(str(packages)):
         sys.exit(f"the tests would import {imported.strip()} instead of the wheel")
     ignored = [f"--ignore=tests/{each}" for each in (*INDEPENDENT, *FOREIGN_STUBS)]
-    options = ("-q", "-n", "3", "--dist", "worksteal", "-p", "no:cacheprovider", "--tier", "first")
+    options = ("-q", "-n", "2", "--dist", "worksteal", "-p", "no:cacheprovider", "--tier", "first")
     print(run(python, "-m", "pytest", *options, *ignored, cwd=ROOT).splitlines()[-1])
 
 

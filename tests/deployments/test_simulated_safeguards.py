@@ -21,6 +21,7 @@ from oarlock.sim.simulation import Report, Simulation
 from oarlock.sim.workloads.safeguards import Account, Ledger, NewLedger, SafeguardsWorkload
 from tests.machine.snapshots.test_snapshot import copied
 from tests.raft.mutation import Mutation, broken
+from tests.revealing_seeds import FindSeed
 from tests.settings import scaled, seed_or
 
 
@@ -78,9 +79,9 @@ PLANTED = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mutation", PLANTED, ids=lambda mutation: mutation.name)
-def test_a_planted_bug_is_found(mutation: Mutation) -> None:
+def test_a_planted_bug_is_found(mutation: Mutation, find_seed: FindSeed) -> None:
     with broken(mutation):
-        seed = next(seed for seed in range(1, 20) if simulate(seed, calm=True)[0].failure)
+        seed = find_seed(range(1, 20), lambda seed: bool(simulate(seed, calm=True)[0].failure))
     assert simulate(seed, calm=True)[0].passed
 
 

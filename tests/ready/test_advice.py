@@ -48,9 +48,6 @@ def messages() -> Iterator[str]:
                 yield node.value
 
 
-MESSAGES = [text for text in messages() if " " in text]
-
-
 def check(text: str) -> None:
     for arguments in re.findall(r"`oarlock ([^`]*)`", text):
         assert arguments.startswith(COMMANDS), text
@@ -60,8 +57,9 @@ def check(text: str) -> None:
         check_command(f"replica serve {flag}")
 
 
+@pytest.mark.slow
 def test_every_command_and_flag_in_the_advice_exists_for_a_ready_member() -> None:
-    advice = [text for text in MESSAGES if not any(alarm in text for alarm in ALARMS)]
+    advice = [text for text in messages() if " " in text and not any(alarm in text for alarm in ALARMS)]
     assert sum("`oarlock " in text for text in advice) > 20
     for text in (*advice, *READY_MEMBER):
         check(text)

@@ -17,6 +17,7 @@ from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
 from oarlock.sim.workloads.recipes.history import Operation, problems
 from tests.remote import faults
+from tests.revealing_seeds import FindSeed
 
 
 def plan_of(seed: int) -> Plan:
@@ -47,19 +48,18 @@ def test_simulated_seeds_pass_and_are_reproducible() -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("quiet")
 @pytest.mark.parametrize(
-    ("owner", "name", "bug", "symptom", "first"),
+    ("owner", "name", "bug", "symptom"),
     [
-        (Sessions, "leave", lambda *_: None, "doubled", 32),
-        (lease, "TRUSTED", 100.0, "at the same time", 1),
+        (Sessions, "leave", lambda *_: None, "doubled"),
+        (lease, "TRUSTED", 100.0, "at the same time"),
     ],
     ids=["results are not cached", "a holder outlives its lease"],
 )
 def test_the_simulation_finds_planted_bugs(
-    owner: Any, name: str, bug: Any, symptom: str, first: int, monkeypatch: pytest.MonkeyPatch
+    owner: Any, name: str, bug: Any, symptom: str, monkeypatch: pytest.MonkeyPatch, find_seed: FindSeed
 ) -> None:
     monkeypatch.setattr(owner, name, bug)
-    seeds = range(first, first + 60)  # the first one finds the bug, until a change shifts the schedules
-    assert any(symptom in (run_plan(plan_of(seed)).failure or "") for seed in seeds)
+    find_seed(range(1, 90), lambda seed: symptom in (run_plan(plan_of(seed)).failure or ""))
 
 
 def done(id_: str, kind: Any, at: float, result: int = 0, **fields: Any) -> Operation:

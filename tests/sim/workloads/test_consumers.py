@@ -13,6 +13,7 @@ from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.recipes.consumers import Consumers
 from oarlock.sim.workloads.recipes.workload import RecipesWorkload
 from tests.raft.mutation import Mutation, broken
+from tests.revealing_seeds import FindSeed
 from tests.sim.planting import quiet
 
 PLAN = Plan(seed=1, parameters=Parameters(workload="named", clients=3, safety_seconds=3.0))
@@ -75,11 +76,15 @@ def without_transfers(monkeypatch) -> None:
 
 @pytest.mark.mutations
 @pytest.mark.parametrize("name", BUGS)
-def test_a_planted_bug_is_found(name: str) -> None:
+def test_a_planted_bug_is_found(name: str, find_seed: FindSeed) -> None:
     function, old, new, plan, symptom = BUGS[name]
+
+    def reveals(seed: int) -> bool:
+        failure = Simulation(replace(plan, seed=seed)).run().failure or ""
+        return "consumers: " in failure and symptom in failure
+
     with broken(Mutation(name, name, function, old, new)), quiet():
-        reports = (Simulation(replace(plan, seed=seed)).run() for seed in range(1, 31))
-        assert any("consumers: " in each and symptom in each for each in (str(r.failure) for r in reports))
+        find_seed(range(1, 31), reveals)
 
 
 @pytest.mark.slow

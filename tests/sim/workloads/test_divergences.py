@@ -20,6 +20,7 @@ from oarlock.sim.plan import DIVERGENCE_KINDS, Divergence, DivergenceKind, Fault
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.recipes import diverging_member
 from tests.raft.mutation import Mutation, broken
+from tests.revealing_seeds import FindSeed
 from tests.sim.planting import quiet
 
 
@@ -126,11 +127,11 @@ def test_a_planted_bug_is_caught(mutation: Mutation, kind: DivergenceKind, sympt
 @pytest.mark.mutations
 @pytest.mark.parametrize(("kind", "symptom"), [("lost_locks", "two holders"), ("wrong_count", "counter: ")])
 def test_the_clients_notice_if_a_diverged_member_answers_them(
-    kind: DivergenceKind, symptom: str, monkeypatch: pytest.MonkeyPatch
+    kind: DivergenceKind, symptom: str, monkeypatch: pytest.MonkeyPatch, find_seed: FindSeed
 ) -> None:
     monkeypatch.setattr(diverging_member, "_CHANGES_RESULTS", ())
-    plans = (replace(plan_with(kind, on_leader=True), seed=seed) for seed in range(20))
-    assert any(symptom in failure_of(plan) for plan in plans)
+    plan = plan_with(kind, on_leader=True)
+    find_seed(range(20), lambda seed: symptom in failure_of(replace(plan, seed=seed)))
 
 
 @pytest.mark.mutations

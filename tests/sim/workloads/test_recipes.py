@@ -19,6 +19,7 @@ from oarlock.sim.campaigns.pool import CampaignStats, plans_of
 from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.plan import PROCEDURES, Fault, Parameters, Plan, Procedure
 from tests.raft.mutation import Mutation, broken
+from tests.revealing_seeds import FindSeed
 from tests.sim.planting import quiet
 
 PLAN = Plan(seed=1, parameters=Parameters(workload="recipes", clients=1, safety_seconds=0.5))
@@ -84,11 +85,16 @@ def test_clients_outlast_all_procedures_which_are_counted_and_reproducible(workl
 @pytest.mark.mutations
 @pytest.mark.parametrize(("function", "old", "new", "procedures", "symptom"), BUGS.values(), ids=BUGS)
 def test_a_planted_bug_is_caught(
-    function: Callable[..., object], old: str, new: str, procedures: tuple[Procedure, ...], symptom: str
+    function: Callable[..., object],
+    old: str,
+    new: str,
+    procedures: tuple[Procedure, ...],
+    symptom: str,
+    find_seed: FindSeed,
 ) -> None:
+    plan = replace(PLAN, procedures=procedures)
     with quiet(), broken(Mutation("planted", "", function, old, new)):
-        plans = (replace(PLAN, seed=seed, procedures=procedures) for seed in range(20))
-        assert any(symptom in (run_plan(plan).failure or "") for plan in plans)
+        find_seed(range(20), lambda seed: symptom in (run_plan(replace(plan, seed=seed)).failure or ""))
 
 
 @pytest.mark.mutations
@@ -128,10 +134,10 @@ def test_tokens_of_a_queue_that_fall_are_caught(
     ],
 )
 def test_wrong_bounds_and_ttls_are_caught(
-    function: Callable[..., object], old: str, new: str, symptom: str
+    function: Callable[..., object], old: str, new: str, symptom: str, find_seed: FindSeed
 ) -> None:
     parameters = Parameters(workload="named", clients=6, safety_seconds=5.0)
     faults = tuple(Fault(1.0 + number, "isolate", (f"n{number}",), 0.9) for number in (1, 2, 3))
-    plans = (Plan(seed=seed, parameters=parameters, faults=faults) for seed in range(10))
+    plan = Plan(seed=0, parameters=parameters, faults=faults)
     with quiet(), broken(Mutation("planted", "", function, old, new)):
-        assert any(symptom in (run_plan(plan).failure or "") for plan in plans)
+        find_seed(range(20), lambda seed: symptom in (run_plan(replace(plan, seed=seed)).failure or ""))
