@@ -19,7 +19,6 @@ from typing import (
     ClassVar,
     Concatenate,
     Generic,
-    Literal,
     NamedTuple,
     ParamSpec,
     Self,
@@ -234,9 +233,6 @@ class Named(Handle):
         call = decode_call(spec.encode(requests._prefix, (self.name, *args), {}))
         data = encode_decoded(msgspec.structs.replace(call, tagged=True))
         return requests._access.submit(data, spec.results.decode, requests.timeout)
-
-    def _store(self, values: Iterable[bytes], method: Literal["put"], *args: Any) -> Awaitable[None]:
-        return self._write(values, Structures.queue_put, *args)
 
     async def _pages(
         self, query: Callable[[Structures, str, str, str], tuple[R, str | None]], prefix: str

@@ -45,7 +45,7 @@ class QueueCalls(Named, Generic[V]):
             check_keys([key], 1)
             await require_jobs(self._requests, "a job's key")
         elif not await has_jobs(self._requests):  # compat-level: 2
-            await self._store([encoded], "put", encoded, priority, *later)
+            await self._write([encoded], Structures.queue_put, encoded, priority, *later)
             return 0
         return await self._requests.submit(Structures.queue_add, self.name, encoded, key, priority, *later)
 
