@@ -7,6 +7,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -23,6 +24,7 @@ from oarlock.server.processes import HOST, PortReservation
 
 pytestmark = pytest.mark.slow
 TICK_SECONDS = 0.01
+BYTES_PER_SECOND = snapshot_budget._BYTES_PER_SECOND
 
 
 @pytest.fixture(autouse=True)
@@ -58,6 +60,7 @@ async def test_small_writes_rewrite_the_state_only_once_they_add_up_to_its_size(
 
 async def test_a_long_pause_pays_for_a_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_budget, "_BYTES_PER_SECOND", 500_000)
+    monkeypatch.setattr(snapshot_budget, "_SHORT_PAUSE_SECONDS", 0)
     store = Dict[str, bytes]()
     async with member(store, tmp_path) as replica:
         await replica.submit(store.set, "large", os.urandom(600_000))
@@ -65,6 +68,26 @@ async def test_a_long_pause_pays_for_a_snapshot(tmp_path: Path, monkeypatch: pyt
         first = replica.status().snapshot.index
         await replica.submit(store.set, "beat", b"")
         await until(lambda: replica.status().snapshot.index > first)
+
+
+@pytest.mark.parametrize(("seconds", "most"), [(2, 30_000_000), (600, 45_000_000)])
+async def test_the_snapshots_for_a_trickle_of_writes_cost_little_in_a_day(
+    monkeypatch: pytest.MonkeyPatch, seconds: int, most: int
+) -> None:
+    """With a write every two seconds, the log and the journal of ext4 take 450 of the 500 MB of a day."""
+    monkeypatch.setattr(snapshot_budget, "_BYTES_PER_SECOND", BYTES_PER_SECOND)
+    runtime: Any = SimpleNamespace(applied_index=0, observations=SimpleNamespace(committed_bytes=0))
+    now, spent, budget = asyncio.get_running_loop().time(), 0, snapshot_budget.SnapshotBudget(runtime)
+    budget._clock = lambda: now
+    for _ in range(86_400 // seconds):
+        runtime.applied_index += 1
+        runtime.observations.committed_bytes += 60
+        budget.note_change()
+        now += seconds
+        if budget.allows_snapshot():
+            budget.spend(500_000)
+            spent += 500_000
+    assert most * 0.8 < spent <= most
 
 
 @pytest.mark.parametrize("is_named", [True, False])

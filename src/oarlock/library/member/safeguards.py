@@ -165,6 +165,8 @@ class Safeguards:
         while True:
             await asyncio.sleep(PAUSE_SECONDS)
             newest, before, seen = runtime.raft.snapshots.newest, seen, adapter.changed_at
+            if seen != before:
+                budget.note_change()
             covered = 0 if newest is None else newest.snapshot.index
             changed = any(
                 index > covered and not name.startswith(BUILT_IN) for name, index in adapter.last_run.items()

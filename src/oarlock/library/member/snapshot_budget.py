@@ -21,10 +21,12 @@ from oarlock.runtime import Runtime
 
 SAVED_BYTES_MAX = 1 << 20
 """How much of the budget can be saved up. A member starts with that much."""
-_ENTRY_BYTES = 1024
-"""What each entry adds to the budget beyond its size: a quarter of the page that its sync has written."""
+_ENTRY_BYTES = 512
+"""What each entry adds to the budget beyond its size: an eighth of the page that its sync has written."""
 _BYTES_PER_SECOND = 500
-"""What time adds, so that the last write before a long pause gets into a snapshot, too."""
+"""What a long pause adds, so that the last write before it gets into a snapshot, too."""
+_SHORT_PAUSE_SECONDS = 5.0
+"""This much of each pause adds nothing, because more frequent writes already keep the disk's journal busy."""
 _OVERHEAD_BYTES = 16 << 10
 """What a snapshot writes beyond its size, to create its file and to delete the previous one."""
 SHRUNK_BYTES_MIN = 8 << 20
@@ -39,13 +41,21 @@ class SnapshotBudget:
         self._runtime = runtime
         self._clock = asyncio.get_running_loop().time
         self._balance: float = SAVED_BYTES_MAX
+        self._changed_at, self._idle_before = self._clock(), 0.0
         self._counted = self._earned()
         self._latest_cost = 0
+
+    def note_change(self) -> None:
+        """End the current pause."""
+        self._changed_at, self._idle_before = self._clock(), self._idle_seconds()
+
+    def _idle_seconds(self) -> float:
+        return self._idle_before + max(self._clock() - self._changed_at - _SHORT_PAUSE_SECONDS, 0.0)
 
     def _earned(self) -> float:
         runtime = self._runtime
         written = runtime.observations.committed_bytes + _ENTRY_BYTES * runtime.applied_index
-        return written + _BYTES_PER_SECOND * self._clock()
+        return written + _BYTES_PER_SECOND * self._idle_seconds()
 
     def allows_snapshot(self) -> bool:
         """Return whether there is enough for a snapshot like the latest one."""
