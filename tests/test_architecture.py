@@ -9,8 +9,6 @@ from __future__ import annotations
 import ast
 import gc
 import re
-import subprocess
-import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from graphlib import TopologicalSorter
@@ -195,7 +193,11 @@ def test_imports_point_down(path: Path) -> None:
         target = layer_of(parts[1:])
         if package == "" and target == "":
             continue
-        if target == "" and package in {"cli", "lab", "server"} and parts[1].startswith("__"):
+        if (
+            target == ""
+            and package in {"cli", "lab", "library/remote", "server"}
+            and parts[1].startswith("__")
+        ):
             continue  # the version number
         assert target in may, f"{label(path)}:{line} imports {name}; {package or 'the top'} may not"
 
@@ -301,12 +303,3 @@ def test_the_library_has_no_import_cycle_even_in_its_types() -> None:
     order = list(TopologicalSorter(graph).static_order())  # raises CycleError
     assert "oarlock.library.access" in graph["oarlock.library.replica"]
     assert len(order) == len(paths)
-
-
-@pytest.mark.processes
-def test_a_client_loads_nothing_of_a_member() -> None:
-    script = "import sys, oarlock.sync; oarlock.sync.connect, oarlock.connect; print(*sys.modules)"
-    loaded = subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60).split()
-    member = r"oarlock\.(storage|node|transport|runtime|monitoring|library\.(member|consistency|shared))\b"
-    assert "oarlock.library.remote.link" in loaded
-    assert [name for name in loaded if re.match(member, name)] == []

@@ -14,6 +14,7 @@ from oarlock.errors import WireError
 from oarlock.host.addresses import Address
 from oarlock.library.exactly_once import Attempts
 from oarlock.library.remote.failures import Failure, any_imported
+from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.lane import Serials
 from oarlock.library.remote.messages import ROLLED_BACK, Heartbeat, Query, Result, Submit, Wait, frame
 from oarlock.library.remote.protocol.caller import Caller
@@ -21,15 +22,20 @@ from oarlock.library.remote.protocol.conversation import LARGE_BYTES, Conversati
 from oarlock.library.remote.protocol.failover import Failover, Unavailable, as_heartbeat
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.protocol.survey import Survey
-from oarlock.machine import MachineAdapter, Refused
+from oarlock.library.remote.schema_guard import SchemaGuard
+from oarlock.machine import Refused
 from oarlock.machine.values.calls import decode_call
 from tests.remote.office import Office
 
-SCHEMA = MachineAdapter(Office()).schema
+INTERFACE = Interface(Office())
 ADD = msgspec.msgpack.encode(("hits.add", ("a", 1)))
 CLOSES, IS_SILENT = "the connection ends", "there is no response"
 A, B, C = ADDRESSES = [Address(name, 7101, False) for name in "abc"]
 OWN = Heartbeat(1, cluster_id=7, index=10, problem="", endpoints=(), history_id=70)
+
+
+def nothing_seen() -> Seen:
+    return Seen(SchemaGuard(INTERFACE.checksum, INTERFACE.describe))
 
 
 def opened(id_):
@@ -47,7 +53,7 @@ class Scripted(Caller):
     has_other_members, is_connected, is_closing, is_closed = True, True, False, False
 
     def __init__(self, *script):
-        super().__init__(any_imported, Seen(SCHEMA))
+        super().__init__(any_imported, nothing_seen())
         self.script, self.requests, self.left = list(script), [], 0
         self.now, self.conversation = 0.0, Conversation(0.0)
 
@@ -246,7 +252,7 @@ def test_a_timeout_during_a_transfer_names_the_link_and_keeps_the_connection():
 
 @pytest.fixture
 def failover():
-    failover = Failover(Seen(SCHEMA), Random(1), 0.0)
+    failover = Failover(nothing_seen(), Random(1), 0.0)
     failover.hear(OWN)
     failover.use(A, 0.0)
     return failover

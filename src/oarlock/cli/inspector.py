@@ -22,7 +22,7 @@ from oarlock.library.named.structures import Structures
 from oarlock.library.named.summaries import Overview, Summary
 from oarlock.library.remote.client import Cluster, RemoteAccess
 from oarlock.library.remote.endpoints import Endpoints
-from oarlock.machine import MachineAdapter
+from oarlock.library.remote.interface import Interface
 
 R = TypeVar("R")
 
@@ -31,7 +31,7 @@ NO_STRUCTURES = "the members run a class of their own, and have no named structu
 
 def new_cluster(endpoints: Endpoints, timeout: float) -> Cluster:
     machine = Structures()
-    return Cluster(RemoteAccess(MachineAdapter(machine), endpoints, timeout), machine, timeout)
+    return Cluster(RemoteAccess(Interface(machine), endpoints, timeout), machine, timeout)
 
 
 def lacks_query(error: Exception) -> bool:

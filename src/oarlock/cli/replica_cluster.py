@@ -42,10 +42,11 @@ def with_cluster(endpoints: Endpoints, timeout: float, use: Callable[[RemoteAcce
     import asyncio
 
     from oarlock.library.remote.client import RemoteAccess, RemoteClient
-    from oarlock.machine import MachineAdapter, StateMachine
+    from oarlock.library.remote.interface import Interface
+    from oarlock.machine import StateMachine
 
     machine = StateMachine()
-    access = RemoteAccess(MachineAdapter(machine), endpoints, timeout)
+    access = RemoteAccess(Interface(machine), endpoints, timeout)
 
     async def main() -> T:
         async with RemoteClient(access, machine, timeout):

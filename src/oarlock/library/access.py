@@ -13,14 +13,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import msgspec
 
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.library.changes import StateChange
-from oarlock.library.methods import Methods
-from oarlock.machine.commands import CommandTable
+from oarlock.machine.built_in.extensions import Extensions
+from oarlock.machine.built_in.facts import Facts
+from oarlock.machine.commands import BoundCommand
 from oarlock.raft import Configuration, NodeId
 from oarlock.raft.types import Change
 
@@ -66,6 +67,22 @@ class QueryCall(msgspec.Struct, frozen=True):
     method: Callable[..., Any]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+
+
+class Commands(Protocol):
+    """Finds the commands of a state machine: a member's `CommandTable`, or a client's `Interface`."""
+
+    extensions: Extensions
+
+    def find(self, name: str) -> BoundCommand: ...
+
+
+class Queries(Protocol):
+    """Has the built-in queries, and decodes results: a member's `Methods`, or a client's `Interface`."""
+
+    facts: Facts
+
+    def decoder(self, name: str) -> Callable[[bytes], Any]: ...
 
 
 class Claim:
@@ -114,8 +131,8 @@ class Access(ABC):
         methods: The state machine's commands and queries, for decoding results.
     """
 
-    commands: CommandTable
-    methods: Methods
+    commands: Commands
+    methods: Queries
     is_elsewhere = False
     """Whether the member runs in another process, so that commands and queries need no event loop here."""
     may_block_loops = False

@@ -13,11 +13,14 @@ fewer events, builds up no backlog, and never delays the member.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import BUILT_IN
+
+if TYPE_CHECKING:  # A client uses this module, and loads no adapter.
+    from oarlock.machine import MachineAdapter
 
 
 class StateChange(msgspec.Struct, frozen=True):

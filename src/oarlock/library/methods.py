@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from types import MethodType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -13,8 +12,9 @@ import msgspec
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.library.results import Draft, draft_of, is_small_atom
-from oarlock.machine import MachineAdapter, StateMachine, check_method, name_of_part, query
-from oarlock.machine.built_in.extensions import BUILT_IN, Extensions
+from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.values.calls import (
     Call,
@@ -47,18 +47,6 @@ class PreparedQuery(NamedTuple):
     call: bytes
     bytes_max: int | None
     """The limit on the encoded result; None for a caller in the member's own process."""
-
-
-class Facts(StateMachine):
-    """The queries that every member answers, whatever its class is. Their prefix is `BUILT_IN`."""
-
-    def __init__(self, extensions: Extensions) -> None:
-        self._extensions = extensions
-
-    @query
-    def feature_level(self) -> int:
-        """Return the feature level of the cluster."""
-        return self._extensions.level
 
 
 class Methods:
@@ -144,19 +132,6 @@ def _run_query(
     if is_small_atom(result):  # the most common case
         return method.spec.results.encode_for(call.shape, result)
     return draft_of(result, method.spec, call, bytes_max, in_slices)
-
-
-def locate(machine: Any, prefix: str, method: Callable[..., Any]) -> tuple[Any, str, Callable[..., Any]]:
-    """Return the state machine, the prefix and the function that a caller means. Raises `UsageError`.
-
-    A bound method, such as `shop.stock.add`, addresses its object: `machine`, or one of its parts.
-    """
-    if isinstance(method, MethodType) and isinstance(part := method.__self__, StateMachine):
-        if part is not machine:
-            machine, prefix = part, f"{prefix}{name_of_part(machine, part)}."
-        method = getattr(type(part), method.__name__, method)
-    check_method(machine, method)
-    return machine, prefix, method
 
 
 def _from_json(text: bytes, hint: Any) -> Any:

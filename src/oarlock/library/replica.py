@@ -28,7 +28,8 @@ from oarlock.library.no_state import NoState
 from oarlock.library.recipes.leadership import ReplicaLeadership
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
-from oarlock.machine.backends.bytes import is_machine, stand_in
+from oarlock.machine.backends.bytes import BytesBackend
+from oarlock.machine.byte_commands import is_machine, stand_in
 from oarlock.monitoring.health import Health
 from oarlock.raft import Config
 from oarlock.raft.types import NOBODY
@@ -429,4 +430,6 @@ def _adapter_for(machine: Any, shared: bool) -> MachineAdapter:
             "process may open the files of a Machine"
         )
     check_unused(machine)
-    return MachineAdapter((shared and isinstance(machine, type) and stand_in(machine)) or machine)
+    if shared and isinstance(machine, type) and (empty := stand_in(machine)) is not None:
+        return MachineAdapter(BytesBackend(empty))
+    return MachineAdapter(machine)

@@ -12,14 +12,14 @@ from oarlock.batteries.queue import Queue
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.library.access import Access, QueryCall
 from oarlock.library.durations import Duration, in_seconds
-from oarlock.library.methods import locate
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.lock import Lock
 from oarlock.library.recipes.watch import Watch
 from oarlock.library.session import TakesBytes
 from oarlock.machine import Machine, StateMachine, encode_query, name_of_part
-from oarlock.machine.backends.bytes import encode_bytes
 from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.byte_commands import encode_bytes
+from oarlock.machine.parts import locate
 from oarlock.machine.values.calls import MethodSignature, spec_of_command
 
 M = TypeVar("M", bound=StateMachine | Machine)

@@ -30,7 +30,6 @@ from oarlock.host import LoopAffinity
 from oarlock.host.concurrency.relay import relay
 from oarlock.library.access import Decode
 from oarlock.library.exactly_once import Attempts
-from oarlock.library.methods import locate
 from oarlock.machine import (
     OUTSTANDING_MAX,
     Machine,
@@ -39,7 +38,8 @@ from oarlock.machine import (
     encode_keep_alive,
     name_of_part,
 )
-from oarlock.machine.backends.bytes import encode_bytes
+from oarlock.machine.byte_commands import encode_bytes
+from oarlock.machine.parts import locate
 from oarlock.machine.values.calls import decode_call, encode_decoded, spec_of_command
 
 M = TypeVar("M", bound=StateMachine | Machine)

@@ -10,30 +10,52 @@ and `parts` (nested state machines). Three packages describe themselves: `values
 `versions` supports rolling upgrades of a class, and `levels` those of Oarlock. `topics` says which queries a
 command can affect. `context` fixes the context variables with which the application's code runs.
 `direct_calls` and `fingerprints` detect bugs of the application, and `tracebacks` keeps failures from holding
-memory.
+memory. `byte_commands` has what callers need of a `Machine`.
 """
 
-from oarlock.machine.built_in.sessions import (
-    OUTSTANDING_MAX,
-    Refused,
-    encode_close,
-    encode_keep_alive,
-    encode_open,
-)
-from oarlock.machine.clock import at, now
-from oarlock.machine.declare import StateMachine, after_restore, check_method, command, query, upgrade
-from oarlock.machine.dispatcher import MachineAdapter
-from oarlock.machine.parts import Parts, name_of_part
-from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
-from oarlock.machine.topics import topic
-from oarlock.machine.values.calls import (
-    encode_call,
-    encode_in_session,
-    encode_query,
-    prepare_query,
-    run_query,
-)
-from oarlock.machine.versions import at_version, machine_version
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from oarlock._exports import export_lazily
+
+if TYPE_CHECKING:
+    from oarlock.machine.built_in.sessions import (
+        OUTSTANDING_MAX,
+        Refused,
+        encode_close,
+        encode_keep_alive,
+        encode_open,
+    )
+    from oarlock.machine.clock import at, now
+    from oarlock.machine.declare import StateMachine, after_restore, check_method, command, query, upgrade
+    from oarlock.machine.dispatcher import MachineAdapter
+    from oarlock.machine.parts import Parts, name_of_part
+    from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
+    from oarlock.machine.topics import topic
+    from oarlock.machine.values.calls import (
+        encode_call,
+        encode_in_session,
+        encode_query,
+        prepare_query,
+        run_query,
+    )
+    from oarlock.machine.versions import at_version, machine_version
+else:
+    export_lazily(
+        __name__,
+        {
+            ".built_in.sessions": "OUTSTANDING_MAX Refused encode_close encode_keep_alive encode_open",
+            ".clock": "at now",
+            ".declare": "StateMachine after_restore check_method command query upgrade",
+            ".dispatcher": "MachineAdapter",
+            ".parts": "Parts name_of_part",
+            ".ports": "Capture CaptureFailed Command InThread Machine TakesLong",
+            ".topics": "topic",
+            ".values.calls": "encode_call encode_in_session encode_query prepare_query run_query",
+            ".versions": "at_version machine_version",
+        },
+    )
 
 __all__ = [
     "OUTSTANDING_MAX",

@@ -35,7 +35,7 @@ from oarlock.machine.values.calls import (
     is_too_deep,
     spec_of,
 )
-from oarlock.machine.values.compatibility import checksum
+from oarlock.machine.values.compatibility import ClassSchema, checksum
 from oarlock.machine.values.other_versions import OtherVersions
 from oarlock.machine.versions import check_version, declared_by
 
@@ -120,6 +120,17 @@ class CommandTable:
             why = self._unusable.get(name.rpartition(".")[0])
             raise UsageError(why or f"{self.label} has no command {name!r:.100}")
         return found
+
+    def describe(self) -> ClassSchema:
+        """Return the types of the commands and queries, without those of the state."""
+        specs = {name: each.spec for name, each in self.by_name.items()} | self.queries
+        specs = {name: each for name, each in specs.items() if not name.startswith(BUILT_IN)}
+        return ClassSchema(
+            parameters={name: each.parameter_types for name, each in specs.items()},
+            results={name: each.result_types for name, each in specs.items()},
+            retired=self.declared.retired,
+            validated=[name for name, each in specs.items() if each.validates and name in self.by_name],
+        )
 
     def check_retired(self, name: str, version: int) -> None:
         """Raise `WrongVersion` if the named command is retired."""

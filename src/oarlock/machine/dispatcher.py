@@ -20,8 +20,8 @@ from oarlock.errors import (
     WrongVersion,
 )
 from oarlock.machine._compat import state_at
-from oarlock.machine.backends.base import Backend, Returned
-from oarlock.machine.backends.bytes import BytesBackend, is_machine
+from oarlock.machine.backends.base import Backend
+from oarlock.machine.backends.bytes import BytesBackend
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE, NotEnabled
 from oarlock.machine.built_in.sessions import (
@@ -35,6 +35,7 @@ from oarlock.machine.built_in.sessions import (
     Sessions,
     checksum_of,
 )
+from oarlock.machine.byte_commands import Returned, is_machine
 from oarlock.machine.clock import CommandClock, QueryClock, query_clock
 from oarlock.machine.commands import CommandTable
 from oarlock.machine.context import FixedContext
@@ -277,17 +278,8 @@ class MachineAdapter:
 
     @cached_property
     def schema(self) -> ClassSchema:
-        specs = {name: each.spec for name, each in self.commands.by_name.items()} | self.commands.queries
-        specs = {name: each for name, each in specs.items() if not name.startswith(BUILT_IN)}
         state, names = self.backend.describe()
-        return ClassSchema(
-            {name: each.parameter_types for name, each in specs.items()},
-            {name: each.result_types for name, each in specs.items()},
-            state,
-            self._declared.retired,
-            names,
-            [name for name, each in specs.items() if each.validates and name in self.commands.by_name],
-        )
+        return msgspec.structs.replace(self.commands.describe(), state=state, names=names)
 
     @cached_property
     def schema_checksum(self) -> int:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import MethodType
 from typing import Any
 
 from oarlock.errors import UsageError
-from oarlock.machine.declare import StateMachine
+from oarlock.machine.declare import StateMachine, check_method
 from oarlock.machine.values.generics import GenericMachine
 
 
@@ -104,6 +105,19 @@ def name_of_part(machine: object, part: StateMachine) -> str:
         f"this {type(part).__name__} is not a part of the {type(machine).__name__} that the replica runs, "
         f"{known}: pass an attribute of that object, which is `machine` of the replica or client"
     )
+
+
+def locate(machine: Any, prefix: str, method: Callable[..., Any]) -> tuple[Any, str, Callable[..., Any]]:
+    """Return the state machine, the prefix and the function that a caller means. Raises `UsageError`.
+
+    A bound method, such as `shop.stock.add`, addresses its object: `machine`, or one of its parts.
+    """
+    if isinstance(method, MethodType) and isinstance(part := method.__self__, StateMachine):
+        if part is not machine:
+            machine, prefix = part, f"{prefix}{name_of_part(machine, part)}."
+        method = getattr(type(part), method.__name__, method)
+    check_method(machine, method)
+    return machine, prefix, method
 
 
 @contextmanager

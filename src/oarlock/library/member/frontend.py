@@ -21,6 +21,7 @@ from oarlock.library.member.reads import Reads
 from oarlock.library.member.replies import Reply, outcome_of
 from oarlock.library.member.retries import Retries
 from oarlock.library.member.waits import Waits
+from oarlock.library.remote.interface import interface_checksum
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.levels import Since
@@ -56,6 +57,7 @@ class Frontend:
         self._peers = peers
         self.runtime = runtime
         self.machine = machine
+        self.interface_checksum = interface_checksum(machine.commands)
         self.reads = Reads(runtime, machine, trusted)
         self.waits = Waits(self.reads)
         self.proposer = Proposer(runtime, machine, self.waits)

@@ -388,6 +388,7 @@ class RemoteService(Service):
                 LEVEL,
                 runtime.parent_history_id,
                 runtime.is_contested(),
+                self.frontend.interface_checksum,
             ),
         )
 

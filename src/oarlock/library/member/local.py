@@ -38,6 +38,7 @@ from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_s
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
 from oarlock.machine.clock import QueryClock
+from oarlock.machine.commands import CommandTable
 from oarlock.machine.values.calls import decode_call
 from oarlock.node.source import SOURCE, read_source
 from oarlock.raft import Configuration, NodeId, Role
@@ -81,8 +82,8 @@ class LocalAccess(MemberAccess):
         describe: Callable[[Status], Status] = lambda status: status,
     ) -> None:
         self._machine = machine
-        self.commands = machine.commands
-        self.methods = Methods(machine)
+        self.commands: CommandTable = machine.commands
+        self.methods: Methods = Methods(machine)
         self.frontend: Frontend
         self._more_metrics = more_metrics
         self._describe = describe

@@ -17,10 +17,10 @@ from oarlock.errors import RequestTimeout, UsageError, WrongVersion
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.relay import is_inline, relay
 from oarlock.library.access import Access
-from oarlock.library.methods import Facts
 from oarlock.library.named.structures import Structures
 from oarlock.library.requests import Requests
 from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.levels import LEVEL, RELEASES, Since
 
 _ASK_SECONDS = 1.0

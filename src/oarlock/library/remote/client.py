@@ -23,6 +23,7 @@ from oarlock.library.named.structures import Structures
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.failures import known_to
+from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.lane import Detour
 from oarlock.library.remote.messages import (
     EncodeCall,
@@ -33,10 +34,9 @@ from oarlock.library.remote.messages import (
     decode_schema,
 )
 from oarlock.library.remote.pool import PooledLink
-from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.settings import find_endpoints
-from oarlock.machine import Machine, MachineAdapter, StateMachine
-from oarlock.machine.backends.bytes import stand_in
+from oarlock.machine import Machine, StateMachine
+from oarlock.machine.byte_commands import is_machine, stand_in
 from oarlock.raft import Configuration
 from oarlock.tls import Certificates
 
@@ -51,10 +51,10 @@ from_environment: WeakSet[RemoteAccess] = WeakSet()
 class RemoteAccess(LinkAccess[PooledLink]):
     """Provides access to a cluster through any member that is reachable over TCP."""
 
-    def __init__(self, machine: MachineAdapter, endpoints: Endpoints, timeout: float) -> None:
-        super().__init__(machine, timeout)
+    def __init__(self, interface: Interface, endpoints: Endpoints, timeout: float) -> None:
+        super().__init__(interface, timeout)
         self.endpoints = endpoints
-        self._find_class = known_to(self.methods.machines.values())
+        self._find_class = known_to(interface.machines.values())
 
     def _new_link(self) -> PooledLink:
         return PooledLink(self.endpoints, self._find_class, self._seen)
@@ -108,7 +108,7 @@ class RemoteAccess(LinkAccess[PooledLink]):
 
     async def redirect(self, endpoints: Endpoints) -> None:
         """Forget the cluster, and use another one from the next request on. Call this on `loop`."""
-        link, self._link, self._seen, self.endpoints = self.link, None, Seen(self._adapter.schema), endpoints
+        link, self._link, self._seen, self.endpoints = self.link, None, self._nothing_seen(), endpoints
         if link is not None:
             await link.close()
 
@@ -258,12 +258,12 @@ def connect(
     if machine is None or (endpoints is None and isinstance(machine, str | os.PathLike | list | tuple)):
         machine, endpoints = Structures, endpoints if machine is None else cast(Target, machine)
     known = find_endpoints(endpoints, tls, token_file)
-    if (backend := stand_in(machine)) is not None:
-        access = RemoteAccess(MachineAdapter(backend), known, request_timeout)
-        return RemoteClient(access, backend.machine, request_timeout)
+    if (empty := stand_in(machine)) is not None:
+        access = RemoteAccess(Interface(empty), known, request_timeout)
+        return RemoteClient(access, empty, request_timeout)
     instance: Any = machine if isinstance(machine, StateMachine) else _instantiate(machine)
     check_unused(instance)
-    access = RemoteAccess(MachineAdapter(instance), known, request_timeout)
+    access = RemoteAccess(Interface(instance), known, request_timeout)
     mark_used(instance)
     if endpoints is None:
         from_environment.add(access)
@@ -272,11 +272,15 @@ def connect(
 
 def _instantiate(kind: Any) -> Any:
     try:
-        return kind()
+        instance = kind()
     except TypeError as error:
         raise UsageError(
             f"connect needs a StateMachine class that takes no arguments, or an instance: {error}"
         ) from error
+    if not (isinstance(instance, StateMachine) or is_machine(instance)):
+        what = f"the class {instance.__name__}" if isinstance(instance, type) else repr(instance)[:100]
+        raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
+    return instance
 
 
 def _with_text_keys(value: Any) -> Any:

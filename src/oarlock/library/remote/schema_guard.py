@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 import msgspec
 from msgspec.structs import replace
@@ -17,7 +18,6 @@ from oarlock.machine.values.compatibility import (
     Problem,
     Types,
     Untranslatable,
-    checksum,
     mismatches,
 )
 from oarlock.machine.values.details import Details
@@ -48,17 +48,25 @@ class _Member:
 class SchemaGuard:
     """Translates a client's calls and results by the schema of a member. A forked child inherits it.
 
-    Attributes:
-        checksum: Identifies the client's schema. A member with the same one needs no checks.
+    Args:
+        checksum: Identifies the client's methods. A member with the same one needs no checks.
+        describe: Returns the client's schema. It is only called for a member with another checksum.
     """
 
-    def __init__(self, own: ClassSchema) -> None:
-        self._own = own
-        self.checksum = checksum(own)
+    def __init__(self, checksum: int, describe: Callable[[], ClassSchema]) -> None:
+        self.checksum = checksum
+        self._describe = describe
+        self._described: ClassSchema | None = None
         self._dropped: dict[str, str] = {}
         """For each of the client's classes, a field whose value it has had to drop from a result."""
         self._reported: set[tuple[str, str]] = set()
-        self._latest = _Member(own)
+        self._latest = _Member(ClassSchema())
+
+    @property
+    def _own(self) -> ClassSchema:
+        if self._described is None:
+            self._described = self._describe()
+        return self._described
 
     def shared(self, schema: ClassSchema) -> ClassSchema:
         """Return a schema, or an equal one for which another connection has worked out the translations."""

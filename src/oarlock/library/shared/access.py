@@ -16,6 +16,7 @@ from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.failures import Failure, any_imported
+from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.link import Link
 from oarlock.library.remote.messages import encode, frame
 from oarlock.library.remote.protocol.seen import Seen
@@ -145,7 +146,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         )
         self._start = Start(os.fsencode(self._directory), greeting, Program.current(), assembly.secrets)
         self._removals: Removals = {}
-        super().__init__(machine, assembly.limits.request_timeout)
+        super().__init__(Interface(machine.backend.machine), assembly.limits.request_timeout)
 
     def _new_link(self) -> SharedLink:
         if type_reference.in_member:

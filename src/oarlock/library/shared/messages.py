@@ -83,7 +83,7 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     epoch: int | None = None
     """None until the member has one."""
     schema: int = 0
-    """See `Heartbeat.schema`."""
+    """See `Heartbeat.interface`. Oarlock 0.4 sends `Heartbeat.schema`."""
     level: int = 0
     """See `Heartbeat.level`."""
 

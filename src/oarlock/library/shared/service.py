@@ -159,7 +159,7 @@ class SharedService(Service):
             removed,
             VERSION,
             self._epoch,
-            self.frontend.machine.schema_checksum,
+            self.frontend.interface_checksum,
             LEVEL,
         )
         self._update, self._updated_at = update, self._loop.time()

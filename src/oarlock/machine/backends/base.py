@@ -21,10 +21,6 @@ Dispatch = Callable[[Sequence[Command], int], list[Any]]
 """Applies entries, like `Machine.apply`. An index of 0 leaves the applied index as it is."""
 
 
-class Returned(Exception):
-    """Raised from an exception that a `Machine` has returned as a result, which never stops the member."""
-
-
 class Backend(ABC):
     """Holds an application's state: executes its commands, and captures, restores and checksums it.
 

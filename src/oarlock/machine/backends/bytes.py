@@ -18,11 +18,12 @@ from typing import Any, cast
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
-from oarlock.machine.backends.base import Backend, Dispatch, Returned
+from oarlock.machine.backends.base import Backend, Dispatch
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
+from oarlock.machine.byte_commands import MachineCommands
 from oarlock.machine.context import DecimalSettings
-from oarlock.machine.declare import StateMachine, command, kind_of
+from oarlock.machine.declare import kind_of
 from oarlock.machine.ports import (
     Capture,
     CaptureFailed,
@@ -35,7 +36,7 @@ from oarlock.machine.ports import (
 )
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, KnownSums, StateSums
-from oarlock.machine.values.calls import decode_call, encode_call
+from oarlock.machine.values.calls import decode_call
 
 _MAGIC, _EXTENDED_MAGIC = b"\xc1\x01", b"\xc1\x02"
 """The snapshot prefix: a byte that MessagePack never uses, followed by the format number.
@@ -44,7 +45,6 @@ Format 2 is for feature level 2, and has the extensions as well.
 """
 _SIZE_BYTES = 4
 _decode_bytes = msgspec.msgpack.Decoder(bytes).decode
-_METHODS = ("applied_index", "apply", "can_snapshot", "capture", "prepare", "install", "close")
 
 
 class _Head(msgspec.Struct, array_like=True):
@@ -56,50 +56,12 @@ class _Head(msgspec.Struct, array_like=True):
 _decode_head = msgspec.msgpack.Decoder(_Head).decode
 
 
-class MachineCommands(StateMachine):
-    """Declares the one command that the log has for a `Machine`, and hands over its staged result."""
-
-    staged: Any = None
-
-    @command
-    def apply(self, data: bytes) -> Any:
-        result, self.staged = self.staged, None
-        if isinstance(result, Exception):
-            raise Returned from result
-        return result
-
-
 @dataclass
 class ChunkSource:
     """A snapshot source (`Capture`) that delegates its methods to two callbacks."""
 
     chunks: Callable[[], Iterator[bytes]]
     close: Callable[[], None]
-
-
-def is_machine(machine: object) -> bool:
-    """Whether an object implements the low-level `Machine`."""
-    return not isinstance(machine, StateMachine | type) and all(hasattr(machine, each) for each in _METHODS)
-
-
-def stand_in(machine: object) -> BytesBackend | None:
-    """Return a backend without a state if given a `Machine` or its class, whose constructor is not run."""
-    cls: Any = machine if isinstance(machine, type) else type(machine)
-    if issubclass(cls, StateMachine) or not all(hasattr(cls, each) for each in ("apply", "install")):
-        return None
-    if hasattr(cls, "__del__"):  # it would release what no constructor has opened
-        names = {"__del__": lambda _: None, "__orig_class__": cls, "__module__": cls.__module__}
-        cls = type(cls)(cls.__name__, (cls,), names)
-    return BytesBackend(object.__new__(cls))
-
-
-def encode_bytes(machine: object, data: bytes, *more: object) -> bytes:
-    """Encode a command of a `Machine` for the log. Raises `UsageError`."""
-    if isinstance(machine, StateMachine):
-        raise UsageError(f"a command of {type(machine).__name__} is one of its methods, not bytes")
-    if any(more):
-        raise UsageError("a Machine command takes no arguments: encode them in its bytes")
-    return encode_call(MachineCommands.apply, (data,), {})
 
 
 class BytesBackend(Backend):

@@ -29,12 +29,7 @@ from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.part_details import details_of_part
 from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
-from oarlock.machine.snapshots.state_capture import (
-    Drop,
-    array_header,
-    frozen_header,
-    ignore_drop,
-)
+from oarlock.machine.snapshots.state_capture import Drop, frozen_header, ignore_drop
 from oarlock.machine.snapshots.streaming import StateStream, battery_at, read_outline
 from oarlock.machine.values.compatibility import (
     checksum,
@@ -42,6 +37,7 @@ from oarlock.machine.values.compatibility import (
     rewritten_field,
 )
 from oarlock.machine.values.details import Details, with_details
+from oarlock.machine.values.encoded import array_header
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value
 from oarlock.machine.values.rounding import rounding_in

@@ -18,8 +18,8 @@ from oarlock.machine.snapshots.census import Indivisible, Stepwise, steady_items
 from oarlock.machine.snapshots.shells import Hole, Path, Shell, alike, at, replaced, shell_of
 from oarlock.machine.snapshots.slice_check import SliceCheck
 from oarlock.machine.snapshots.sliced_state import Slice, SlicedContainer, SlicedState
-from oarlock.machine.snapshots.state_capture import array_header, map_header
 from oarlock.machine.values.details import Details, add_keys
+from oarlock.machine.values.encoded import array_header, map_header
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.type_tree import Tree
 

@@ -13,6 +13,7 @@ from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots.incremental import FrozenState
 from oarlock.machine.snapshots.sliced_state import SlicedState
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
+from oarlock.machine.values.encoded import array_header, map_header
 from oarlock.machine.values.graph import Comparison
 from oarlock.machine.values.pydantic_models import encode_value
 
@@ -158,18 +159,3 @@ def ignore_drop(name: str, value: Any) -> None:
 def frozen_header(state: FrozenState, size: int) -> bytes:
     """Encode the start of a captured collection's state, up to its first item."""
     return array_header(len(state.head) + 1) + b"".join(map(encode_value, state.head)) + array_header(size)
-
-
-def array_header(size: int) -> bytes:
-    return _header(size, 0x90, 0xDC)
-
-
-def map_header(size: int) -> bytes:
-    return _header(size, 0x80, 0xDE)
-
-
-def _header(size: int, short: int, long: int) -> bytes:
-    """Encode a MessagePack container header."""
-    if size < 16:
-        return bytes([short + size])
-    return bytes([long]) + size.to_bytes(2) if size < 1 << 16 else bytes([long + 1]) + size.to_bytes(4)

@@ -43,15 +43,14 @@ from oarlock.machine.snapshots.state_capture import (
     Inspection,
     Piece,
     StateCapture,
-    array_header,
     frozen_header,
     ignore_drop,
     joined,
-    map_header,
 )
 from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
 from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.details import Details, details_of, with_details
+from oarlock.machine.values.encoded import array_header, map_header
 from oarlock.machine.values.graph import (
     LEAF,
     Checksums,

@@ -75,3 +75,11 @@ def header(items: int, *, is_map: bool) -> bytes:
     if size < 16:
         return bytes([short | size])
     return bytes([long]) + size.to_bytes(2) if size < 1 << 16 else bytes([long + 1]) + size.to_bytes(4)
+
+
+def array_header(size: int) -> bytes:
+    return header(size, is_map=False)
+
+
+def map_header(pairs: int) -> bytes:
+    return header(2 * pairs, is_map=True)

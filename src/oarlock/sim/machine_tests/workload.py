@@ -27,7 +27,7 @@ from oarlock.machine import (
     encode_in_session,
     encode_open,
 )
-from oarlock.machine.backends.bytes import encode_bytes
+from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.declare import kind_of
 from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.runtime import Runtime

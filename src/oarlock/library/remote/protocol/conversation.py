@@ -42,7 +42,8 @@ class Conversation:
     Attributes:
         received_at: When data last arrived.
         calls: How many requests are pending, apart from long polls.
-        level, schema_checksum: As in the member's latest heartbeat.
+        level: As in the member's latest heartbeat.
+        schema_checksum: That heartbeat's `interface`, or else its `schema`.
         schema: The schema of the member's class, once it was fetched because it differs from the client's.
     """
 
@@ -87,7 +88,9 @@ class Conversation:
                 message = self._decode(each.payload)
                 messages.append((each.group, message))
                 if each.group == 0:
-                    self.schema_checksum = getattr(message, "schema", self.schema_checksum)
+                    self.schema_checksum = getattr(message, "interface", 0) or getattr(
+                        message, "schema", self.schema_checksum
+                    )
                     self.level = getattr(message, "level", self.level)
                 elif self._pending_bytes >= LARGE_BYTES:  # The requests behind it have only just arrived.
                     self._transfer_at = now

@@ -7,7 +7,6 @@ from bisect import insort
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.protocol.read_cache import ReadCache
 from oarlock.library.remote.schema_guard import SchemaGuard
-from oarlock.machine.values.compatibility import ClassSchema
 
 
 class View:
@@ -46,11 +45,11 @@ class Seen:
         guard: Knows the fields that the client's class has had to drop.
     """
 
-    def __init__(self, schema: ClassSchema) -> None:
+    def __init__(self, guard: SchemaGuard) -> None:
         self.cluster_id = self.history_id = self.origin = self.restores = 0
         self.epoch: int | None = None
         self.view = View()
-        self.guard = SchemaGuard(schema)
+        self.guard = guard
 
     @property
     def index(self) -> int:

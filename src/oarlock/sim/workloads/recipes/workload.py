@@ -15,6 +15,7 @@ from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.client import Cluster as NamedClient
 from oarlock.library.remote.client import RemoteAccess, RemoteClient
 from oarlock.library.remote.endpoints import Endpoints
+from oarlock.library.remote.interface import Interface
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.machine.built_in.cleanup import STEP
@@ -224,7 +225,7 @@ class RecipesWorkload:
         urls = [str(_address(name)) for name in client.cluster.members]
         endpoints = Endpoints(urls, Certificates(), "", partial(self._dial, client), client.random)
         machine, name, timeout = self._machine(), f"c{client.number}", client.parameters.request_timeout
-        access, numbers = _SimulatedAccess(MachineAdapter(machine), endpoints, timeout), count()
+        access, numbers = _SimulatedAccess(Interface(machine), endpoints, timeout), count()
         access.new_owner = lambda: f"{name}/{next(numbers)}"
         handle = self._handle(access, machine, timeout)
 
