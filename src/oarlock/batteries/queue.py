@@ -228,7 +228,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     def waiting(self) -> int:
         """Return the number of items that are available to `get`."""
         count = len(self._waiting) + self.__intake.size - self.__discarded - self.__discarded_in_intake
-        if (clock := query_clock.get()) is None:  # compat: 0.1. A command does not see expired tasks.
+        if (clock := query_clock.get()) is None:  # compat-data: 0.1. A command sees no expired tasks.
             return count
         for timeline in (self._deadlines, self.__delayed):
             count += timeline.count(bound := (clock.now, math.inf))

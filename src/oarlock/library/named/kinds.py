@@ -79,8 +79,7 @@ def _weigh(key_size: Callable[[str], int], table: dict[str, Any], key: str, unti
 class Structure:
     """One battery, with its size and the TTLs of its keys. Each kind has a subclass.
 
-    Change a structure only with its methods, which keep its size up to date, unless a command of the battery
-    adds and removes no item.
+    Items are added, changed and removed only by the methods of the kind, which keep the size up to date.
 
     Attributes:
         level: The feature level whose rules it follows.

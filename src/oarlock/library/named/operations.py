@@ -47,6 +47,7 @@ def rehearsal_of(method: object) -> Rehearsal | None:
 
 
 def changes_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    """For a command that changes one key. Any other command needs `changes_all`."""
     return [(arguments[0], (arguments[1],)), (arguments[0], "any key")]
 
 
@@ -59,10 +60,12 @@ def changes_nothing_watched(machine: object, arguments: Sequence[Any]) -> list[H
 
 
 def reads_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    """For a query that reads one key."""
     return [(arguments[0], (arguments[1],)), (arguments[0], "all keys")]
 
 
 def reads_keys(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
+    """For a query whose only arguments are the name and a list of keys."""
     name, keys = arguments
     return [*((name, (key,)) for key in dict.fromkeys(keys)), (name, "all keys")]
 
