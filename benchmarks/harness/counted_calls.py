@@ -1,6 +1,6 @@
 """The client and the member of `call_counts.py`, as a program that also runs with earlier releases.
 
-The member is `oarlock replica serve`, with one more thread, which takes orders from the client through a pipe.
+The member is `oarlock replica serve`, with one more thread, which takes the client's orders from a pipe.
 """
 
 from __future__ import annotations
