@@ -85,7 +85,7 @@ def try_library(python: Path, directory: Path) -> None:
                 place.mkdir()
                 (place / "program.py").write_text(code)
                 run(python, "program.py", cwd=place)
-    _, counter, test = programs("README.md")
+    counter, test, _ = programs("README.md")
     (directory / "counter.py").write_text(counter)
     (directory / "test_counter.py").write_text(test.replace("seeds=20", "seeds=1"))
     run(python, "-m", "pytest", "-q", "test_counter.py", cwd=directory)
@@ -195,7 +195,6 @@ def check_newest(wheel: Path, directory: Path) -> None:
     try_library(python, trial)
     install(python, wheel)
     run(sys.executable, "-m", "pip", "--python", python, "check", cwd=directory)
-    print(run(python, "counter.py", cwd=trial), end="")
     print(run(python.with_name("oarlock"), "version", cwd=directory), end="")
     try_server(python, trial, fast_checksums=IS_OLDEST_PYTHON)
 
