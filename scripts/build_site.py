@@ -42,7 +42,8 @@ CODE_OR_LINK = re.compile(
 )
 """Matches the target of a link, and matches code so that link syntax inside it is left alone."""
 BUTTONS = """
-[Start here](start.md){ .md-button .md-button--primary }
+[Replicate a class](replicate.md){ .md-button .md-button--primary }
+[Run a queue](start.md){ .md-button .md-button--primary }
 <a class="md-button md-button--primary" href="lab/">Learn Raft in the lab</a>
 """
 LANGUAGES = {".service": "ini", "Dockerfile": "docker", "Makefile": "make", ".txt": "text"}

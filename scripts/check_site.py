@@ -33,7 +33,8 @@ PREFIX = "/some/sub-path/"
 SCREENS = {"desktop": {"width": 1280, "height": 900}, "phone": {"width": 390, "height": 800}}
 SAMPLES = (
     "",
-    "guide/library/deploy/",
+    "how-it-works/",
+    "reference/class-changes/",
     "api/oarlock-tls/",
     "architecture/",
     "source/src/oarlock/raft/votes-py/",

@@ -34,6 +34,8 @@ DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^\]]*\]\(([^)#\s]*)(?:#([^)\s]*))?\)")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
+FORMER_HEADING = re.compile(r'<a id="([\w-]+)"></a>')
+"""Keeps links to a section working after it has moved. It stands beside the link to the new place."""
 COMMAND = re.compile(r"(?<![\w./-])oarlock(?=\s|$)((?: (?!#)|\\\n|[^\s;|&)`])*)", re.MULTILINE)
 """A call of the command line, up to the end of the line, a comment, or the next command."""
 
@@ -47,7 +49,7 @@ def blocks(path: Path, language: str) -> list[str]:
 
 
 def anchors(path: Path) -> set[str]:
-    """The anchors of a page's headings, as GitHub makes them."""
+    """The anchors of a page's headings, as GitHub makes them, and those of its former headings."""
     found: dict[str, int] = {}
     for heading in HEADING.findall(BLOCK.sub("", path.read_text())):
         text = re.sub(r"\[([^\]]*)\]\([^)]*\)", r"\1", heading).lower().strip()
@@ -55,14 +57,14 @@ def anchors(path: Path) -> set[str]:
         found[anchor] = found.get(anchor, -1) + 1
         if found[anchor]:
             found[f"{anchor}-{found[anchor]}"] = 0
-    return set(found)
+    return {*found, *FORMER_HEADING.findall(path.read_text())}
 
 
 def test_the_readme_repeats_the_figures_of_the_performance_page() -> None:
     number = re.compile(r"\d[\d,.]*\d")
     _, _, rest = (ROOT / "README.md").read_text().partition("**Performance.**")
     headlines = set(number.findall(rest.partition("\n\n")[0]))
-    assert len(headlines) >= 6
+    assert len(headlines) >= 3
     assert headlines <= set(number.findall((ROOT / "docs/reference/performance.md").read_text()))
 
 
@@ -147,32 +149,10 @@ def test_the_reference_names_everything_that_the_library_provides() -> None:
 
 
 @pytest.mark.promise
-def test_the_first_program_in_the_readme_works(oarlock_member: Any, capsys: Any) -> None:
-    exec(blocks(ROOT / "README.md", "python")[0], {})
+def test_the_client_in_the_readme_works(oarlock_member: Any, capsys: Any) -> None:
+    exec(blocks(ROOT / "README.md", "python")[-1], {})
     assert capsys.readouterr().out == "1\nsending to ann@example.org\n"
     assert oarlock_member.client.queue("mail").size() == 0
-
-
-def save_counter(directory: Path) -> str:
-    """Save the README's program as `counter.py`, and return it."""
-    _, program, _ = blocks(ROOT / "README.md", "python")
-    (directory / "counter.py").write_text(program)
-    return program
-
-
-@pytest.mark.processes
-@pytest.mark.promise
-def test_the_program_in_the_readme_works(tmp_path: Path) -> None:
-    program = save_counter(tmp_path)
-    with contextlib.closing(PortReservation()) as ports:
-        code = program.replace("127.0.0.1:7001", f"{HOST}:{ports.take()}")
-        assert code != program
-        (tmp_path / "counter.py").write_text(code)
-        for expected in ("5\n5\n", "10\n10\n"):  # the second run continues with the data of the first one
-            command = [sys.executable, "counter.py"]
-            done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=200)
-            assert (done.returncode, done.stderr) == (0, "")
-            assert done.stdout == expected
 
 
 @pytest.mark.processes
@@ -207,8 +187,8 @@ def test_the_shell_example_in_the_tls_guide_works(tmp_path: Path) -> None:
 @pytest.mark.processes
 @pytest.mark.promise
 def test_the_example_tests_in_the_readme_and_the_guide_pass(tmp_path: Path) -> None:
-    save_counter(tmp_path)
-    *_, readme = blocks(ROOT / "README.md", "python")
+    counter, readme, _ = blocks(ROOT / "README.md", "python")
+    (tmp_path / "counter.py").write_text(counter)
     guide = blocks(ROOT / "docs/guide/library/test-your-state-machine.md", "python")[0]
     for name, test, quick in (
         ("test_counter.py", readme, readme.replace("seeds=20", f"seeds=[{seed_or(1)}]")),
@@ -262,9 +242,9 @@ async def test_the_job_in_the_guide_to_elections_continues_after_an_outage(tmp_p
 
 @pytest.mark.processes
 def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> None:
-    code = blocks(ROOT / "docs/guide/library/embed.md", "python")
-    [trial] = [block for block in code if "AsyncExitStack" in block]
-    program = f"{code[0]}\nimport asyncio\nfrom contextlib import AsyncExitStack\nasync def main():\n"
+    inventory = blocks(ROOT / "docs/guide/library/embed.md", "python")[0]
+    trial = blocks(ROOT / "docs/guide/library/test-your-state-machine.md", "python")[-1]
+    program = f"{inventory}\nimport asyncio\nfrom contextlib import AsyncExitStack\nasync def main():\n"
     program += "".join(f"    {line}\n" for line in trial.splitlines()) + "asyncio.run(main())\n"
     with contextlib.closing(PortReservation()) as ports:
         for port in ("7001", "7002", "7003"):

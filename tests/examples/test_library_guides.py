@@ -1,0 +1,169 @@
+"""The shorter examples in the guides to Raft in your own program work as shown."""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+import contextlib
+import re
+import sys
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterator
+from functools import partial
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.machine import at_version
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import PATIENCE, until
+from tests.test_docs import ROOT, blocks
+
+SECRET = "the secret of the guides' examples"
+
+
+def examples(page: str) -> list[str]:
+    return blocks(ROOT / f"docs/{page}.md", "python")
+
+
+class Reader:
+    """Runs examples one after another in one module, with a free port for each address."""
+
+    def __init__(self, ports: PortReservation) -> None:
+        self.addresses: dict[str, str] = defaultdict(lambda: f"{HOST}:{ports.take()}")
+        self.module = ModuleType("inventory")
+        self.names = vars(self.module)
+        self.names.update(secret=SECRET, peers={"a": self.with_free_ports("http://10.0.0.1:7001")})
+
+    def with_free_ports(self, text: str) -> str:
+        return re.sub(r"[\d.]+:7001", lambda address: self.addresses[address[0]], text)
+
+    async def run(self, example: str, **names: Any) -> None:
+        self.names.update(names)
+        flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+        code = compile(self.with_free_ports(example), "example", "exec", flags, dont_inherit=True)
+        if (coroutine := eval(code, self.names)) is not None:
+            await coroutine
+
+    @contextlib.asynccontextmanager
+    async def member(self, machine: Any) -> AsyncIterator[oarlock.Replica[Any]]:
+        """Run a cluster of one, which the examples know as `replica`."""
+        peers = self.names["peers"]
+        async with oarlock.Replica(
+            machine, name="a", data_dir="a", initial_cluster=peers, secret=SECRET
+        ) as replica:
+            self.names["replica"] = replica
+            await replica.wait_for_leader(PATIENCE)
+            yield replica
+
+
+@pytest.fixture
+def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reader]:
+    monkeypatch.chdir(tmp_path)
+    # A busy machine must cause neither a timeout nor an election.
+    patient = partial(oarlock.Replica, request_timeout=PATIENCE, election_timeout=30)
+    monkeypatch.setattr(oarlock, "Replica", patient)
+    with contextlib.closing(PortReservation()) as ports:
+        reader = Reader(ports)
+        monkeypatch.setitem(sys.modules, "inventory", reader.module)
+        exec(
+            compile(examples("guide/library/embed")[0], "inventory", "exec", dont_inherit=True), reader.names
+        )
+        yield reader
+
+
+pytestmark = pytest.mark.slow
+
+
+async def test_the_inventory_runs_and_refuses_to_take_too_much(reader: Reader, capsys: Any) -> None:
+    _, run_it, handle_errors, exactly_once = examples("guide/library/embed")
+    await reader.run(run_it.partition("\n")[2])  # with one member instead of the three in its first line
+    assert capsys.readouterr().out == "10\n"
+    inventory = reader.names["Inventory"]
+    async with reader.member(inventory()) as replica:
+        await reader.run(handle_errors)
+        assert "left" not in reader.names
+        await replica.submit(inventory.add, "oar", 2)
+        await reader.run(exactly_once)
+        assert await replica.query(inventory.left, "oar") == 1
+
+
+async def test_reads_watches_and_changes_show_the_stock(reader: Reader, capsys: Any) -> None:
+    program, react = examples("guide/library/read-and-watch")
+    await reader.run(program.replace("asyncio.run(main())", "await main()"))
+    assert capsys.readouterr().out == "2\n2\n2\nleft: 2\nleft: 1\nleft: 0\n"
+    inventory, shown = reader.names["Inventory"], []
+    async with reader.member(inventory()) as replica:
+        reacting = asyncio.create_task(reader.run(react, show=shown.append))
+        await replica.submit(inventory.add, "oar", 5)
+        await replica.submit(inventory.take, "oar", 1)
+        await until(lambda: shown[-1:] == [4])
+        reacting.cancel()
+
+
+async def test_the_leader_runs_its_function_and_is_announced(reader: Reader, capsys: Any) -> None:
+    async def send_next_reminder(fencing_token: int) -> None:
+        raise LookupError(f"no reminder for token {fencing_token}")
+
+    schedule, listen = examples("guide/library/leader")
+    with pytest.raises(LookupError, match=r"token [1-9]"):
+        await reader.run(schedule, send_next_reminder=send_next_reminder)
+    async with reader.member(None):
+        listening = asyncio.create_task(reader.run(listen))
+        await until(lambda: "the leader is a\n" in capsys.readouterr().out)
+        listening.cancel()
+
+
+async def test_a_member_is_added_and_removed(reader: Reader) -> None:
+    _, add, join, remove, *_ = examples("guide/library/membership")
+    async with reader.member(reader.names["Inventory"]()) as first:
+        # As a voter, the new member would take the majority with it when its example ends.
+        await reader.run(add.replace('7001")', '7001", learner=True)'))
+        await reader.run(join)
+        assert {member.name for member in first.members} == {"a", "d"}
+        await reader.run(remove, replica=first)
+        assert {member.name for member in first.members} == {"a"}
+
+
+async def test_a_member_adds_itself_and_leaves(reader: Reader) -> None:
+    add_self, *_, leave, _ = examples("guide/library/membership")
+    inventory = reader.names["Inventory"]
+    async with reader.member(inventory()) as first:
+        learner = add_self.replace("add_self=True", "add_self=True, max_voters=0")
+        await reader.run(
+            f"{learner}    {leave}", name="b", url=reader.with_free_ports("http://10.0.0.2:7001")
+        )
+        assert await first.query(inventory.left, "oar") == 10
+        assert {member.name for member in first.members} == {"a"}
+
+
+async def test_a_member_runs_with_a_secret_from_a_file_or_without_a_disk(
+    reader: Reader, tmp_path: Path
+) -> None:
+    await asyncio.to_thread((tmp_path / "secret.txt").write_text, f"{SECRET}\n")
+    for example in (examples("guide/library/membership")[-1], examples("guide/library/secure")[0]):
+        await reader.run(example, name="a", Path=Path)
+        async with reader.names["replica"] as replica:
+            assert await replica.submit(reader.names["Inventory"].add, "oar", 1) == 1
+
+
+async def test_the_bank_keeps_its_old_behavior_until_the_switch(reader: Reader) -> None:
+    await reader.run(examples("guide/library/deploy")[0])
+    bank = reader.names["Bank"]()
+    with at_version(1):
+        bank.pay_in("ann", 70)
+    with at_version(2), pytest.raises(ValueError, match="too much"):
+        bank.pay_in("ann", 70)
+
+
+async def test_the_shop_for_a_large_state_restarts_from_its_snapshot(reader: Reader) -> None:
+    await reader.run(*examples("guide/library/large-states"))
+    shop, oar = reader.names["Shop"], reader.names["Article"]("oar", 2)
+    async with reader.member(shop()) as replica:
+        await replica.submit(shop.stock, 1, oar)
+        await replica.snapshot()
+    async with reader.member(restarted := shop()):
+        assert restarted.articles == {1: oar}

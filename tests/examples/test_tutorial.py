@@ -1,0 +1,145 @@
+"""The README's counter and the tutorial "Replicate a class" work as shown, with real processes."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import insist
+from tests.test_docs import ROOT, blocks
+
+pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("fork_programs")]
+
+TUTORIAL = ROOT / "docs/replicate.md"
+SUBMIT_ONCE = """
+import oarlock
+
+def submit_once(replica, *call):
+    session = None
+    while True:
+        try:
+            session = session or replica.session(3600)
+            return replica.resume_session(session.id, 1, 3600).submit(*call)
+        except (oarlock.OutcomeUnknown, oarlock.RequestTimeout):
+            pass
+"""
+"""Replaces `submit`, whose result is lost if a busy machine causes an election just then."""
+
+
+class Terminals:
+    """Runs a page's program in one process per member, on free ports."""
+
+    def __init__(self, directory: Path, ports: PortReservation) -> None:
+        self.directory = directory
+        self.addresses = {f"127.0.0.1:{port}": f"{HOST}:{ports.take()}" for port in range(7001, 7005)}
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def with_free_ports(self, text: str) -> str:
+        return re.sub(r"127\.0\.0\.1:700\d", lambda address: self.addresses[address[0]], text)
+
+    def save(self, file: str, program: str) -> None:
+        program = SUBMIT_ONCE + program.replace("replica.submit(", "submit_once(replica, ")
+        (self.directory / file).write_text(self.with_free_ports(program))
+
+    def start(self, command: str) -> None:
+        """Start a command such as `python votes.py a`."""
+        _, file, name, *rest = self.with_free_ports(command).split()
+        with (
+            (self.directory / f"{name}.out").open("wb") as output,
+            (self.directory / f"{name}.log").open("ab") as log,
+        ):
+            self.processes[name] = subprocess.Popen(
+                [sys.executable, "-u", file, name, *rest],
+                cwd=self.directory,
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=log,
+            )
+
+    def kill(self, name: str) -> None:
+        with self.processes.pop(name) as process:
+            process.kill()
+
+    def answers(self, name: str) -> list[str]:
+        lines = (self.directory / f"{name}.out").read_text().split("\n")[:-1]
+        return [line for line in lines if not line.startswith("Type ")]
+
+    def type(self, name: str, line: str) -> str:
+        """Type a line in a member's terminal, and return the answer."""
+        process, count = self.processes[name], len(self.answers(name))
+        process.stdin.write(f"{line}\n".encode())
+        process.stdin.flush()
+
+        def has_answered() -> None:
+            log = self.directory / f"{name}.log"
+            if process.poll() is not None:
+                pytest.fail(log.read_text())
+            assert len(self.answers(name)) > count, log.read_text()
+
+        insist(has_answered)
+        return self.answers(name)[count]
+
+
+@pytest.fixture
+def terminals(tmp_path: Path) -> Iterator[Terminals]:
+    with contextlib.closing(PortReservation()) as ports:
+        terminals = Terminals(tmp_path, ports)
+        try:
+            yield terminals
+        finally:
+            for name in list(terminals.processes):
+                terminals.kill(name)
+
+
+@pytest.mark.promise
+def test_the_counter_in_the_readme_survives_the_loss_of_a_process(terminals: Terminals) -> None:
+    terminals.save("counter.py", blocks(ROOT / "README.md", "python")[0])
+    for name in "abc":
+        terminals.start(f"python counter.py {name}")
+    assert [terminals.type(name, "5") for name in "abc"] == ["5", "10", "15"]
+    terminals.kill("a")
+    assert terminals.type("b", "1") == "16"
+    terminals.start("python counter.py a")
+    assert terminals.type("a", "1") == "17"
+
+
+def test_the_votes_survive_the_leader_and_reach_a_fourth_member(terminals: Terminals) -> None:
+    [program] = blocks(TUTORIAL, "python")
+    create_secret, start_three, start_fourth = blocks(TUTORIAL, "sh")
+    first, after_kill, after_restart, on_fourth = blocks(TUTORIAL, "text")
+    commands = dict(zip("abc", start_three.splitlines(), strict=True))
+
+    def leader_once_shown(name: str, shown: str) -> str:
+        """Wait until a member answers an empty line as the tutorial shows, and return its leader."""
+        pattern = re.sub(r"leader: \w", "leader: ([a-d])", shown.strip())
+
+        def claims() -> None:
+            assert re.fullmatch(pattern, terminals.type(name, ""))
+
+        insist(claims)
+        return re.fullmatch(pattern, terminals.answers(name)[-1])[1]
+
+    terminals.save("votes.py", program)
+    subprocess.run(create_secret, shell=True, cwd=terminals.directory, check=True)
+    for command in commands.values():
+        terminals.start(command)
+    terminals.type("a", "tea")
+    terminals.type("b", "coffee")
+    leader = [leader_once_shown(name, first) for name in "abc"][-1]
+
+    terminals.kill(leader)
+    survivor = min(terminals.processes)
+    terminals.type(survivor, "tea")
+    assert leader_once_shown(survivor, after_kill) != leader
+
+    terminals.start(commands[leader])
+    leader_once_shown(leader, after_restart)
+    terminals.start(start_fourth)
+    leader_once_shown("d", on_fourth)
