@@ -13,12 +13,13 @@ import pytest
 
 from tests import tiers
 
-RELEASE = "10075acc"
-"""The previous release, 0.3, whose members work with today's."""
+RELEASE = "5949400d"
+"""The previous release, 0.4, whose members work with today's."""
+RELEASE_0_3 = "10075acc"
+"""Its clients work with today's members, but its members are refused."""
 RELEASE_0_2 = "550fb64b"
-"""The oldest release whose members can share a cluster with today's."""
 BUILDS_OF_0_1 = ("bd32c9a", "b0107f85")
-"""Their data still opens."""
+"""The data of all releases still opens."""
 _ROOT = Path(__file__).parents[1]
 
 

@@ -1,4 +1,4 @@
-"""Members of an earlier release and of this one in the same cluster."""
+"""Members of the previous release and of this one in the same cluster."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.cli.demo_check import check_cluster
 from oarlock.client import Client
 from oarlock.errors import OarlockError
 from oarlock.lab.live import Live
@@ -17,19 +16,10 @@ from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.test_returning import put, returns
 from tests.integration.traffic import agreed_hash, leader_of, status_of, write_keys
-from tests.older_release import RELEASE_0_2, environment_of
 from tests.polling import PATIENCE, comes_true
 from tests.slow_writes import outweigh_slow_writes
 
 pytestmark = pytest.mark.processes
-
-
-@pytest.mark.peers
-async def test_a_cluster_with_a_member_of_0_2_loses_nothing(
-    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
-) -> None:
-    """An upgrade may skip 0.3. `test_upgrade.py` puts a cluster with the previous release under load."""
-    assert await check_cluster(tmp_path, {"m1": environment_of(RELEASE_0_2, tmp_path_factory)}) == 0
 
 
 async def test_the_lab_shows_a_cluster_with_an_older_leader_and_its_votes(

@@ -24,7 +24,7 @@ from tests.integration import replicated_registers
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import status_of
 from tests.integration.upgrade_load import Load
-from tests.older_release import BUILDS_OF_0_1, environment_of
+from tests.older_release import BUILDS_OF_0_1, RELEASE_0_3, environment_of
 from tests.polling import PATIENCE, comes_true, eventually
 
 ROUNDS = int(os.environ.get("ROUNDS", "0"))
@@ -76,8 +76,8 @@ async def test_a_cluster_is_upgraded_under_load_and_goes_back(
 
 
 @pytest.mark.peers
-@pytest.mark.parametrize("release", BUILDS_OF_0_1)
-async def test_a_peer_of_0_1_is_rejected_but_its_data_opens(
+@pytest.mark.parametrize("release", [*BUILDS_OF_0_1, RELEASE_0_3])
+async def test_a_peer_from_before_0_4_is_rejected_but_its_data_opens(
     release: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     environments = dict.fromkeys(("m1", "m2"), environment_of(release, tmp_path_factory))
@@ -90,7 +90,7 @@ async def test_a_peer_of_0_1_is_rejected_but_its_data_opens(
             member.start()
 
         async def both_say_why() -> bool:
-            return all("upgrade to 0.2 first" in member.log_file.read_text() for member in cluster.members)
+            return all("to 0.4 first" in member.log_file.read_text() for member in cluster.members)
 
         async def share_a_history() -> None:
             statuses = [await status_of(member) for member in cluster.members]

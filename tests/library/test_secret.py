@@ -194,7 +194,7 @@ async def routes(team: Team, snapshot_index: int) -> dict[str, bytes]:
     )
     reply = await send(team.peers["a"], context_with(OLD), probe)
     history = decode_handshake(reply[FRAME_HEADER_BYTES:]).history
-    hello = Hello(*versions, cluster, caller, own, history=history)
+    hello = Hello(*versions, cluster, caller, own, history=history, overtaking=True)
     messages = encode_messages([TimeoutNow(term=1000, sender=caller, to=own)])
     return {
         "snapshot": encode_handshake(Fetch(hello, GROUP, snapshot_index, 0)),

@@ -301,4 +301,5 @@ async def test_a_sole_member_yields_to_a_caller_of_0_2_only_if_that_has_committe
         )
         theirs = replace(history, landmarks=landmarks)
         answer = one.handshaker.answer(Hello(1, 1, 77, 9, 1, ("http://127.0.0.1:9",), 0, theirs, True))
-        assert len(errors) == isinstance(answer, HelloAccepted) == len(landmarks)
+        assert isinstance(answer, HelloRejected)
+        assert len(errors) == len(landmarks)

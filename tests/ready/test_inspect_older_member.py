@@ -1,20 +1,19 @@
-"""The commands for people, and the dashboard, work with a member of Oarlock 0.3."""
+"""The commands for people, and the dashboard, work with a cluster that is still at feature level 2."""
 
 from __future__ import annotations
 
 import json
-import os
 import threading
 
 import pytest
 
 import oarlock
 from tests.cli.test_dashboard import request
-from tests.older_release import environment_of
+from tests.older_release import RELEASE_0_3, environment_of
 from tests.polling import PATIENCE, insist
 from tests.ready.dashboards import dashboard
 from tests.ready.test_member import ADMIN, host  # noqa: F401
-from tests.ready.test_upgrade import serving
+from tests.ready.test_upgrade import TODAY, run_client, running, serving
 
 pytestmark = pytest.mark.processes
 
@@ -30,7 +29,9 @@ def test_all_but_the_ids_of_jobs_work_before_an_upgrade(host, tmp_path_factory):
             assert told.wait(PATIENCE)
 
     host.init()
-    with serving(os.environ | environment_of("10075acc", tmp_path_factory)) as cluster:
+    with running(oldest := environment_of(RELEASE_0_3, tmp_path_factory)):
+        run_client(oldest)
+    with serving(TODAY) as cluster:
         texts = cluster.dict("texts", str)
         texts.update({"banner": "hello", "old": "x"})
         cluster.queue("mail", int).put(1, delay=3600)
@@ -40,7 +41,7 @@ def test_all_but_the_ids_of_jobs_work_before_an_upgrade(host, tmp_path_factory):
         assert json.loads(cli("get texts")) == texts.copy() == {"banner": "sale"}
         assert "their limit is 1 GiB" in cli("limit 1GiB")
         listing = cli("jobs mail", 1)
-        assert "No job is due: 1 job delayed." in listing
+        assert "No job is due: 1 job delayed, and the next is due in" in listing
         assert "oarlock replica upgrade" in listing
         with pytest.raises(oarlock.LockLost):
             unlock()
@@ -49,8 +50,7 @@ def test_all_but_the_ids_of_jobs_work_before_an_upgrade(host, tmp_path_factory):
 
             def is_shown():
                 rows = request(address, "structures")[1].get("queues", {}).get("rows", [])
-                assert [(each["name"], each["delayed"], each["idle"]) for each in rows] == [("mail", 1, None)]
+                assert [(each["name"], each["delayed"], each["idle"]) for each in rows] == [("mail", 1, 0)]
                 assert [each["name"] for each in request(address, "live")[1]["certificates"]] == ["member"]
 
             insist(is_shown)
-            assert "Oarlock 0.4" in request(address, "jobs?queue=mail&state=dead&count=1")[1]["problem"]

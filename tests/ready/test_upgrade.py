@@ -12,12 +12,13 @@ import pytest
 
 import oarlock.sync
 from oarlock.library.named.kinds import ITEM_BYTES
-from tests.older_release import environment_of
+from tests.older_release import RELEASE, RELEASE_0_3, environment_of
 from tests.polling import PATIENCE
 from tests.ready.test_member import ADMIN, CLIENT, MEMBER, Host, host  # noqa: F401
 
 pytestmark = pytest.mark.processes
 
+TODAY: dict[str, str] = {}
 OLD_CLIENT = f"""
 import oarlock.sync
 with oarlock.sync.connect("{CLIENT}", request_timeout={PATIENCE}) as cluster:
@@ -27,14 +28,24 @@ with oarlock.sync.connect("{CLIENT}", request_timeout={PATIENCE}) as cluster:
 
 
 @contextmanager
-def serving(environment: dict[str, str]) -> Iterator[oarlock.sync.Cluster]:
+def running(release: dict[str, str]) -> Iterator[None]:
     command = (sys.executable, "-m", "oarlock", "replica", "serve", "--config", MEMBER)
-    with subprocess.Popen(command, env=environment) as member:
+    with subprocess.Popen(command, env=os.environ | release) as member:
         try:
-            with oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as cluster:
-                yield cluster
+            yield
         finally:
             member.terminate()
+
+
+@contextmanager
+def serving(release: dict[str, str]) -> Iterator[oarlock.sync.Cluster]:
+    with running(release), oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as cluster:
+        yield cluster
+
+
+def run_client(release: dict[str, str]) -> str:
+    command = sys.executable, "-c", OLD_CLIENT
+    return subprocess.check_output(command, env=os.environ | release, text=True).strip()
 
 
 @pytest.mark.peers
@@ -42,10 +53,7 @@ def test_new_commands_wait_for_the_upgrade_that_their_error_names(
     host: Host,  # noqa: F811
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    new, old = dict(os.environ), os.environ | environment_of("10075acc", tmp_path_factory)
-
-    def run_old_client() -> str:
-        return subprocess.check_output((sys.executable, "-c", OLD_CLIENT), env=old, text=True).strip()
+    oldest, old = (environment_of(each, tmp_path_factory) for each in (RELEASE_0_3, RELEASE))
 
     def transact(cluster: oarlock.sync.Cluster) -> None:
         with cluster.transaction() as tx:
@@ -64,21 +72,20 @@ def test_new_commands_wait_for_the_upgrade_that_their_error_names(
                 call()
 
     host.init()
-    with serving(old) as cluster:
-        assert run_old_client() == f"1 {{'old': 'x'}} {ITEM_BYTES + 1}"
-        check_refusals(cluster)
-        assert "are not enabled" in host.cli(f"replica upgrade --config {ADMIN}", 1)
-    with serving(new) as cluster:
+    with running(oldest):
+        assert run_client(oldest) == f"1 {{'old': 'x'}} {ITEM_BYTES + 1}"
+        assert "upgrade the members to 0.4 first" in host.cli(f"replica list --config {CLIENT}", 2)
+    with serving(TODAY) as cluster:
         check_refusals(cluster)
         assert "replica upgrade" in host.cli(f"replica call budget texts dict 1 --config {CLIENT}", 1)
         assert list(cluster.dict("texts", str).scan()) == [("old", "x")]
         host.cli(f"replica snapshot {MEMBER.with_suffix('.data')}")
     with serving(old):
-        assert run_old_client() == f"2 {{'old': 'x'}} {ITEM_BYTES + 1}"
-    with serving(new) as cluster:
+        assert run_client(oldest) == f"2 {{'old': 'x'}} {ITEM_BYTES + 1}"
+    with serving(TODAY) as cluster:
         assert "admin.toml" in host.cli(f"replica upgrade --config {CLIENT}", 2)
         assert "0.4 are enabled" in host.cli(f"replica upgrade --config {ADMIN}")
         transact(cluster)
         cluster.counter("hits").budget(1)
-        assert run_old_client() == f"3 {{'old': 'x', 'new': 'y'}} {ITEM_BYTES + 2}"
+        assert run_client(oldest) == f"3 {{'old': 'x', 'new': 'y'}} {ITEM_BYTES + 2}"
         assert f"| {ITEM_BYTES + 2} | 1 " in " ".join(host.cli(f"replica list --config {CLIENT}").split())

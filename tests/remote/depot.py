@@ -1,4 +1,4 @@
-"""The members and clients of a rolling upgrade, as a program that runs with 0.3 and with today's release.
+"""The members and clients of a rolling upgrade, as a program that runs with 0.3, 0.4 and today's release.
 
 Each answers a line on its standard input with a number that shows its progress, and ends with that input.
 """
@@ -117,7 +117,7 @@ def work(name: str, client, orders, hits, jobs) -> None:
             assert not orders.replace("latest", latest, order)
             jobs.put(order)
             with jobs.take(ttl=600) as job:
-                # A member of 0.3 answers the retry of a command with a fixed offset in place of the zone.
+                # At level 2, the retry of a command may get a fixed offset in place of the zone.
                 assert job.item == order
             assert repr(orders.get("latest")) == repr(order)
         progress.count = count

@@ -1,4 +1,4 @@
-"""Clients and members of 0.3, of 0.4 and of today read each other's exceptions."""
+"""Today's release reads the exceptions of 0.3 and 0.4, and they read today's."""
 
 from __future__ import annotations
 
@@ -14,19 +14,18 @@ import pytest
 import oarlock
 from oarlock.library.remote.failures import Failure
 from oarlock.server.processes import HOST, PortReservation
-from tests.older_release import environment_of
+from tests.older_release import RELEASE, RELEASE_0_3, environment_of
 from tests.polling import PATIENCE
 from tests.remote import exception_samples
 from tests.remote.exception_samples import COMMANDS, RESULT_BYTES, Archive
 
 pytestmark = [pytest.mark.peers, pytest.mark.processes]
 
-RELEASE_0_3, RELEASE_0_4 = "10075acc", "5949400d"
 TODAY: dict[str, str] = {}
 PROGRAM = (sys.executable, "-P", exception_samples.__file__)
 
 
-@pytest.fixture(params=[RELEASE_0_3, RELEASE_0_4], ids=["0.3", "0.4"])
+@pytest.fixture(params=[RELEASE_0_3, RELEASE], ids=["0.3", "0.4"])
 def commit(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -73,7 +72,9 @@ def test_every_exception_keeps_its_class_in_both_directions(commit: str, older: 
     assert there["usual"] == msgspec.msgpack.decode(run(older, "read", given=written))["usual"]
 
 
-@pytest.mark.parametrize("older_side", ["client", "member"])
+@pytest.mark.parametrize(
+    ("commit", "older_side"), [(RELEASE_0_3, "client"), (RELEASE, "client"), (RELEASE, "member")]
+)
 def test_commands_that_are_refused_for_their_large_results_are_retried(
     older: dict[str, str], older_side: str
 ) -> None:
@@ -82,6 +83,7 @@ def test_commands_that_are_refused_for_their_large_results_are_retried(
         assert int(run(client, "client", url)) == COMMANDS * RESULT_BYTES
 
 
+@pytest.mark.parametrize("commit", [RELEASE])
 async def test_the_errors_of_an_older_member_get_their_codes(older: dict[str, str]) -> None:
     class Newer(Archive):
         @oarlock.query

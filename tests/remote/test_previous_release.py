@@ -1,4 +1,4 @@
-"""Clusters of 0.3 and 0.4 are upgraded under load, and can roll back until the feature level is raised."""
+"""Clusters of 0.4 are upgraded under load and roll back, at both feature levels. 0.3 is refused."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ import pytest
 import oarlock
 from oarlock.library.ready.files import create, parse_hosts
 from oarlock.server.processes import HOST, PortReservation
-from tests.older_release import environment_of
-from tests.polling import PATIENCE, comes_true, eventually
+from oarlock.transport.handshake import TOO_OLD
+from tests.older_release import RELEASE, RELEASE_0_3, environment_of
+from tests.polling import PATIENCE, comes_true, eventually, until
 from tests.ready.test_member import edit
 from tests.remote import depot
 
@@ -97,6 +98,17 @@ class Cluster:
             await self.start(name, release)
             await self.check()
 
+    async def begin_at_level_2(self, release_0_3):
+        """Create the cluster with 0.3, which has no later level, and stop it."""
+        for name in (*MEMBERS, "first client"):
+            await self.start(name, release_0_3)
+        await eventually(lambda: self.ask("first client"))
+        for name in ("first client", *MEMBERS):
+            await self.stop(name)
+
+    async def levels(self):
+        return {(await self.status(name))["machine"]["level"] for name in MEMBERS}
+
     async def close(self):
         for process in self.running.values():
             if process.returncode is None:
@@ -107,7 +119,7 @@ class Cluster:
 class LibraryCluster(Cluster):
     def arguments(self, name):
         urls = {each: f"http://{HOST}:{port}" for each, port in self.serve.items()}
-        if name in CLIENTS:
+        if name not in MEMBERS:
             return "library_client", name, ",".join(urls.values())
         peers = ",".join(f"{each}=http://{HOST}:{port}" for each, port in self.peer.items())
         return "library_member", name, self.directory / name, peers, urls[name], self.monitor[name]
@@ -126,7 +138,7 @@ class ReadyCluster(Cluster):
                     edit(path, f"{HOST}:{usual}", f"{HOST}:{port}")
 
     def arguments(self, name):
-        if name in CLIENTS:
+        if name not in MEMBERS:
             return "ready_client", name, self.directory / "client.toml"
         return "ready_member", self.directory / f"{name}.toml"
 
@@ -143,7 +155,7 @@ class ReadyCluster(Cluster):
             assert await client.dict("events", Event).get("a") == Refund(1)
 
     async def build_backlog(self):
-        """Leave items in each state, using only what members of 0.3 know."""
+        """Leave items in each state, using only what feature level 2 has."""
         async with oarlock.connect(self.directory / "client.toml", request_timeout=PATIENCE) as client:
             queue = client.queue("backlog", str)
             for item, error in (("dead", oarlock.Reject()), ("retried", oarlock.Retry(delay=7200))):
@@ -183,18 +195,21 @@ class ReadyCluster(Cluster):
                 assert [each.id for each in await consumer.take()] == ids
             assert len(set(ids)) == 5
 
-    async def refuses_subclasses(self, reason, count=None):
+    async def refuses_subclasses(self):
+        async def is_refused(write):
+            with pytest.raises(oarlock.WrongVersion, match=r"0\.3 would lose"):
+                await write
+
         async with oarlock.connect(self.directory / "client.toml", request_timeout=PATIENCE) as client:
             events, refund = client.dict("events", Event), Refund(1)
-            for write in (
-                lambda: events.set("a", refund),
-                lambda: events.setdefault("a", refund),
-                lambda: events.replace("a", None, refund),
-                lambda: events.update({"a": Event(), "b": refund}),
-                lambda: client.queue("refunds", Event).put(refund),
-            )[:count]:
-                with pytest.raises(oarlock.WrongVersion, match=reason):
-                    await write()
+            writes = (
+                events.set("a", refund),
+                events.setdefault("a", refund),
+                events.replace("a", None, refund),
+                events.update({"a": Event(), "b": refund}),
+                client.queue("refunds", Event).put(refund),
+            )
+            await asyncio.gather(*map(is_refused, writes))
             assert await events.size() == 0
 
     async def run_upgrade(self):
@@ -209,38 +224,39 @@ class ReadyCluster(Cluster):
 @pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", [LibraryCluster, ReadyCluster])
-async def test_a_rolling_upgrade_from_0_3_under_load_from_clients_of_both_releases(
+async def test_a_cluster_of_0_4_at_level_2_is_upgraded_under_load_rolls_back_and_refuses_0_3(
     kind, tmp_path, tmp_path_factory
 ):
-    old = environment_of("10075acc", tmp_path_factory)
+    oldest, old = (environment_of(each, tmp_path_factory) for each in (RELEASE_0_3, RELEASE))
     with closing(PortReservation()) as ports:
         cluster = kind(tmp_path, ports)
         try:
-            for name in (*MEMBERS, "old client"):
+            await cluster.begin_at_level_2(oldest)
+            for name in MEMBERS:
                 await cluster.start(name, old)
+            await cluster.start("old client", oldest)
             await cluster.start("new client", NEW)
             await cluster.check()
             if kind is ReadyCluster:
-                await cluster.refuses_subclasses("upgrade all members")
                 await cluster.build_backlog()
-                await cluster.refuses_jobs()
             await cluster.deploy(MEMBERS, NEW)
-            await cluster.deploy("c", old)
+            assert not [name for name in MEMBERS if TOO_OLD in cluster.log(name)]
+
+            await cluster.stop("c")
+            await cluster.start("c", oldest)
+            await until(lambda: all(TOO_OLD in cluster.log(name) for name in MEMBERS))
             if kind is ReadyCluster:
                 assert "are not enabled: these members are down or run 0.3: " in await cluster.run_upgrade()
-                await cluster.refuses_subclasses("0.3 would lose", 1)
-            await cluster.deploy("c", NEW)
-            if kind is ReadyCluster:
+                await cluster.refuses_subclasses()
                 await cluster.refuses_jobs()
+            await cluster.deploy("cb", old)
+            assert await cluster.levels() == {2}
+
             await cluster.upgrade()
             if kind is ReadyCluster:
                 await cluster.check_backlog()
             await cluster.check()
-            for name in (*CLIENTS, "c"):
-                await cluster.stop(name)
-            await cluster.start("c", old)
-            assert await asyncio.wait_for(cluster.running["c"].wait(), PATIENCE)
-            assert "format 5, which needs a newer Oarlock" in cluster.log("c")
+            assert (await cluster.status("a"))["machine"]["level"] == 3
             assert not [name for name in MEMBERS if "differ" in cluster.log(name)]
         finally:
             await cluster.close()
@@ -249,8 +265,10 @@ async def test_a_rolling_upgrade_from_0_3_under_load_from_clients_of_both_releas
 @pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", [LibraryCluster, ReadyCluster])
-async def test_a_cluster_of_0_4_is_upgraded_under_load_and_rolls_back(kind, tmp_path, tmp_path_factory):
-    old = environment_of("5949400d", tmp_path_factory)
+async def test_a_cluster_of_0_4_at_level_3_is_upgraded_under_load_and_rolls_back(
+    kind, tmp_path, tmp_path_factory
+):
+    old = environment_of(RELEASE, tmp_path_factory)
     with closing(PortReservation()) as ports:
         cluster = kind(tmp_path, ports)
         try:
@@ -260,6 +278,8 @@ async def test_a_cluster_of_0_4_is_upgraded_under_load_and_rolls_back(kind, tmp_
             await cluster.check()
             await cluster.deploy(MEMBERS, NEW)
             await cluster.deploy("bc", old)
+            assert await cluster.levels() == {3}
+            assert not [name for name in MEMBERS if TOO_OLD in cluster.log(name)]
             assert not [name for name in MEMBERS if "differ" in cluster.log(name)]
         finally:
             await cluster.close()

@@ -31,7 +31,7 @@ INTERFACE = Interface(Office())
 ADD = msgspec.msgpack.encode(("hits.add", ("a", 1)))
 CLOSES, IS_SILENT = "the connection ends", "there is no response"
 A, B, C = ADDRESSES = [Address(name, 7101, False) for name in "abc"]
-OWN = Heartbeat(1, cluster_id=7, index=10, problem="", endpoints=(), history_id=70)
+OWN = Heartbeat(1, cluster_id=7, index=10, problem="", endpoints=(), history_id=70, level=3)
 
 
 def nothing_seen() -> Seen:
@@ -202,12 +202,12 @@ def test_an_answer_from_before_a_restore_does_not_count_in_the_new_epoch():
 
 
 def test_responses_are_complete_however_the_stream_is_cut():
-    messages = [(2, Result(b"b" * 50)), (0, replace(OWN, level=3, schema=5)), (1, Result(b"a"))]
+    messages = [(2, Result(b"b" * 50)), (0, replace(OWN, schema=5)), (1, Result(b"a"))]
     data = b"".join(frame(*each) for each in messages)
     for size in range(1, len(data) + 1):
         conversation, pieces = Conversation(0.0), [data[at : at + size] for at in range(0, len(data), size)]
         assert [each for piece in pieces for each in conversation.receive(piece, 0.0)] == messages
-        assert (conversation.level, conversation.schema_checksum) == (3, 5)
+        assert conversation.schema_checksum == 5
     with pytest.raises(WireError, match="does not speak the client protocol"):
         Conversation(0.0).receive(b"HTTP/1.1 400 Bad Request\r\n", 0.0)
 
@@ -263,6 +263,12 @@ def test_a_handshake_needs_a_heartbeat_of_a_known_version():
     assert type(as_heartbeat(Failure.of(oarlock.Busy("full")), any_imported)) is oarlock.Busy
     for notice in (Result(), replace(OWN, version=99)):
         assert type(as_heartbeat(notice, any_imported)) is WireError
+
+
+def test_a_member_from_before_0_4_is_refused_with_advice():
+    refusal = as_heartbeat(replace(OWN, level=0), any_imported)
+    assert type(refusal) is oarlock.UsageError
+    assert "upgrade the members to 0.4 first" in str(refusal)
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,7 @@ from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.checks import machines
 from oarlock.sim.engine import cluster
 from oarlock.sim.engine.event_log import EventLog
+from oarlock.sim.engine.faults import _LAST_RECORD_BELOW
 from oarlock.sim.plan import Plan, draw
 from oarlock.sim.simulation import Simulation
 from tests.older_release import extract
@@ -50,9 +51,13 @@ def mixed(earlier: None, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def without_accident(plan: Plan) -> Plan:
-    """Leave out the accident and the large command: the checkers expect this release's response to them."""
+    """Leave out the accident, the large command, and bit rot in the last record of a log.
+
+    The checkers expect this release's response to them. For example, 0.4 takes that record for a torn one.
+    """
+    faults = tuple(each for each in plan.faults if each.kind != "rot" or each.amount >= _LAST_RECORD_BELOW)
     parameters = msgspec.structs.replace(plan.parameters, large_command_timeouts=0.0)
-    return msgspec.structs.replace(plan, parameters=parameters, accident=None)
+    return msgspec.structs.replace(plan, parameters=parameters, faults=faults, accident=None)
 
 
 def plans(workload: str) -> Iterator[Plan]:

@@ -6,9 +6,7 @@ import asyncio
 from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
 
-import msgspec
-
-from oarlock.raft.messages import AppendEntries, Heartbeat, HeartbeatReply, ReadIndexReply
+from oarlock.raft.messages import AppendEntries, Heartbeat, ReadIndexReply
 from oarlock.raft.types import Entry, EntryKind, Member
 from oarlock.testing.transport_suite import GROUP, Inbox
 from oarlock.transport import tcp
@@ -65,11 +63,9 @@ class Valve:
 
 
 @asynccontextmanager
-async def backlogged(*, knows_heartbeats=True):
+async def backlogged():
     """Yield two members, and a shut valve that holds a large entry from member 1 to member 2."""
     one, two = await started(1, 1), await started(1, 2)
-    if not knows_heartbeats:
-        two.handshaker.guard.introduce = lambda hello: msgspec.structs.replace(hello, overtaking=False)
     valve, inbox, progress = Valve(two.listening[0]), Inbox(), []
     members = [member_of(one), Member(2, "two", (await valve.start(),))]
     two.register(GROUP, inbox)
@@ -122,14 +118,6 @@ async def test_nothing_overtakes_a_backlog_that_is_stuck(monkeypatch):
         assert link.inbox.messages == []
 
 
-async def test_a_member_of_an_earlier_release_gets_only_what_it_knows_and_in_order():
-    async with backlogged(knows_heartbeats=False) as link:
-        link.one.send(GROUP, [BEHIND, Heartbeat(2, 1, 2, 0, 0), HeartbeatReply(2, 1, 2, 0), SMALL])
-        link.valve.is_shut = False
-        link.valve.let_through(len(link.valve.held))
-        assert await link.inbox.wait_for(3) == [LARGE, BEHIND, SMALL]
-
-
 async def test_a_frame_that_keeps_arriving_is_reported_but_not_its_first_piece():
     async with backlogged() as link:
         await trickle(link, 1)
@@ -145,14 +133,5 @@ async def test_bytes_that_a_dead_process_has_left_behind_are_no_sign_of_life():
         link.two.register(GROUP, link.inbox, on_lost=lost.append)
         await link.one.close()
         await until(lambda: lost == [1])
-        await trickle(link, 3)
-        assert link.progress == []
-
-
-async def test_the_progress_of_an_earlier_release_is_not_reported():
-    """Its leader steps down during a transfer, so followers that waited for it would have no leader."""
-    async with backlogged() as link:
-        connection = link.two._inbound._peers[1]
-        connection._hello = msgspec.structs.replace(connection._hello, overtaking=False)
         await trickle(link, 3)
         assert link.progress == []

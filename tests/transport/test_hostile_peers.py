@@ -28,7 +28,7 @@ from oarlock.wire import (
 from tests.polling import until
 from tests.transport.test_tcp import closing, member_of, started, status_with
 
-HELLO = Hello(1, 1, 1, 5, 2)
+HELLO = Hello(1, 1, 1, 5, 2, overtaking=True)
 """The Hello of member 5 of cluster 1 to member 2."""
 
 
@@ -140,6 +140,7 @@ async def test_oversized_frame_after_the_handshake_is_refused_when_its_header_ar
         (Hello(1, 1, 1, 0, 2), "member 0"),
         (Hello(1, 1, 1, -7, 2), "member -7"),
         (Hello(7, 9, 1, 5, 2), "versions 7 to 9"),
+        (Hello(1, 1, 1, 5, 2), "upgrade all members to 0.4 first"),
     ],
 )
 async def test_invalid_hello_is_refused_with_a_reason(victim: Victim, hello: Hello, reason: str) -> None:
@@ -153,7 +154,7 @@ async def test_invalid_hello_is_refused_with_a_reason(victim: Victim, hello: Hel
 
 
 async def test_newer_member_that_still_speaks_our_version_is_accepted(victim: Victim) -> None:
-    reader, writer = await victim.dial(encode_handshake(Hello(1, 99, 1, 5, 2)))
+    reader, writer = await victim.dial(encode_handshake(Hello(1, 99, 1, 5, 2, overtaking=True)))
     assert await answer(reader) == HelloAccepted(1)
     writer.close()
 
@@ -194,7 +195,7 @@ async def test_disconnected_caller_is_not_dialed_any_more(victim: Victim) -> Non
     urls = tuple(f"http://127.0.0.1:{port}" for port in range(1, 100))
     before = set(victim.transport.peer_status())
     for sender in range(10, 15):
-        reader, writer = await victim.dial(encode_handshake(Hello(1, 1, 1, sender, 2, urls)))
+        reader, writer = await victim.dial(encode_handshake(Hello(1, 1, 1, sender, 2, urls, overtaking=True)))
         assert await answer(reader) == HelloAccepted(1)
         assert len(victim.transport._inbound_peers[sender]) == tcp.PEER_URLS_MAX
         writer.write(b"x" * 100)

@@ -257,7 +257,7 @@ async def test_second_connection_that_ends_later_is_not_a_second_loss() -> None:
         one.set_members(GROUP, [there.member])
         await status_with(one, 2, connected=True)
         reader, writer = await asyncio.open_connection(*one.listening[0])
-        writer.write(encode_handshake(Hello(1, 1, 1, 2, 1)))
+        writer.write(encode_handshake(Hello(1, 1, 1, 2, 1, overtaking=True)))
         await reader.read(1)
         there.deafen()
         there.cut()

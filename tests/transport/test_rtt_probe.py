@@ -50,7 +50,7 @@ async def test_a_peer_that_does_not_read_its_echoes_costs_no_memory() -> None:
     one = await started(1, 1)
     async with closing(one):
         _, writer = await asyncio.open_connection(*one.listening[0], limit=1000)
-        writer.write(encode_handshake(Hello(1, 1, 1, 2, 1)))
+        writer.write(encode_handshake(Hello(1, 1, 1, 2, 1, overtaking=True)))
         await until(lambda: 2 in one._inbound._peers)
         transport = one._inbound._peers[2]._transport
         for end, buffer in ((writer, socket.SO_RCVBUF), (transport, socket.SO_SNDBUF)):

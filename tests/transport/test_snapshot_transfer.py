@@ -38,7 +38,7 @@ from oarlock.wire import (
 from tests.polling import until
 from tests.transport.test_tcp import closing, make_certificate, member_of, started
 
-HELLO = Hello(1, 1, 1, 2, 1)
+HELLO = Hello(1, 1, 1, 2, 1, overtaking=True)
 WELCOME = encode_handshake(HelloAccepted(1))
 
 

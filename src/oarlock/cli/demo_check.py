@@ -11,7 +11,7 @@ import asyncio
 import hashlib
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -149,11 +149,8 @@ class CheckResults(NamedTuple):
     recovery_seconds: float
 
 
-async def check_cluster(directory: Path, environments: Mapping[str, Mapping[str, str]] | None = None) -> int:
+async def check_cluster(directory: Path) -> int:
     """Run the whole check.
-
-    Args:
-        environments: See `ProcessCluster`.
 
     Returns:
         The exit code: 0 if nothing was lost and all members agree, 1 otherwise.
@@ -161,7 +158,7 @@ async def check_cluster(directory: Path, environments: Mapping[str, Mapping[str,
     began = time.monotonic()
     try:
         with _Progress() as progress:
-            results = await _storm(ProcessCluster(directory, environments=environments), progress)
+            results = await _storm(ProcessCluster(directory), progress)
     except OarlockError as error:
         click.echo(f"demo: {error}", err=True)
         return 1

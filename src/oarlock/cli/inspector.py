@@ -17,7 +17,6 @@ from oarlock.library.named.job_level import has_jobs, require_jobs
 from oarlock.library.named.job_messages import Page
 from oarlock.library.named.job_queue import STAMP, JobState
 from oarlock.library.named.json_values import to_json
-from oarlock.library.named.kinds import StructureInfo
 from oarlock.library.named.structures import Structures
 from oarlock.library.named.summaries import Overview, Summary
 from oarlock.library.remote.client import Cluster, RemoteAccess
@@ -35,25 +34,8 @@ def new_cluster(endpoints: Endpoints, timeout: float) -> Cluster:
 
 
 def lacks_query(error: Exception) -> bool:
-    """Return whether a query has failed because the member runs another class, or an earlier release."""
+    """Return whether a query has failed because the member runs another class."""
     return isinstance(error, UsageError) and error.code == "unknown_query"
-
-
-def overview_of(structures: list[StructureInfo]) -> Overview:  # compat: 0.3, which has no `overview`
-    summaries = [
-        Summary(
-            *(each.name, each.kind, each.size, each.bytes),
-            waiting=each.waiting,
-            delayed=each.size - each.waiting - each.in_progress - each.dead_letters
-            if each.kind == "queue"
-            else 0,
-            running=each.in_progress,
-            dead=each.dead_letters,
-            oldest=each.oldest,
-        )
-        for each in structures
-    ]
-    return Overview(summaries, None, len(summaries), sum(each.bytes for each in summaries), None)
 
 
 def job_rows(page: Page) -> Iterator[dict[str, Any]]:
@@ -97,11 +79,6 @@ class Inspector:
         """Return the totals, and at least the first structure from a name on."""
         try:
             return self.query(Structures.overview, first, 1)
-        except UsageError as error:
-            if not lacks_query(error):
-                raise
-        try:
-            return overview_of(self.query(Structures.structures))
         except UsageError as error:
             if not lacks_query(error):
                 raise

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -182,12 +182,12 @@ def _limit(words: tuple[str, ...], items: str | None, **options: Any) -> None:
     with inspecting(options) as inspector:
         if not words or (len(words) == 1 and items is None and _is_total(inspector, words[0])):
             before = inspector.overview()
-            limit = _bytes(words[0]) if words else before.limit
+            previous = cast(int, before.limit)
+            limit = _bytes(words[0]) if words else previous
             if words:
                 inspector.submit(Structures.limit, limit)
-            stated = "unknown, because a member runs Oarlock 0.3" if limit is None else size(limit)
-            was = f" It was {size(before.limit)}." if words and before.limit is not None else ""
-            text = f"The structures have {size(before.bytes)}, and their limit is {stated}.{was}"
+            was = f" It was {size(previous)}." if words else ""
+            text = f"The structures have {size(before.bytes)}, and their limit is {size(limit)}.{was}"
             report(options, text, bytes=before.bytes, limit=limit)
             _warn_if_full("the structures", before.bytes, limit)
         else:

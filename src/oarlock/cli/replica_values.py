@@ -74,17 +74,11 @@ def read_value(inspector: Inspector, found: Summary, key: str) -> Any:
 
 
 def _pages(inspector: Inspector, kind: str, name: str, prefix: str) -> Iterator[Any]:
-    from oarlock.cli.inspector import lacks_query
     from oarlock.library.named.structures import Structures
 
     first: str | None = ""
     while first is not None:
-        try:
-            page, first = inspector.query(getattr(Structures, f"{kind}_page"), name, first, prefix)
-        except UsageError as error:
-            if not lacks_query(error):
-                raise
-            page, first = inspector.query(getattr(Structures, f"{kind}_copy"), name), None  # compat: 0.3
+        page, first = inspector.query(getattr(Structures, f"{kind}_page"), name, first, prefix)
         yield page
 
 
@@ -189,7 +183,7 @@ def _set_value(
         inspector.submit(Structures.dict_set, name, key, encoded, ttl)
     else:
         replace = Structures.dict_replace_keeping_ttl
-        if not inspector.has_jobs():  # compat: 0.3
+        if not inspector.has_jobs():  # compat-level: 2
             replace = Structures.dict_replace
             click.echo("Warning: before `oarlock replica upgrade`, a key loses its TTL.", err=True)
         if not inspector.submit(replace, name, key, previous, encoded):

@@ -99,9 +99,7 @@ def _failures(queue: Summary) -> Iterator[Reason]:
         yield Reason("warning", "dead letters", text, f"fix the cause, then run `{command} --dead`", "dead")
     if not queue.delayed:
         return
-    delayed = f"{counted(queue.delayed, 'job')} delayed"
-    if queue.due_in:  # compat: 0.3 does not report it
-        delayed += f", and the next is due in {duration(queue.due_in)}"
+    delayed = f"{counted(queue.delayed, 'job')} delayed, and the next is due in {duration(queue.due_in)}"
     advice = f"`{command} ID` makes a job available now"
     if queue.delayed_error:
         text = f"Jobs are failing: {delayed}. It has failed with: {queue.delayed_error}"

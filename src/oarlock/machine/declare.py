@@ -228,7 +228,7 @@ def commands_of(machine: type) -> dict[str, Callable[..., Any]]:
     found = {}
     for name in dir(machine):
         defined = [base.__dict__[name] for base in machine.__mro__ if name in base.__dict__]
-        # compat: 0.1. A subclass may already use the name of a method that its battery has gained since.
+        # compat-api: 0.1. A subclass may already use the name of a method that its battery has gained since.
         marked = {kind_of(each) for each in defined if each is defined[0] or not hasattr(each, _EXTENSION)}
         if "command" not in marked:
             continue

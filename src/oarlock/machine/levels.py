@@ -14,6 +14,8 @@ from typing import Final
 
 LEVEL: Final = 3
 """The feature level of this release."""
+OLDEST_PEER_LEVEL: Final = 3
+"""The feature level of the oldest release whose members this release works with."""
 RELEASES: Final = {1: "0.2", 2: "0.3", 3: "0.4"}
 """The release that has introduced each feature level."""
 

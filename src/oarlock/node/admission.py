@@ -39,7 +39,7 @@ from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
 from oarlock.storage import Incarnations
-from oarlock.transport.handshake import HandshakePolicy
+from oarlock.transport.handshake import TOO_OLD, HandshakePolicy
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Landmark, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
@@ -80,7 +80,6 @@ _CONFLICTS = {
     HistoryRelation.OTHER: "the two members belong to different histories",
     HistoryRelation.FORKED: "the two members have different committed entries",
 }
-TOO_OLD = "one of the two members runs Oarlock 0.1: upgrade to 0.2 first, or upgrade all members at once"
 _ONE_IS_EMPTY = "one of the two members has started without its data, and needs a new ID"
 
 
@@ -310,7 +309,8 @@ class Admission(HandshakePolicy):
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
         if (theirs := hello.history) is None:
             return HelloRejected(TOO_OLD)
-        if not (hello.process or theirs.landmarks) and self._standing().alone:
+        # A caller that is rejected for its release can still reveal that this member has lost its data.
+        if not (hello.process or theirs.landmarks) and self._standing().alone:  # compat-peer: 0.2
             hello = replace(hello, learner=True)  # 0.2 does not say so, but a voter has committed entries
         known = hello.sender in (*self._configuration().ids, *self._transport.peer_status())
         if isinstance(usual, HelloAccepted) and not rules.admits(hello, known=known):

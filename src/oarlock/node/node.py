@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, UsageError, invariant
 from oarlock.host.advice import wording
 from oarlock.node import force_new_cluster, quarantine, rules
-from oarlock.node.admission import TOO_OLD, WARN_SECONDS
+from oarlock.node.admission import WARN_SECONDS
 from oarlock.node.background_files import to_completion
 from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.force_new_cluster import locked
@@ -46,6 +46,7 @@ from oarlock.runtime.cluster_events import EventHistory
 from oarlock.runtime.startup import Step
 from oarlock.runtime.status import QuarantineStatus, Status, status_without_core
 from oarlock.storage import DataDir, Incarnations
+from oarlock.transport.handshake import TOO_OLD
 from oarlock.transport.joining import ask_to_join
 from oarlock.wire.handshake import History, JoinResponse
 

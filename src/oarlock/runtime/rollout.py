@@ -52,8 +52,8 @@ class VersionReport(msgspec.Struct, frozen=True, tag="version"):
     automatic: bool
     """Whether the sender lets the leader switch versions without an operator."""
     halted: bool
-    level: int = 1
-    """The feature level of the sender's release: see `oarlock.machine.built_in.extensions`."""
+    level: int
+    """The feature level of the sender's release: see `oarlock.machine.levels`."""
 
 
 _decode = msgspec.msgpack.Decoder(VersionReport).decode

@@ -13,6 +13,11 @@ from oarlock.raft.types import NodeId
 from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, RejectionCode
 
+TOO_OLD = (
+    "one of the two members runs a release before Oarlock 0.4: upgrade all members to 0.4 first, or stop "
+    "them all and upgrade them at once"
+)
+
 
 class HandshakePolicy:
     """Hooks that can override the outcome of each peer handshake.
@@ -115,7 +120,15 @@ class Handshaker:
                 "it. It then forms its own cluster, without later writes",
                 RejectionCode.RUNNING,
             )
-        return version_rejection(hello)
+        return version_rejection(hello) or _release_rejection(hello)
+
+
+def _release_rejection(hello: Hello) -> HelloRejected | None:
+    """Return a rejection if the caller runs a release whose members do not work with this one's.
+
+    The verdict rests only on this `Hello`, and is not remembered, so it ends with the caller's upgrade.
+    """
+    return None if hello.overtaking else HelloRejected(TOO_OLD)
 
 
 def version_rejection(caller: Hello | Join) -> HelloRejected | None:

@@ -218,9 +218,9 @@ class InboundConnection(asyncio.Protocol):
         self._transport.abort()
 
     def leads_back_to(self, process: int) -> bool:
-        """Whether this process has opened the connection, and accepts messages on it."""
+        """Whether this process has opened the connection, and it is still open."""
         hello = self._hello
-        return hello is not None and hello.overtaking and hello.process == process and not self._closing
+        return hello is not None and hello.process == process and not self._closing
 
     def send(self, group: int, messages: list[Message]) -> bool:
         """Send small messages back to the peer. Return False if they are dropped."""
@@ -264,8 +264,7 @@ class InboundConnection(asyncio.Protocol):
         # Messages that arrived intact before an invalid frame are valid.
         for group, messages in by_group.items():
             self._inbound.owner.deliver(group, messages)
-        # A leader of 0.3 steps down in a long transfer, so its followers must not wait for it.
-        if self._hello is not None and self._hello.overtaking and not self._closing:
+        if self._hello is not None and not self._closing:
             self._note_progress()
 
     def _note_progress(self) -> None:

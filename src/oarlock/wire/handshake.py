@@ -140,7 +140,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     """A random number that tells the sender from a running copy of it; 0 if it is not known."""
     overtaking: bool = False
     """Whether the sender accepts messages in the reverse direction of this connection, and knows `Heartbeat`.
-    See `oarlock.raft.backlog`."""
+    See `oarlock.raft.backlog`. Members set it from release 0.4 on, and one that does not is rejected."""
 
 
 class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):

@@ -16,9 +16,10 @@ from oarlock.host.lookups import SECOND_SERVER_SECONDS
 from oarlock.host.timeouts import wait_for
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.endpoints import Endpoints, describe_problem
-from oarlock.library.remote.failures import Failure
+from oarlock.library.remote.failures import Failure, any_imported
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, GetIdleWorkers, Heartbeat, Request, Result
 from oarlock.library.remote.protocol.conversation import Deadlines
+from oarlock.library.remote.protocol.failover import as_heartbeat
 
 TIMEOUT = 2.0
 """Seconds after which a member counts as silent."""
@@ -75,7 +76,6 @@ class Link:
             self.channel = Channel(self._endpoints.greeting(), self._on_notice)
             await wait_for(self._endpoints.dial(self.address, self.channel), _CONNECT_SECONDS)
         response = await _exchange(self.channel, GetIdleWorkers(TIMEOUT))
-        # compat: 0.3 refuses the request
         self.idle_workers = _decode_workers(response.value) if isinstance(response, Result) else None
         self.problem = ""
 
@@ -85,10 +85,10 @@ class Link:
         self.heartbeat = self.idle_workers = None
 
     def _on_notice(self, channel: Channel, notice: object) -> None:
-        if isinstance(notice, Failure):
-            channel.abort(notice.exception())
-        elif isinstance(notice, Heartbeat):
-            self.heartbeat = notice
+        if isinstance(heartbeat := as_heartbeat(notice, any_imported), Exception):
+            channel.abort(heartbeat)
+        else:
+            self.heartbeat = heartbeat
 
     async def ask(self, request: Request) -> Result:
         """Make a request. Raises `Unreachable`, or the error with which the member has responded."""

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from oarlock.cli.dashboard.history import History
 from oarlock.cli.dashboard.links import Link, Links, Unreachable
-from oarlock.cli.inspector import lacks_query, overview_of
+from oarlock.cli.inspector import lacks_query
 from oarlock.cli.stuck_queues import RANKS, Reason, explain
 from oarlock.errors import OarlockError, UsageError
 from oarlock.library.methods import Methods
@@ -147,11 +147,6 @@ class Reader:
             return None
         try:
             return await self.query(link, is_current, Structures.overview, first)
-        except UsageError as error:
-            if not lacks_query(error):
-                raise
-        try:
-            return overview_of(await self.query(link, is_current, Structures.structures))
         except UsageError as error:
             if not lacks_query(error):
                 raise

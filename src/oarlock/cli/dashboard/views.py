@@ -11,9 +11,8 @@ import msgspec
 
 from oarlock.cli.dashboard.history import Sample
 from oarlock.cli.dashboard.reader import Explained, Reader, Reading
-from oarlock.cli.inspector import job_rows, lacks_query
+from oarlock.cli.inspector import job_rows
 from oarlock.cli.wording import json_text, shortened
-from oarlock.errors import UsageError
 from oarlock.library.named.job_messages import Page
 from oarlock.library.named.job_queue import JobState
 from oarlock.library.named.structures import Structures
@@ -100,12 +99,7 @@ async def jobs_view(reader: Reader, queue: str, state: JobState, count: int) -> 
     link, count = reader.choose(), min(count, JOBS_MAX)
     page, jobs, has_more = Page(0.0, []), list[dict[str, Any]](), False
     for _ in range(_PAGES_MAX):
-        try:
-            page = await reader.query(link, link.is_serving, Structures.queue_jobs, queue, state, page.next)
-        except UsageError as error:
-            if lacks_query(error):  # compat: 0.3
-                raise UsageError("jobs can be listed once all members run Oarlock 0.4") from None
-            raise
+        page = await reader.query(link, link.is_serving, Structures.queue_jobs, queue, state, page.next)
         jobs += job_rows(page)
         if not (has_more := page.next is not None) or len(jobs) >= count:
             break

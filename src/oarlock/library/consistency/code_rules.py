@@ -104,8 +104,8 @@ class MemberCode(NamedTuple):
     """What is known about the code of one member."""
 
     schema: ClassSchema
-    checksum: int | None
-    """Its `Code.whole`; None for Oarlock 0.2, which does not announce that."""
+    checksum: int
+    """Its `Code.whole`."""
 
 
 def obstacle_of(halted: BaseException | None, *, can_snapshot: bool) -> Obstacle | None:

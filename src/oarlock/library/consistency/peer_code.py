@@ -55,8 +55,8 @@ class PeerCode:
     """What one member knows about the code of the others. A member that is down counts as it was last seen.
 
     Args:
-        levels: Returns the members' feature levels. Oarlock 0.2 announces no schema, and is assumed to have
-            this member's.
+        levels: Returns the members' feature levels. They change when a member is first heard, which is a
+            reason to announce the class at once.
         on_majority: Called with the `Code.sources` that a majority runs without this member, or 0.
 
     Attributes:
@@ -141,13 +141,12 @@ class PeerCode:
         self._machine.backend.provisional = rules.provisional_names(configuration, own, named)
 
     def _follow_membership(self) -> None:
-        """Forget the members that were removed, and fill in the schemas that nobody announces."""
-        levels = self._levels()
-        self._reports = {member: each for member, each in self._reports.items() if member in levels}
+        """Forget the members that were removed, and add this member's schema while it is a member."""
+        members = self._runtime.configuration.ids
+        self._reports = {member: each for member, each in self._reports.items() if member in members}
         self._schemas = {member: self._schemas[member] for member in self._reports}
-        for member, level in levels.items():
-            if member == self._runtime.node_id or level == 1:  # compat: 0.2
-                self._schemas.setdefault(member, self._machine.schema)
+        if self._runtime.node_id in members:
+            self._schemas.setdefault(self._runtime.node_id, self._machine.schema)
 
     def _ticks_to_wait(self) -> int:
         """Return how long the members whose class is unknown get to announce it, once a quorum is known."""
@@ -236,9 +235,8 @@ class PeerCode:
 
     def state_sources(self, obstacle: rules.Obstacle) -> list[NodeId]:
         """Return the members whose state this halted member may take."""
-        checksums = {member: report.code for member, report in self._reports.items()}
         running = {
-            member: rules.MemberCode(self._schemas[member], checksums.get(member))
+            member: rules.MemberCode(self._schemas[member], self._reports[member].code)
             for member in self._runtime.others
             if member in self._schemas and self._is_running(member)
         }

@@ -8,7 +8,6 @@ has run an earlier release stays at its level, and can roll back, until a call n
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -17,20 +16,12 @@ import msgspec
 from oarlock.errors import WrongVersion
 from oarlock.host.advice import wording
 from oarlock.machine import MachineAdapter
-from oarlock.machine.built_in.extensions import (
-    BEGIN_EPOCH,
-    ENABLE,
-    LOCKS,
-    NotEnabled,
-    encode_enable,
-)
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, NotEnabled, encode_enable
 from oarlock.machine.levels import LEVEL, RELEASES, Since
 from oarlock.machine.versions import SWITCH
 from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.rollout import Rollout
-
-_log = logging.getLogger("oarlock.library")
 
 _ANNOUNCE_SECONDS = 2.0
 """How long to wait for the members to announce their releases, which they do every second."""
@@ -73,7 +64,7 @@ class Features:
         self._rollout = rollout
         self._restored = restored
         self._had_data = had_data
-        """Whether this member has started with a log, which 0.2 may have written."""
+        """Whether this member has started with a log, which an earlier release may have written."""
         self._prepared = False
         self._clock = asyncio.get_running_loop().time
 
@@ -94,12 +85,8 @@ class Features:
             has_run_commands = not machine.last_run.keys() <= {ENABLE, SWITCH}
             is_new = not (self._had_data or machine.replaced_at or has_run_commands)
             level = machine.commands.lowest_level
-            if (
-                is_new
-                and extensions.level <= Since.BUILT_INS
-                and (common := await self._common_level()) > Since.BUILT_INS
-            ):
-                level = common
+            if is_new and extensions.level <= Since.BUILT_INS:
+                level = await self._common_level()
             if extensions.level < level:
                 await runtime.submit(encode_enable(level))
             self._prepared = True
@@ -111,12 +98,8 @@ class Features:
         await asyncio.sleep(_NOTICE_SECONDS)
 
     async def upgrade(self, timeout: float) -> str:
-        """Raise the level as far as all members allow. Return the obstacle to this release's, or ""."""
-        if obstacle := await self.enable(LEVEL, timeout, by_operator=True):
-            common = min(self._rollout.levels().values())
-            if max(self._machine.extensions.level, 1) < common:
-                await self.enable(common, timeout, by_operator=True)
-        return obstacle
+        """Raise the cluster to this release's level, as an operator asks. Return the obstacle, or ""."""
+        return await self.enable(LEVEL, timeout, by_operator=True)
 
     async def enable(self, level: int, timeout: float, *, by_operator: bool = False) -> str:
         """Raise the cluster to a level, if all members have it. Return the obstacle, or ""."""
@@ -153,9 +136,7 @@ class Features:
         raft, up, older = self._runtime.raft, self._rollout.versions(), RELEASES[max(needed - 1, 1)]
         levels = {member_name(raft, member): level for member, level in self._rollout.levels().items()}
         if late := sorted(name for name, level in levels.items() if level < needed or not up[name]):
-            oldest = min(filter(None, map(levels.get, late)), default=needed)
-            release = RELEASES[oldest] if oldest < needed else older
-            return f"these members are down or run {release}: {', '.join(late)}"
+            return f"these members are down or run {older}: {', '.join(late)}"
         if self._rollout.manual and not by_operator:
             rollback = f"the option to roll back to {older}"
             words = wording()
@@ -173,16 +154,5 @@ class Features:
         return min(filter(None, self._rollout.levels().values()), default=LEVEL)
 
     async def _begin_epoch(self, restored: Restored) -> None:
-        runtime, encode = self._runtime, msgspec.msgpack.encode
-        known, microseconds = await self._common_level() >= Since.EPOCHS, int(restored.wall_clock() * 1e6)
-        if known:
-            await runtime.submit(encode((BEGIN_EPOCH, (runtime.cluster_id, restored.source, microseconds))))
-            return
-        if not self._machine.commands.lowest_level:
-            return
-        _log.warning(
-            "a member of this restored cluster runs Oarlock 0.2, so the fencing tokens of queues and Locks "
-            "may repeat, and clients have to be restarted"
-        )
-        await runtime.submit(encode_enable(Since.BUILT_INS))
-        await runtime.submit(encode((f"{LOCKS}skip_tokens", (microseconds,))))
+        arguments = self._runtime.cluster_id, restored.source, int(restored.wall_clock() * 1e6)
+        await self._runtime.submit(msgspec.msgpack.encode((BEGIN_EPOCH, arguments)))

@@ -65,7 +65,7 @@ async def _check_earlier_file(access: RemoteAccess, path: Path, file: MemberFile
     if file.peer_url != url:
         raise UsageError(f"{path} is the file of an earlier member: delete it, or choose another name")
     ready = (await _status(access)).ready
-    if ready is None or not ready.tokens:  # compat: 0.3, which does not report its tokens
+    if ready is None or not ready.tokens:  # A member without a file reports none.
         return
     if ready.tokens != Tokens(file.client_tokens, file.admin_tokens).checksum():
         raise UsageError(
@@ -81,7 +81,7 @@ async def _status(access: RemoteAccess) -> Status:
 async def _tokens_in_use(access: RemoteAccess, directory: Path, members: Iterable[MemberFile]) -> Tokens:
     """Return the tokens that the running members accept. Others could let a revoked token in again."""
     status = await _status(access)
-    if status.ready is None or not status.ready.tokens:  # compat: 0.3
+    if status.ready is None or not status.ready.tokens:
         return files.clients_tokens(directory)
     known = (
         files.clients_tokens(directory),

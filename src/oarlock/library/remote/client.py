@@ -143,10 +143,7 @@ class RemoteAccess(LinkAccess[PooledLink]):
         return msgspec.json.encode(_with_text_keys(msgspec.to_builtins(result))).decode()
 
     async def _has_structures(self) -> bool:
-        try:
-            return has_structures(decode_schema(await self.ask(GetSchema, self._timeout, repeat=True)))
-        except UsageError:  # compat: 0.2, which has neither the request nor named structures
-            return False
+        return has_structures(decode_schema(await self.ask(GetSchema, self._timeout, repeat=True)))
 
 
 class RemoteClient(ClusterHandle[M]):

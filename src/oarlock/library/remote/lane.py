@@ -249,8 +249,6 @@ class Lane(Caller[BlockingChannel, Serials]):
             raise Stopped(f"this call belongs to process {link.process}, which forked this one", True)
         if (model := link.channel) is None or model.is_closed:
             model = await relay(link.loop, partial(link.connected, timeout, left))
-        if model.conversation.level < 3:  # compat: 0.3 would count each lane against its limits.
-            raise Detour
         # The link is connected already, so a handshake must leave it time for the call.
         seconds = SILENCE_SECONDS if left is None else min((began + left - monotonic()) / 2, SILENCE_SECONDS)
         self._backoff.check(model, seconds)

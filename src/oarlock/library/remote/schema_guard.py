@@ -24,7 +24,6 @@ from oarlock.machine.values.details import Details
 from oarlock.machine.values.encoded import Encoded
 from oarlock.machine.values.other_versions import translated_shape
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.machine.values.results import UnreadableResult, split_result
 from oarlock.machine.values.translation import Translation
 
@@ -161,21 +160,6 @@ class SchemaGuard:
         if name not in translations:
             translations[name] = Translation(self._own.results[name], member.results[name])
         return translations[name]
-
-
-def refuse_tags(data: bytes) -> None:
-    """Raise `WrongVersion` if a command has tags, which a member of an earlier release would not notice."""
-    if ENCODED_TAG not in data:
-        return
-    try:
-        call = decode_call(data)
-    except DECODE_ERRORS:
-        return  # The member says what is wrong.
-    if call.tagged:
-        raise WrongVersion(
-            f"this call of {call.name} was not executed, because a value has a subclass, a union of classes, "
-            "or fields that Oarlock 0.3 would lose: upgrade all members to 0.4"
-        )
 
 
 def _as_tuple(parameters: Types) -> Types:

@@ -25,6 +25,7 @@ from oarlock.library.shared.rendezvous import connect
 from oarlock.library.source_code import code_of, source_files
 from oarlock.library.type_reference import Program, TypeReference
 from oarlock.machine import MachineAdapter
+from oarlock.machine.levels import OLDEST_PEER_LEVEL
 from oarlock.raft import Configuration
 from oarlock.runtime import Status
 from oarlock.runtime.status import ended
@@ -110,10 +111,11 @@ class SharedLink(Link):
     def _on_notice(self, channel: Channel, notice: object) -> None:
         if isinstance(notice, Failure):
             channel.abort(notice.exception())
-        elif isinstance(notice, StatusUpdate) and not notice.version:
+        elif isinstance(notice, StatusUpdate) and notice.level < OLDEST_PEER_LEVEL:
             channel.abort(
                 UsageError(
-                    "Oarlock 0.1 runs the shared member: upgrade to 0.2 first, or stop all its workers"
+                    "a release before Oarlock 0.4 runs the shared member: upgrade to 0.4 first, or stop all "
+                    "its workers"
                 )
             )
         elif isinstance(notice, StatusUpdate):

@@ -136,8 +136,8 @@ class SimTransport(BaseTransport[str]):
         self._on_delivered = on_delivered
         self._chunk_bytes = chunk_bytes
         self._silence_max = silence_max
-        self._overtaking: dict[NodeId, bool] = {}
-        """Whether each peer's latest handshake allowed messages to overtake."""
+        self._reverse_paths: set[NodeId] = set()
+        """The peers that have dialed this member, so that messages to them can overtake."""
         self._callers: dict[NodeId, str] = {}
         """The hosts of connected peers, which get replies even if they are not known members."""
         self._present: dict[NodeId, int] = {}
@@ -216,7 +216,7 @@ class SimTransport(BaseTransport[str]):
                 by_target.setdefault(message.to, []).append(message)
         for target, batch in by_target.items():
             backlog = self._network.backlog(self._host.name, self._host_of(target), PEER_PORT)
-            if not self._overtaking.get(target):
+            if target not in self._reverse_paths:
                 batch = [each for each in batch if not isinstance(each, HEARTBEATS)]
             elif backlog > BACKLOG_SHARE * self._silence_max:
                 ahead, batch = overtake(batch)
@@ -297,7 +297,7 @@ class SimTransport(BaseTransport[str]):
 
     def _send(self, host: str, frame: _Frame, port: str = PEER_PORT, *, may_double: bool = False) -> None:
         pieces = None
-        if frame.kind == "messages" and self._overtaking.get(frame.receiver):
+        if frame.kind == "messages" and frame.receiver in self._reverse_paths:
             pieces = (
                 PROGRESS_SHARE * self._silence_max,
                 _Frame("piece", frame.sender, frame.number, frame.receiver),
@@ -335,7 +335,7 @@ class SimTransport(BaseTransport[str]):
             return
         if frame.kind == "piece":
             is_running = self._accepted.get(sender) == self._present.get(sender) == frame.number
-            if is_running and self._overtaking[sender]:
+            if is_running:
                 self._report_progress(sender)
             return
         if frame.kind == "answer":
@@ -352,7 +352,7 @@ class SimTransport(BaseTransport[str]):
                 return
             is_new = self._accepted.get(sender) != frame.number
             self._accepted[sender] = frame.number
-            self._overtaking[sender] = frame.handshake.overtaking
+            self._reverse_paths.add(sender)
         elif self._accepted.get(sender) != frame.number or frame.receiver != self.node_id:
             self._send(source, _Frame("reset", frame.receiver, self._number, sender))
             return

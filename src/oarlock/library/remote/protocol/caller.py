@@ -26,7 +26,6 @@ from oarlock.library.remote.messages import (
 )
 from oarlock.library.remote.protocol.conversation import Conversation, Deadlines
 from oarlock.library.remote.protocol.seen import Seen, View
-from oarlock.library.remote.schema_guard import refuse_tags
 from oarlock.machine import Refused, encode_open
 from oarlock.wire.framing import FRAME_BYTES_MAX
 
@@ -225,8 +224,6 @@ class Caller(ABC, Generic[C, S]):
 
     def _exchange(self, connection: C, request: Request, deadlines: Deadlines) -> Awaitable[object]:
         conversation = connection.conversation
-        if conversation.level < 3 and type(request) is Submit:  # compat: 0.3
-            refuse_tags(request.call)
         if conversation.schema_checksum not in (0, self.seen.guard.checksum) and isinstance(
             request, (Submit, Query, Wait)
         ):

@@ -42,14 +42,13 @@ class Conversation:
     Attributes:
         received_at: When data last arrived.
         calls: How many requests are pending, apart from long polls.
-        level: As in the member's latest heartbeat.
-        schema_checksum: That heartbeat's `interface`, or else its `schema`.
+        schema_checksum: The `interface` in the member's latest heartbeat, or else its `schema`.
         schema: The schema of the member's class, once it was fetched because it differs from the client's.
     """
 
     def __init__(self, now: float, decode: Callable[[bytes], object] = decode_response) -> None:
         self.received_at = now
-        self.calls = self.level = self.schema_checksum = 0
+        self.calls = self.schema_checksum = 0
         self.schema: ClassSchema | None = None
         self._decode = decode
         self._frames = FrameReader()
@@ -91,7 +90,6 @@ class Conversation:
                     self.schema_checksum = getattr(message, "interface", 0) or getattr(
                         message, "schema", self.schema_checksum
                     )
-                    self.level = getattr(message, "level", self.level)
                 elif self._pending_bytes >= LARGE_BYTES:  # The requests behind it have only just arrived.
                     self._transfer_at = now
         except (WireError, *DECODE_ERRORS) as error:

@@ -15,6 +15,7 @@ from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS, OLDEST_VERSION, VERSION, Heartbeat
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.protocol.survey import HEAD_START_SECONDS
+from oarlock.machine.levels import OLDEST_PEER_LEVEL
 
 CALLS_PER_CONNECTION = 16
 """About how many forwarded calls cost as much as a connection. A client that makes so many between two
@@ -45,6 +46,11 @@ def as_heartbeat(notice: object, find_class: FindClass) -> Heartbeat | Exception
         return notice.exception(find_class)
     if not isinstance(notice, Heartbeat) or not OLDEST_VERSION <= notice.version <= VERSION:
         return WireError("it does not speak the client protocol of this version")
+    if notice.level < OLDEST_PEER_LEVEL:
+        return UsageError(
+            "it runs a release before Oarlock 0.4: upgrade the members to 0.4 first, or use a client of "
+            "their release"
+        )
     return notice
 
 
