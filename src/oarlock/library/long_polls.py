@@ -14,6 +14,8 @@ EARLY = 0.1
 """A long wait may time out early by this fraction of its timeout."""
 GLANCE_SECONDS = 0.05
 """A blocking caller waits for so long in its own thread. Longer waits share the process's link."""
+READY_QUEUES = b"\x92" + msgspec.msgpack.encode("oarlock/queues.ready")
+"""How `ready_queues_call` begins: an array of two, and a name that no query can have."""
 
 
 def digest(encoded: bytes) -> bytes:
@@ -39,3 +41,12 @@ def too_many_waits(limit: str) -> Busy:
     )
     error._lasting = True
     return error
+
+
+def ready_queues_call(names: list[str], other: bytes = b"", known: bytes = b"") -> bytes:
+    """Encode the call of a wait that ends once some named queues have items, and returns their names.
+
+    Args:
+        other: An encoded query that also ends the wait, once its result has another digest than `known`.
+    """
+    return READY_QUEUES + msgspec.msgpack.encode((names, other, known))

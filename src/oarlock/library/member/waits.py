@@ -8,6 +8,9 @@ one evaluation. Waiting writes nothing to the log.
 To claim an item, a queue worker has to submit a `get` command. The worker is therefore woken as soon as a
 `put` is proposed, so that its `get` is replicated together with the `put` (`oarlock.library.member.proposer`)
 or concurrently.
+
+A consumer has one wait for all its queues. It joins the callers of each queue, so that an item still wakes
+only one worker, and it learns which of its queues have items.
 """
 
 from __future__ import annotations
@@ -16,19 +19,22 @@ import asyncio
 import math
 from collections.abc import Hashable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import Any
 
 import msgspec
 
-from oarlock.errors import DECODE_ERRORS, RequestError, Stopped
-from oarlock.library.long_polls import EARLY, digest, time_out, too_many_waits
+from oarlock.errors import DECODE_ERRORS, RequestError, Stopped, UsageError
+from oarlock.library.long_polls import EARLY, READY_QUEUES, ZERO, digest, time_out, too_many_waits
 from oarlock.library.member.queries import Queries
+from oarlock.library.member.queue_lists import QueueLists, QueuesWait, decode_queues_wait
 from oarlock.library.member.reads import Reads
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS
-from oarlock.machine.clock import QueryClock
+from oarlock.machine.clock import QueryClock, has_passed
 from oarlock.machine.topics import TopicsOf, is_claim, scope_of, supplied_with
 from oarlock.machine.values.calls import Call, decode_call
 from oarlock.raft.types import COMMAND
@@ -36,7 +42,7 @@ from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.wire.framing import FRAME_BYTES_MAX
 
 WAITERS_MAX = 100_000
-"""Limit on the callers that wait on one member."""
+"""Limit on the callers that wait on one member. A consumer counts once for each of its queues."""
 _GRID_SECONDS = 0.5
 """Long waits time out at multiples of this interval, so that the callers' lease renewals are batched."""
 _STOPPED = "this member has stopped"
@@ -53,6 +59,8 @@ _RATION_SECONDS = 0.1
 _UNAPPLIED_MAX = 16
 """How many unapplied entries are searched for claims of queue items."""
 _ONE_ITEM = msgspec.msgpack.encode(1)
+_COUNT_ITEMS = "queue_waiting"
+"""The query on which the workers of a named queue wait."""
 _SLOW_SECONDS, _SLOW_FACTOR = 0.002, 4
 """After a slow round of query evaluations, the member pauses proportionally, so as not to starve commands."""
 _EXPEDITED_ENTRIES, _EXPEDITE_SECONDS = 1000, 1.0
@@ -73,8 +81,8 @@ class _Group:
     """The callers that wait on the same query, oldest first, each with the digest of its last result."""
 
     __slots__ = (
-        *("outdated", "prefix", "query", "queue", "rationed", "reading", "retry", "topics"),
-        *("valid_until", "waiters", "woken"),
+        *("has_items", "lists", "outdated", "prefix", "query", "queue", "rationed", "reading", "retry"),
+        *("topics", "valid_until", "waiters", "woken"),
     )
 
     def __init__(
@@ -94,6 +102,10 @@ class _Group:
         """Encodes a long result."""
         self.outdated = False
         """Whether the result may have changed since `reading` began."""
+        self.lists = 0
+        """How many `QueueLists` keep the group, even without waiters."""
+        self.has_items: bool | None = None
+        """Whether its queue had available items at the latest evaluation. None: it may have changed since."""
 
     @property
     def key(self) -> tuple[bytes, bool, int | None]:
@@ -104,7 +116,7 @@ class Waits:
     """The callers that wait on one member. Also proposes the log entries that expire keys and leases.
 
     Attributes:
-        workers: The callers that wait for an item, by their queue: see `_queue`.
+        workers: The callers that wait for an item, by their queue: see `_queue`. A group may be empty.
         queries: Runs the queries of callers that do not wait, too.
     """
 
@@ -134,6 +146,7 @@ class Waits:
         self._groups: dict[tuple[bytes, bool, int | None], _Group] = {}
         self._index: dict[str, dict[Hashable | None, dict[_Group, None]]] = {}
         """The groups of waiting callers, indexed by the queried state machine and then by key."""
+        self._queue_lists = QueueLists(self._observe_queue, self._release_queue)
         self._count = 0
         self._dirty: dict[_Group, None] = {}
         self._dirty_prefixes: dict[str, None] = {}
@@ -165,12 +178,15 @@ class Waits:
         """Return the encoded result of a query once it differs from a known result, or None at the timeout.
 
         Args:
+            call: An encoded query, or a `ready_queues_call`.
             known: The `digest` of the known result. b"": return the current result, linearizably.
             rationed: The query returns a number of available items, and only that many callers are woken.
                 The number may include an item that is not committed yet.
             timeout: The timeout in seconds: see `EARLY`.
             writable: For a caller in another process: is set while it can receive a result.
         """
+        if call.startswith(READY_QUEUES):
+            return await self._wait_for_queues(decode_queues_wait(call), bool(known), timeout, writable)
         reads = self._reads
         # The workers of a queue form one group, wherever they run.
         query = reads.methods.prepare_query(call, FRAME_BYTES_MAX if writable or rationed else None)
@@ -189,29 +205,39 @@ class Waits:
             result = await self._read_large(query, writable)
         if digest(result) != known:
             return result
-        if self._stopped:
-            raise Stopped(_STOPPED)
-        if self._count >= WAITERS_MAX:
-            raise too_many_waits(f"{WAITERS_MAX:,} callers are already waiting on this member")
-        group = self._groups.get((call, rationed, query.bytes_max)) or self._add(query, rationed)
+        self._check_room(1)
+        group = self._group(query, rationed)
         self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
-        future: asyncio.Future[bytes | None] = self._loop.create_future()
-        if EARLY * timeout >= _GRID_SECONDS:
-            timeout -= (reads.time + timeout) % _GRID_SECONDS
-        timer = self._loop.call_later(timeout, time_out, future)
-        group.waiters[future] = known
-        self._count += 1
-        self._expedite()
         if self._machine.changed_at != read_at:  # A command has run while a long result was encoded.
             self._mark(group)
+        return await self._park({group: known}, timeout)
+
+    def _check_room(self, count: int) -> None:
+        if self._stopped:
+            raise Stopped(_STOPPED)
+        if self._count + count > WAITERS_MAX:
+            raise too_many_waits(f"{WAITERS_MAX:,} callers are already waiting on this member")
+
+    async def _park(self, groups: dict[_Group, bytes], timeout: float) -> bytes | None:
+        """Join groups, each with the digest of a known result, until one of them has another result."""
+        future: asyncio.Future[bytes | None] = self._loop.create_future()
+        if EARLY * timeout >= _GRID_SECONDS:
+            timeout -= (self._reads.time + timeout) % _GRID_SECONDS
+        timer = self._loop.call_later(timeout, time_out, future)
+        for group, known in groups.items():
+            group.waiters[future] = known
+        self._count += len(groups)
         try:
+            self._expedite()
             return await future
         finally:
             timer.cancel()
-            self._count -= 1
-            del group.waiters[future], future  # The traceback of the future's exception refers to this frame.
-            if not group.waiters:
-                self._remove(group)
+            self._count -= len(groups)
+            for group in groups:
+                del group.waiters[future]
+                if not (group.waiters or group.lists):
+                    self._remove(group)
+            del future  # The traceback of the future's exception refers to this frame.
 
     def anticipate(self, call: Call) -> bool:
         """Wake a queue worker early if the command about to be proposed enqueues an undelayed item.
@@ -245,6 +271,7 @@ class Waits:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(seconds):
                         await self._alarm.wait()
+                self._queue_lists.drop_expired()
                 try:
                     reads.check_readable()
                 except RequestError as error:
@@ -263,7 +290,10 @@ class Waits:
 
     # ---- Groups
 
-    def _add(self, query: PreparedQuery, rationed: bool) -> _Group:
+    def _group(self, query: PreparedQuery, rationed: bool) -> _Group:
+        """Return the group of a query, and create it if there is none."""
+        if (group := self._groups.get((query.call, rationed, query.bytes_max))) is not None:
+            return group
         scope = self._scope(query.prefix, query.name)
         topics = None if scope is None else scope(self._machines[query.prefix], query.arguments)
         group = _Group(
@@ -368,7 +398,9 @@ class Waits:
             self._not_before = began + seconds + min(_SLOW_FACTOR * seconds, _CHECK_SECONDS)
 
     def _evaluate(self, group: _Group, overdue: bool = False) -> None:
+        group.has_items = None
         if not group.waiters:
+            group.valid_until = math.inf
             return
         if group.reading is not None:
             group.outdated, group.valid_until = True, math.inf
@@ -384,6 +416,7 @@ class Waits:
             group.reading = self._loop.create_task(self._evaluate_large(group))
             return
         limit = _available(result) if group.rationed else None
+        group.has_items = limit != 0
         if limit:
             self._retry_later(group)
             if not overdue:
@@ -448,7 +481,7 @@ class Waits:
 
     def _wake_worker(self, prefix: str) -> bool:
         """Wake a worker for an item that is being committed. Return whether a worker was waiting."""
-        if (group := self.workers.get(prefix)) is None:
+        if (group := self.workers.get(prefix)) is None or not group.waiters:
             return False
         self._retry_later(group)
         return bool(self._wake(group, _ONE_ITEM, 1))
@@ -474,6 +507,73 @@ class Waits:
         """Wake workers for the items that are still available, in case their claims have failed."""
         group.retry, group.woken = None, 0
         self._evaluate(group, overdue=True)
+
+    # ---- Consumers
+
+    async def _wait_for_queues(
+        self, request: QueuesWait, waits: bool, timeout: float, writable: asyncio.Event | None
+    ) -> bytes | None:
+        """Return the encoded names of the queues that have items: once there are any, or linearizably."""
+        reads = self._reads
+        if not waits:
+            await reads.barrier(timeout)
+            due = min(map(attrgetter("valid_until"), self._current_queues(request)), default=math.inf)
+            await reads.read_current(partial(has_passed, due), timeout)  # A delay may have ended.
+        while writable is not None and not writable.is_set():
+            await writable.wait()
+        queues = self._current_queues(request)
+        if (ready := [name for group, name in queues.items() if group.has_items]) or not waits:
+            return msgspec.msgpack.encode(ready)
+        self._check_room(len(queues) + 1)
+        groups = dict.fromkeys(queues, ZERO)
+        if request.other:
+            other = self._group(reads.methods.prepare_query(request.other, FRAME_BYTES_MAX), False)
+            groups[other] = request.known
+            self._mark(other)  # Its result may differ already.
+        if not groups:
+            raise UsageError("a wait for queues needs at least one")
+        if await self._park(groups, timeout) is None:
+            return None
+        # A worker may be woken for an item that is not committed yet.
+        ready = [name for group, name in queues.items() if group.has_items or group.woken]
+        return msgspec.msgpack.encode(ready)
+
+    def _current_queues(self, request: QueuesWait) -> dict[_Group, str]:
+        """Return the groups of a consumer's queues with their names, after updating their `has_items`."""
+        if self._stopped:
+            raise Stopped(_STOPPED)
+        self._reads.check_readable()
+        queues = self._queue_lists.find(request.names)
+        now, dirty, dirty_prefixes = self._machine.time, self._dirty, self._dirty_prefixes
+        for group in queues:
+            if (
+                group.has_items is None
+                or group.valid_until <= now
+                or group in dirty
+                or group.prefix in dirty_prefixes
+            ):
+                self._count_items(group)
+        return queues
+
+    def _count_items(self, group: _Group) -> None:
+        group.has_items = None  # The query raises if the name is not that of a queue.
+        result = self._reads.read(group.query.run, clock := QueryClock(self._machine.time))
+        group.has_items = not (isinstance(result, bytes) and _available(result) == 0)
+        if group.waiters and group.has_items:  # Their deadline may be the one that is replaced here.
+            self._mark(group)
+        self._set_validity(group, clock.valid_until)
+
+    def _observe_queue(self, name: str) -> _Group:
+        call = msgspec.msgpack.encode((_COUNT_ITEMS, (name,)))
+        group = self._group(self._reads.methods.prepare_query(call, FRAME_BYTES_MAX), True)
+        group.lists += 1
+        group.has_items = None
+        return group
+
+    def _release_queue(self, group: _Group) -> None:
+        group.lists -= 1
+        if not (group.waiters or group.lists):
+            self._remove(group)
 
     # ---- Deadlines
 

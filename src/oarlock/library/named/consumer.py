@@ -25,9 +25,9 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Any, Generic, NamedTuple, NoReturn, Protocol, Self, TypeVar, cast
+from typing import Any, Generic, NamedTuple, NoReturn, Self, TypeVar, cast
 
-from oarlock.errors import Busy, LockLost, MessagesMissed, OarlockError, RequestError, Stopped, UsageError
+from oarlock.errors import Busy, MessagesMissed, OarlockError, RequestError, Stopped, UsageError
 from oarlock.host.concurrency.background import hold
 from oarlock.host.concurrency.cleanups import uninterrupted
 from oarlock.host.concurrency.relay import relay
@@ -36,6 +36,10 @@ from oarlock.library.access import Claim
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.named.channel_handles import ChannelCalls
 from oarlock.library.named.consumer_lease import ConsumerLease
+from oarlock.library.named.consumer_queues import FEW, ConsumerQueues
+from oarlock.library.named.delivery import Delivery as Delivery
+from oarlock.library.named.delivery import Holder
+from oarlock.library.named.delivery import Source as Source
 from oarlock.library.named.failures import error_text, this_worker
 from oarlock.library.named.handles import Either
 from oarlock.library.named.job_level import require_jobs
@@ -58,7 +62,6 @@ from oarlock.library.requests import Requests
 from oarlock.machine.clock import SECONDS_MAX
 
 V = TypeVar("V")
-V_co = TypeVar("V_co", covariant=True)
 
 _log = logging.getLogger("oarlock.library")
 
@@ -71,93 +74,6 @@ _CHECK_SECONDS = 1.0
 
 observers: list[Callable[[ConsumerCalls[Any]], None]] = []
 """Called with each consumer that is opened. The pytest fixture uses this to close it after a test."""
-
-
-class Source(Protocol[V_co]):
-    """A queue or a channel."""
-
-    name: str
-
-    def _item(self, stored: bytes) -> V_co: ...
-
-
-class Delivery(Generic[V_co]):
-    """A job or a message that a consumer has received.
-
-    Attributes:
-        source: The queue or the channel, as it was given to the consumer.
-        id: The job's ID; 0 for a message.
-        token: Identifies this delivery among those of its consumer, and is a fencing token; 0 for a message.
-        attempt: How many times the job has been delivered, including this time.
-    """
-
-    def __init__(
-        self, source: Source[V_co], item: Any, taken: Taken | None = None, holder: _Holder | None = None
-    ) -> None:
-        """Called by `Consumer`."""
-        self.source, self._item, self._holder = source, item, holder
-        self.id, self.token, self.attempt = (taken.job, taken.token, taken.attempt) if taken else (0, 0, 1)
-        self._may_be_incomplete = False
-        """See `judge`."""
-
-    def __repr__(self) -> str:
-        return f"<delivery of job {self.id} from {self.source!r}>" if self.id else f"<from {self.source!r}>"
-
-    @property
-    def item(self) -> V_co:
-        """The item or the message."""
-        return cast("V_co", self._item)
-
-    def check(self) -> None:
-        """Raise `LockLost` if the job was settled, or its lease may have ended.
-
-        This sends no request, so it does not notice that another client has ended the job.
-        """
-        if self._holder is not None:
-            consumer, lease = self._holder
-            consumer._check_process()
-            if why := lease.why_lost() if self.token in consumer._held else "it has been settled":
-                raise LockLost(f"the job is lost: {why}")
-
-    def _in_transaction(self) -> _InTransaction:
-        if self._holder is None:
-            raise UsageError("a message of a channel is not held, and needs no acknowledgement")
-        self._holder.consumer._check_process()
-        self._may_be_incomplete = True
-        return _InTransaction(self._holder.consumer, self.source.name, self.token)
-
-
-class _Holder(NamedTuple):
-    consumer: ConsumerCalls[Any]
-    lease: ConsumerLease
-
-
-class _InTransaction(NamedTuple):
-    """The `HeldJob` of a delivery."""
-
-    consumer: ConsumerCalls[Any]
-    queue: str
-    token: int
-
-    @property
-    def requests(self) -> Requests[Any]:
-        return self.consumer._requests
-
-    def held(self) -> tuple[Any, ...]:
-        return Structures.queue_holds, self.queue, self.token
-
-    def done(self) -> tuple[Any, ...]:
-        return Structures.queue_done, self.queue, self.token
-
-    def acknowledging(self) -> None:
-        """Do nothing, because the renewals do not depend on the job."""
-
-    def acknowledged(self, applied: bool | None) -> None:
-        if applied:
-            self.consumer._forget(self.token)
-
-    def found_lost(self) -> None:
-        self.consumer._forget(self.token)  # Otherwise, it would count against the prefetch for ever.
 
 
 class _Arrival(NamedTuple):
@@ -191,6 +107,7 @@ class ConsumerCalls(Generic[V]):
         self._process = os.getpid()
         self._lease = self._new_lease()
         self._queues: dict[str, Source[V]] = {}
+        self._choosing = ConsumerQueues(self._loop.time)
         self._channels: dict[str, Source[V]] = {}
         self._held: dict[int, Delivery[V]] = {}
         """The jobs that have not been settled, by token. They include those of lost leases."""
@@ -203,7 +120,6 @@ class ConsumerCalls(Generic[V]):
         self._missed: dict[str, None] = {}
         """The channels whose subscriptions were interrupted. These gaps follow all messages in `_ready`."""
         self._is_drained = self._is_woken = self._is_closed = self._is_full = False
-        self._turn = 0
         self._changed = asyncio.Event()
         """Ends a wait, because it may be waiting for the wrong things."""
         self._overdue = asyncio.Event()
@@ -211,7 +127,6 @@ class ConsumerCalls(Generic[V]):
         self._subscribing = asyncio.Lock()
         self._keeping: asyncio.Task[None] | None = None
         self.prefetch = prefetch
-        self._order: tuple[str, ...] = ()
 
     def __reduce__(self) -> Any:
         raise TypeError("a consumer belongs to its process: open one in each")
@@ -234,13 +149,13 @@ class ConsumerCalls(Generic[V]):
 
         Other queues come last. If it is empty, all queues take turns.
         """
-        return self._order
+        return self._choosing.order
 
     @order.setter
     def order(self, names: Sequence[str]) -> None:
         if not (isinstance(names, list | tuple) and all(isinstance(each, str) for each in names)):
             raise UsageError(f"order must be a list of the names of queues, not {names!r:.50}")
-        self._order = tuple(names)
+        self._choosing.order = tuple(names)
 
     # ---- Sources
 
@@ -266,6 +181,8 @@ class ConsumerCalls(Generic[V]):
         self._notify(self._changed)
         if sources is self._channels:
             await relay(self._loop, self._resume)
+        else:
+            self._choosing.last_tokens.pop(source.name, None)
 
     async def _check_kind(self, name: str) -> None:
         """Raise `UsageError` if another kind of structure has a queue's name."""
@@ -336,25 +253,38 @@ class ConsumerCalls(Generic[V]):
         if self._lease.needs_undo:
             await self._lease.undo(requests)
         is_idle = self._is_drained or self._room <= 0
-        has_to_wait = is_idle and not (once or self._unsent)
-        if has_to_wait and not (left > 0 and await relay(self._loop, partial(self._wait, left))):
+        woken: list[str] | None = []
+        if is_idle and not (once or self._unsent):
+            woken = await relay(self._loop, partial(self._wait, left)) if left > 0 else None
+        if woken is None:
             return self._loop.time() >= deadline
-        await self._request(requests)
-        return self._loop.time() >= deadline and not self._needs_resuming
+        is_complete = await self._request(requests, woken)
+        return is_complete and self._loop.time() >= deadline and not self._needs_resuming
 
     @property
     def _room(self) -> int:
         return self._prefetch - len(self._held)
 
-    async def _request(self, requests: Requests[Any]) -> None:
-        """Send the reports and take a batch. If the response does not reach `_arrival`, it will be undone."""
+    async def _request(self, requests: Requests[Any], woken: list[str]) -> bool:
+        """Send the reports and take a batch. Return False if queues with jobs were left out.
+
+        If the response does not reach `_arrival`, the lease's `undo` returns its jobs.
+
+        Args:
+            woken: The queues that a wait has just reported.
+        """
         await self._send_failures(requests)
-        lease, queues, cursors = self._lease, self._queues.copy(), self._lease.cursors.copy()
+        queues, choosing = self._queues.copy(), self._choosing
+        # A take gets a job from each queue in turn, so an `order` allows only one job.
+        count = min(max(self._room, 0), 1 if choosing.order and len(queues) > 1 else BATCH_MAX)
+        if len(queues) <= FEW:
+            names, is_complete = choosing.in_order(queues), True
+        else:
+            names, is_complete = await choosing.choose_among_many(requests, queues, woken, count)
+        lease, cursors = self._lease, self._lease.cursors.copy()
         if self._missed:  # Another thread has subscribed again, and the notice precedes the new messages.
-            return
+            return True
         done = self._unsent_done()
-        names = self._in_order(queues)
-        count = min(max(self._room, 0), 1 if self._order and len(names) > 1 else BATCH_MAX)
         lease.serial = serial = lease.serial + 1
         try:
             arguments = names, lease.id, serial, count, self._attempts, done, cursors
@@ -363,7 +293,7 @@ class ConsumerCalls(Generic[V]):
             if batch is None:
                 lease.has_ended = True
             else:
-                self._is_drained = batch.is_complete
+                self._is_drained = batch.is_complete and is_complete
                 if batch.jobs or batch.messages:
                     self._arrival = _Arrival(batch, lease, queues, cursors)
         except BaseException:
@@ -371,13 +301,7 @@ class ConsumerCalls(Generic[V]):
                 lease.abandoned = serial
             raise
         self._confirm(done)
-
-    def _in_order(self, queues: dict[str, Source[V]]) -> list[str]:
-        """Return the names for a take. It gets a job from each in turn, so an `order` allows only one job."""
-        names = list(queues)
-        self._turn = turn = (self._turn + 1) % (len(names) or 1)  # Each queue is first in turn.
-        preferred = [name for name in self.order if name in queues]
-        return list(dict.fromkeys([*preferred, *names[turn:], *names[:turn]]))
+        return is_complete
 
     def _unpack(self) -> None:
         """Decode the latest batch. If this is interrupted, it can run again."""
@@ -420,13 +344,14 @@ class ConsumerCalls(Generic[V]):
 
     def _unpack_job(self, taken: Taken, arrival: _Arrival) -> Delivery[V] | None:
         queue = arrival.queues[taken.queue]
+        self._choosing.last_tokens[taken.queue] = taken.token
         try:
             item = queue._item(taken.item)
         except UsageError as error:
             verdict = judge_unreadable(error, taken.job, taken.attempt, self._attempts)
             self._unsent[taken.token] = report_of(taken.queue, taken.token, taken.job, verdict)
             return None
-        self._held[taken.token] = delivery = Delivery(queue, item, taken, _Holder(self, arrival.lease))
+        self._held[taken.token] = delivery = Delivery(queue, item, taken, Holder(self, arrival.lease))
         return delivery
 
     def _drop_lost(self) -> None:
@@ -470,21 +395,15 @@ class ConsumerCalls(Generic[V]):
         error, self._ready, self._missed = MessagesMissed(list(dict.fromkeys(channels))), rest, missed
         raise error
 
-    async def _wait(self, seconds: float) -> bool:
-        """Return whether there may be something to take, after at most `seconds`, or after a change."""
+    async def _wait(self, seconds: float) -> list[str] | None:
+        """Wait until a take is due, and return the queues that have jobs. After a change, return None."""
         self._changed.clear()
         self._is_full = True  # This comes first, so that another thread cannot make room unnoticed.
         self._is_full = self._room <= 0
         if self._is_woken or self._is_closed or self._unsent or self._missed or self._needs_resuming:
-            return False
-        lease, watch = self._lease, self._requests.watch
-        # One wait for each queue lets the member wake only as many workers as that queue has items.
-        waits: list[Coroutine[Any, Any, object]] = [
-            watch(Structures.queue_waiting, name).wait_while(0, seconds, claim=True)
-            for name in ([] if self._is_full else list(self._queues))
-        ]
-        if cursors := lease.cursors.copy():
-            waits.append(watch(Structures.consumer_has_news, lease.id, cursors).wait_while(False, seconds))
+            return None
+        names = [] if self._is_full else list(self._queues)
+        waits = self._choosing.waits(self._requests, names, self._lease, seconds)
         tasks = list(map(self._loop.create_task, waits))
         changed = self._loop.create_task(self._changed.wait())
         try:
@@ -497,7 +416,8 @@ class ConsumerCalls(Generic[V]):
             ]
         for error in filter(None, errors):
             raise error
-        return any(task.result() for task in tasks if task.done())
+        results = (task.result() for task in tasks if task.done())
+        return next((each for each in results if each is not None), None)
 
     def wake(self) -> None:
         """Make the running `take` return, or else the next one. Safe in any thread or signal handler."""
