@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Annotated, Generic, NamedTuple, TypeVar
+from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
@@ -26,7 +26,8 @@ _KEPT_MAX = 100_000
 """Limit on the total length of the lists. The oldest make room."""
 
 _Name = Annotated[str, msgspec.Meta(max_length=NAME_MAX)]
-_decode_names = msgpack_decoder(Annotated[list[_Name], msgspec.Meta(max_length=QUEUES_MAX)]).decode
+_Names: Any = Annotated[list[_Name], msgspec.Meta(max_length=QUEUES_MAX)]
+_decode_names: Callable[[msgspec.Raw], list[str]] = msgpack_decoder(_Names).decode
 
 
 class QueuesWait(msgspec.Struct, array_like=True, frozen=True):

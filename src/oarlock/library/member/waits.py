@@ -517,12 +517,14 @@ class Waits:
         reads = self._reads
         if not waits:
             await reads.barrier(timeout)
-            due = min(map(attrgetter("valid_until"), self._current_queues(request)), default=math.inf)
-            await reads.read_current(partial(has_passed, due), timeout)  # A delay may have ended.
         while writable is not None and not writable.is_set():
             await writable.wait()
-        queues = self._current_queues(request)
-        if (ready := [name for group, name in queues.items() if group.has_items]) or not waits:
+        queues, ready = self._ready_queues(request)
+        if not waits and min(self._due, self._machine.extensions.next_expiry) <= reads.time:
+            due = min(map(attrgetter("valid_until"), queues), default=math.inf)
+            await reads.read_current(partial(has_passed, due), timeout)  # A delay or a lease may have ended.
+            queues, ready = self._ready_queues(request)
+        if ready or not waits:
             return msgspec.msgpack.encode(ready)
         self._check_room(len(queues) + 1)
         groups = dict.fromkeys(queues, ZERO)
@@ -538,28 +540,28 @@ class Waits:
         ready = [name for group, name in queues.items() if group.has_items or group.woken]
         return msgspec.msgpack.encode(ready)
 
-    def _current_queues(self, request: QueuesWait) -> dict[_Group, str]:
-        """Return the groups of a consumer's queues with their names, after updating their `has_items`."""
+    def _ready_queues(self, request: QueuesWait) -> tuple[dict[_Group, str], list[str]]:
+        """Return the groups of a consumer's queues with their names, and the names of those with items."""
         if self._stopped:
             raise Stopped(_STOPPED)
         self._reads.check_readable()
-        queues = self._queue_lists.find(request.names)
-        now, dirty, dirty_prefixes = self._machine.time, self._dirty, self._dirty_prefixes
-        for group in queues:
-            if (
-                group.has_items is None
-                or group.valid_until <= now
-                or group in dirty
-                or group.prefix in dirty_prefixes
-            ):
+        queues, now = self._queue_lists.find(request.names), self._machine.time
+        if self._scheduled or self._due <= now:  # Some groups have yet to be evaluated.
+            for group in queues:
+                if group in self._dirty or group.prefix in self._dirty_prefixes or group.valid_until <= now:
+                    group.has_items = None
+        candidates = [group for group in queues if group.has_items is not False]
+        for group in candidates:
+            if group.has_items is None:
                 self._count_items(group)
-        return queues
+        return queues, [queues[group] for group in candidates if group.has_items]
 
     def _count_items(self, group: _Group) -> None:
-        group.has_items = None  # The query raises if the name is not that of a queue.
         result = self._reads.read(group.query.run, clock := QueryClock(self._machine.time))
         group.has_items = not (isinstance(result, bytes) and _available(result) == 0)
-        if group.waiters and group.has_items:  # Their deadline may be the one that is replaced here.
+        if (
+            group.waiters and group.has_items
+        ):  # Their wake-up may depend on the deadline that is replaced here.
             self._mark(group)
         self._set_validity(group, clock.valid_until)
 

@@ -25,7 +25,7 @@ FEW = 8
 """Naming this many queues in vain costs less than asking which of them have jobs."""
 _REFUSED_SECONDS = 60.0
 """After this long, a consumer tries again whether its member can wait for several queues."""
-_NO_QUEUES, _NO_NEWS = (digest(msgspec.msgpack.encode(result)) for result in ([], False))
+_NO_QUEUES, _NO_NEWS = digest(msgspec.msgpack.encode([])), digest(msgspec.msgpack.encode(False))
 _decode_names = msgpack_decoder(list[str]).decode
 
 Wait = Coroutine[Any, Any, list[str] | None]
