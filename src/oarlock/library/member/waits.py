@@ -167,6 +167,10 @@ class Waits:
     def __len__(self) -> int:
         return self._count
 
+    def idle_workers(self) -> dict[str, int]:
+        """Return how many workers wait for an item, for each queue that has any."""
+        return {queue: len(group.waiters) for queue, group in self.workers.items() if group.waiters}
+
     async def wait(
         self,
         call: bytes,

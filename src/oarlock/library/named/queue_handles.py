@@ -74,42 +74,38 @@ class QueueCalls(Named, Generic[V]):
         if state not in get_args(JobState):
             raise UsageError(f"the state of a job is one of {get_args(JobState)}, not {state!r:.50}")
         await require_jobs(self._requests, "a list of jobs")
-        page: Page = await self._requests.query(Structures.queue_jobs, self.name, state, None)
+        page: Page = await self._query(Structures.queue_jobs, state, None)
         yield self._describe(page)
         while page.next is not None:
-            page = await self._requests.query(Structures.queue_jobs, self.name, state, page.next)
+            page = await self._query(Structures.queue_jobs, state, page.next)
             yield self._describe(page)
 
     @Either
     async def job(self, id: int) -> JobInfo[V] | None:
         """Return the job with this ID, or None if it has ended."""
         await require_jobs(self._requests, "a job's ID")
-        return next(
-            iter(self._describe(await self._requests.query(Structures.queue_job, self.name, id))), None
-        )
+        return next(iter(self._describe(await self._query(Structures.queue_job, id))), None)
 
     @Either
     async def retry(self, id: int) -> bool:
         """Make a delayed job available now, or a dead one with new attempts. Return False for any other."""
-        await require_jobs(self._requests, "a job's ID")
-        return await self._requests.submit(Structures.queue_retry, self.name, id)
+        return await self._submit(Structures.queue_retry, id)
 
     @Either
     async def delete(self, id: int) -> bool:
         """Delete a job in any state, and return whether it existed."""
-        await require_jobs(self._requests, "a job's ID")
-        return await self._requests.submit(Structures.queue_delete, self.name, id)
+        return await self._submit(Structures.queue_delete, id)
 
     @Either
     async def waiting(self) -> int:
         """Return the number of available items."""
-        return await self._requests.query(Structures.queue_waiting, self.name)
+        return await self._query(Structures.queue_waiting)
 
     @Either
     async def dead_letters(self, count: int = 100) -> list[V]:
         """Return the oldest dead letters. Those that do not fit the type are logged, and left out."""
         items, errors = [], []
-        for stored in await self._requests.query(Structures.queue_dead_letters, self.name, count):
+        for stored in await self._query(Structures.queue_dead_letters, count):
             try:
                 items.append(self._item(stored))
             except UsageError as error:
@@ -123,12 +119,12 @@ class QueueCalls(Named, Generic[V]):
     @Either
     async def retry_dead(self) -> int:
         """Append all dead letters to the queue, and return their number."""
-        return await self._requests.submit(Structures.queue_retry_dead, self.name)
+        return await self._submit(Structures.queue_retry_dead)
 
     @Either
     async def clear_dead(self) -> int:
         """Delete all dead letters, and return their number."""
-        return await self._requests.submit(Structures.queue_clear_dead, self.name)
+        return await self._submit(Structures.queue_clear_dead)
 
     def _item(self, stored: bytes) -> V:
         item: V = self._values.decode(stored[STAMP.size :], self.name, self._retired)
@@ -183,4 +179,4 @@ class NamedQueue(QueueCalls[V]):
 
     def watch(self) -> Watch[int]:
         """Iterate over the number of available items."""
-        return self._requests.watch(Structures.queue_waiting, self.name)
+        return self._watch(Structures.queue_waiting)
