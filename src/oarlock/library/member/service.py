@@ -559,7 +559,7 @@ class Connection(asyncio.Protocol):
                 self._service.check_status(self)
                 return msgspec.json.encode(frontend.runtime.turning_points(since))
             case GetIdleWorkers():
-                return encode({queue: len(each.waiters) for queue, each in frontend.waits.workers.items()})
+                return encode(frontend.waits.idle_workers())
         return await self._administer(request, timeout)
 
     def require_admin(self) -> Access:
