@@ -3,7 +3,7 @@
 #   chmod 644 cluster/*.toml    # a secret keeps its owner and mode; the directory stays private
 #   docker compose -f deploy/compose-replica.yaml up --build --detach
 #   docker compose -f deploy/compose-replica.yaml run --rm admin status
-# Applications run in the same network, with the secret `client`: see docs/guide/ready-member.md.
+# Applications run in the same network, with the secret `client`: see docs/guide/containers.md.
 name: oarlock-replica
 
 x-image: &image

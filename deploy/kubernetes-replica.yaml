@@ -8,7 +8,7 @@
 #     --from-file cluster/oarlock-replica-1.toml --from-file cluster/oarlock-replica-2.toml
 #   kubectl create secret generic oarlock-client --from-file cluster/client.toml
 #   kubectl apply -f deploy/kubernetes-replica.yaml
-# Applications get the second secret as OARLOCK_CLUSTER: see docs/guide/ready-member.md.
+# Applications get the second secret as OARLOCK_CLUSTER: see docs/guide/containers.md.
 apiVersion: v1
 kind: Service
 metadata:

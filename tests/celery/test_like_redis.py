@@ -21,7 +21,7 @@ from tests.polling import insist
 
 pytestmark = pytest.mark.peers
 
-GUIDE = Path(__file__).parents[2] / "docs/guide/library/celery.md"
+REFERENCE = Path(__file__).parents[2] / "docs/reference/celery.md"
 LARGE = "x" * 2_100_000
 TOMORROW = datetime.now(UTC) + timedelta(days=1)
 
@@ -185,4 +185,4 @@ def test_oarlock_does_what_redis_does_or_the_manual_lists_the_difference(
     assert theirs == case.on_redis
     assert outcome(case, tmp_path) == (case.on_oarlock if case.row else theirs)
     if case.row:
-        assert f"\n| {case.row}" in GUIDE.read_text().partition("## What differs")[2]
+        assert f"\n| {case.row}" in REFERENCE.read_text().partition("## What differs")[2]

@@ -104,4 +104,4 @@ def test_the_reference_lists_every_command_and_key() -> None:
 @pytest.mark.parametrize("name", ["compose-replica.yaml", "kubernetes-replica.yaml"])
 def test_the_guide_has_the_commands_that_the_test_of_the_containers_follows(name: str) -> None:
     commands = re.findall(r"^#   (.*?)(?:    #.*)?$", (ROOT / "deploy" / name).read_text(), re.MULTILINE)
-    assert "\n".join([*commands, ""]) in blocks(ROOT / "docs/guide/ready-member.md", "sh")
+    assert "\n".join([*commands, ""]) in blocks(ROOT / "docs/guide/containers.md", "sh")

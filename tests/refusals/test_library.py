@@ -269,7 +269,7 @@ async def budgets_jobs_and_consumers(cluster: Cluster) -> Provoke:
     )
 
 
-@TABLE.case("keys that `get_many` reads", "one [transaction](../guide/library/transactions.md#limits)")
+@TABLE.case("keys that `get_many` reads", "one transaction")
 async def keys_and_steps(cluster: Cluster) -> Provoke:
     keys, steps = [f"{number:050}" for number in range(10_001)], [LoggedStep(bytes(200))] * (STEPS_MAX + 1)
     await cluster.start(Structures)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import pairwise
 from pathlib import Path
 
 from tests.refusals import test_library, test_server
@@ -22,13 +21,12 @@ NO_REFUSALS = {
 
 
 def rows() -> list[str]:
-    """Return the first cell of each row in the tables, without their heads."""
-    lines = LIMITS.read_text().splitlines()
-    return [
-        line.split("|")[1].strip()
-        for line, following in pairwise([*lines, ""])
-        if line.startswith("| ") and not following.startswith("|---")
-    ]
+    """Return the first cell of each row in the tables, without their heads.
+
+    A table with the column "beyond it" only spells out one row of another table, so it is left out.
+    """
+    tables = [part.splitlines() for part in LIMITS.read_text().split("\n\n") if part.startswith("| ")]
+    return [row.split("|")[1].strip() for head, _, *body in tables if "beyond it" not in head for row in body]
 
 
 def test_every_limit_is_provoked_or_is_no_refusal() -> None:

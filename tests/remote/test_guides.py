@@ -41,7 +41,9 @@ async def output_of(code: str) -> str:
 
 @pytest.mark.slow
 async def test_the_recipes(oarlock_member: Any) -> None:
-    assert [await output_of(each) for each in programs("recipes")] == [
+    [barrier] = blocks(ROOT / "docs/reference/structures.md", "python")
+    barrier = barrier.replace("connect()", "connect(request_timeout=60)")
+    assert [await output_of(each) for each in (*programs("recipes"), barrier)] == [
         "writing the report with token 1",
         "1",
         "exported ann\nexported bob\nexported cid",

@@ -55,5 +55,5 @@ def test_the_status_of_an_earlier_release_lists_no_step() -> None:
 
 
 def test_the_manual_explains_each_step() -> None:
-    manual = Path(ROOT, "docs/guide/health.md").read_text()
+    manual = Path(ROOT, "docs/internals/life-cycle.md").read_text()
     assert [step for step in Step if f"| `{step}` |" not in manual] == []
