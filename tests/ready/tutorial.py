@@ -1,4 +1,4 @@
-"""Follows docs/start.md and docs/guide/ready-member.md, with one network namespace and directory per host.
+"""Follows docs/start.md and the guides to operating it, with one network namespace and directory per host.
 
 Run it in an empty directory with ``unshare --map-root-user --net --mount``, so that it reaches no other
 network. It uses the `oarlock` and `python` on the PATH. Only `scp` is replaced, by a local copy.
@@ -22,13 +22,18 @@ from oarlock.runtime.startup import unfinished
 from oarlock.runtime.status import Status
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGES = (DOCS / "start.md").read_text().partition("## The etcd server")[0] + (
-    DOCS / "guide/ready-member.md"
-).read_text().partition("## Run it in containers")[0]
-BLOCKS = re.findall(r"^ *```(\w+)\n(.*?)^ *```", PAGES, re.MULTILINE | re.DOTALL)
+TUTORIAL = (DOCS / "start.md").read_text()
+GUIDES = "".join(
+    (DOCS / f"guide/{page}.md").read_text() for page in ("ready-member", "members", "backup", "recover")
+)
+BLOCK = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 LINES = {
-    line.partition("#")[0].strip() for kind, code in BLOCKS if kind == "sh" for line in code.splitlines()
+    line.partition("#")[0].strip().replace("d.toml", "a.toml").replace("10.0.0.4:", "10.0.0.1:")
+    for kind, code in BLOCK.findall(TUTORIAL + GUIDES)
+    if kind == "sh"
+    for line in code.splitlines()
 }
+"""The commands. Those that copy or use the file of the new host d are written for a, like all others."""
 HOSTS = {name: f"10.0.0.{number}" for number, name in enumerate("abcd", 1)}
 PATIENCE = 90
 
@@ -189,9 +194,11 @@ def recover_without_a_backup() -> None:
     assert produce("recovered").wait(PATIENCE) == 0
     wipe("b")
     assert stop([members["a"]]) == [0]
+    assert "Last entry: term" in run(step("oarlock member recover --data-dir a.data --dry-run"), "a")
+    run(step("cp"), "a")
     run(step("oarlock member recover"), "a")
     start("a")
-    add = step("oarlock replica add").replace(f"d={HOSTS['d']}", f"b={HOSTS['b']}")
+    add = step("oarlock replica add b")
     earlier = add.replace(f"b={HOSTS['b']}", f"c={HOSTS['c']}")
     assert "c.toml is the file of an earlier member: delete it" in run(earlier, ok=False)
     for name in "bcd":
@@ -206,7 +213,7 @@ def recover_without_a_backup() -> None:
 
 def main() -> None:
     os.environ["PYTHONUNBUFFERED"] = "1"
-    for kind, code in BLOCKS:
+    for kind, code in BLOCK.findall(TUTORIAL):
         if kind == "python":
             Path(code.split()[1]).write_text(code)
     for line in ("link set lo up", "link add lan up type bridge", "address add 10.0.0.100/24 dev lan"):
@@ -237,7 +244,7 @@ def main() -> None:
     check_delivery(produce("wiped"))
     wait_for_voters("abc")
 
-    run(step("oarlock replica add"))
+    run(step("oarlock replica add d"))
     start("d")
     wait_for_voters("abcd")
     run(step("oarlock replica remove"))
