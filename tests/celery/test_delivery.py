@@ -124,22 +124,56 @@ def test_a_task_that_is_requeued_goes_behind_the_others(shop: Shop) -> None:
         assert argument(next(messages)) == "healthy"
 
 
+def die(shop: Shop, member: Any, prefetch: int = 1) -> list[Any]:
+    """Take tasks as a worker that is then killed, and return their arguments."""
+    with worker(shop, "celery", prefetch=prefetch) as messages:
+        taken = [argument(next(messages)) for _ in range(prefetch)]
+        member.advance(121)  # The lease ends.
+    return taken
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("strategy", ["round_robin", "priority"])
-def test_a_task_that_kills_its_worker_does_not_always_precede_those_that_were_prefetched_with_it(
-    shop: Shop, oarlock_member: Any, strategy: str
+@pytest.mark.parametrize("prefetched", [["fatal"], ["fatal", "bystander"]])
+def test_a_task_that_keeps_killing_its_worker_lets_all_others_run_and_is_not_lost(
+    shop: Shop, oarlock_member: Any, prefetched: list[str]
 ) -> None:
-    shop.app.conf.broker_transport_options["queue_order_strategy"] = strategy
-    for name in ("fatal", "healthy"):
+    for name in prefetched:
         shop.note.delay(name)
-    queue, first = oarlock_member.client.queue(f"{shop.prefix}/celery"), []
-    while "healthy" not in first and len(first) < 20:
-        with worker(shop, "celery", "other", prefetch=2) as messages:
-            first.append(argument(next(messages)))
-            next(messages)  # The other task has been prefetched.
-            oarlock_member.advance(200)  # The lease ends, as if the worker had died.
-        assert queue.waiting() == 2
-    assert (first[0], first[-1]) == ("fatal", "healthy")
+    shop.note.delay("healthy")
+    shop.note.apply_async(["unimportant"], priority=9)
+    for _ in range(2):
+        assert die(shop, oarlock_member, len(prefetched)) == prefetched
+    with worker(shop, "celery", prefetch=len(prefetched)) as messages:
+        for name in ("healthy", "unimportant"):
+            message = next(messages)
+            assert argument(message) == name
+            message.ack()
+        oarlock_member.advance(31)
+        assert {argument(next(messages)) for _ in prefetched} == set(prefetched)
+
+
+@pytest.mark.slow
+def test_a_fatal_task_waits_longer_each_time_but_at_most_an_hour(shop: Shop, oarlock_member: Any) -> None:
+    queue = oarlock_member.client.queue(f"{shop.prefix}/celery")
+    shop.note.delay("fatal")
+    die(shop, oarlock_member)
+    for longest in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
+        assert die(shop, oarlock_member) == ["fatal"]
+        shop.note.apply_async(["healthy"], priority=9)
+        with worker(shop, "celery") as messages:
+            next(messages).ack()
+        [job] = queue.jobs("delayed")
+        assert longest / 2 <= job.due_in + job.failed_ago + 0.01 <= longest + 0.02
+        oarlock_member.advance(longest)
+
+
+@pytest.mark.slow
+def test_a_task_that_workers_keep_returning_is_not_delayed(shop: Shop) -> None:
+    shop.note.delay("busy")
+    for _ in range(3):
+        with worker(shop, "celery") as messages:
+            next(messages).requeue()
+            assert argument(next(messages)) == "busy"  # It returns again when the worker stops.
 
 
 @pytest.mark.parametrize(("strategy", "order"), [("priority", "zzzaaa"), ("sorted", "aaazzz")])

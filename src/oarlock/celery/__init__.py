@@ -6,7 +6,8 @@
     result_backend = "oarlock://"
 
 Reading order: `clusters` and `settings`; `transport` and `channel`, with `publishing` to send, and
-`connection` and `inbox` to receive; `backend`, with `waiting`, `shortening` and `chords`; `beat`.
+`connection`, `inbox` and `fatal_tasks` to receive; `backend`, with `waiting`, `shortening` and `chords`;
+`beat`.
 """
 
 from __future__ import annotations

@@ -8,13 +8,14 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from kombu import exceptions
 
 from oarlock.celery.clusters import is_worker
 from oarlock.celery.envelopes import Delivery, Envelope, Timetable, priority_in, unpack
 from oarlock.celery.errors import as_connection_errors
+from oarlock.celery.fatal_tasks import POSTPONED, postponement
 from oarlock.celery.inbox import Inbox
 from oarlock.celery.publishing import Binding, Publisher
 from oarlock.errors import LockLost, OarlockError
@@ -209,6 +210,11 @@ class Connection:
             self.inbox.requeue(job, delay=delay)
             return False
         if job.attempt > 1 and self._adopt(channel, job):
+            return False
+        if delay := postponement(cast("NamedQueue[Envelope]", job.source), job):
+            why = "the job %d of %r may have killed its worker, so it waits for %d seconds"
+            _log.warning(why, job.id, job.source.name, delay)
+            self.inbox.requeue(job, POSTPONED, delay)
             return False
         channel.unacknowledged[message.delivery_tag] = job
         if receiver.no_ack:

@@ -14,7 +14,6 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from zlib import crc32
 
 from oarlock.celery.envelopes import Delivery, Envelope
 from oarlock.errors import MessagesMissed, OarlockError, RequestError
@@ -162,17 +161,13 @@ class Inbox:
             done = self._done.copy()
         deliveries: list[Delivery] = []
         try:
-            deliveries += self._consumer.take(ack=done)
-            # With an order, a take returns one job, but those that keep returning have to be ranked together.
-            with suppress(RequestError):  # The next take waits for the end of an outage.
-                while deliveries and _rank(deliveries[-1]) and (more := self._consumer.take(0)):
-                    deliveries += more
+            deliveries = self._consumer.take(ack=done)
         except MessagesMissed as error:
             _log.warning("control commands, such as revocations, or events may be lost: %s", error)
         with self._changed:
             # The consumer has them now, even if it was woken before it sent them.
             del self._done[: len(done)]
-            for each in sorted(deliveries, key=_rank):
+            for each in deliveries:
                 (self._jobs if each.token else self._messages).append(each)
             self._announce()
         self._return_unwanted()
@@ -202,11 +197,3 @@ class Inbox:
                 self._clapper.send(b"\0")
             else:
                 self.bell.recv(1)
-
-
-def _rank(delivery: Delivery) -> int:
-    """Put the jobs that keep returning last, in an order that changes with each attempt.
-
-    One of them may be killing its worker. The jobs that were prefetched behind it return with it each time.
-    """
-    return 0 if delivery.attempt <= 2 else 1 + crc32(f"{delivery.attempt}/{delivery.id}".encode())
