@@ -74,7 +74,7 @@ def fresh_warnings() -> None:
         ({"broker_use_ssl": {"ssl_password": TOKEN}}, "broker_use_ssl"),
         ({"redis_backend_use_ssl": {"ssl_password": TOKEN}}, "redis_backend_use_ssl"),
         ({"broker_password": TOKEN}, "broker_password"),
-        ({"broker_url": "oarlock://;oarlock://"}, "several URLs"),
+        ({"broker_url": "oarlock://;oarlock://"}, "give each cluster workers of its own"),
         ({"task_queue_max_priority": 10}, "lowest number"),
         ({"task_protocol": 1}, "task_protocol"),
         ({"task_queues": [Queue("celery", max_length=5)]}, "x-max-length"),

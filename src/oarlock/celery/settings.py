@@ -42,7 +42,8 @@ def check_broker(client: Any) -> None:
     if len(client.alt) > 1:
         warn_once(
             "the broker has several URLs, but a worker that has connected waits for its cluster, and misses "
-            "the tasks that are sent to another one. One client's file already lists all members of a cluster"
+            "the tasks that are sent to another one: give each cluster workers of its own. One client's "
+            "file already lists all members of a cluster"
         )
     _check_options("broker_transport_options", client.transport_options, _BROKER_OPTIONS)
     if (client.transport_options.get("queue_order_strategy") or "round_robin") not in _STRATEGIES:
