@@ -160,3 +160,21 @@ def test_a_job_that_returns_with_a_new_lease_is_not_delivered_twice(
         assert second.payload == "second"
         first.requeue()
         assert mail.get(timeout=PATIENCE).payload == "first"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("size", "route"),
+    [(2 << 20, {}), (17 << 20, {}), (1 << 20, {"exchange": "topics", "routing_key": "mail.out"})],
+    ids=["above the limit of a command", "above that of a request", "in two copies"],
+)
+def test_a_task_that_is_too_large_is_refused_with_the_way_out(
+    shop: Shop, oarlock_member: Any, size: int, route: dict[str, str]
+) -> None:
+    with shop.app.connection_for_write() as connection:
+        shop.app.amqp.queues["mail"](connection.default_channel).declare()
+        with pytest.raises(UsageError, match=r"the task 'note' was not sent.*bytes.*2 MiB.*pass their key"):
+            shop.note.apply_async(["x" * size], connection=connection, **route)
+    assert [
+        each.name for each in oarlock_member.client.structures() if each.size and "/celery/" in each.name
+    ] == []

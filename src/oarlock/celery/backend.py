@@ -30,6 +30,7 @@ from oarlock.celery.clusters import (
     timeout_in,
     without_credentials,
 )
+from oarlock.celery.envelopes import BYTES_MAX, size_of
 from oarlock.celery.settings import check_backend, warn_once
 from oarlock.celery.shortening import replacements, short_exception
 from oarlock.celery.waiting import changes, has_listener, read_many
@@ -39,8 +40,6 @@ from oarlock.sync import Cluster, NamedDict
 _log = logging.getLogger("oarlock.celery")
 
 BUDGET_BYTES = 256 << 20
-_RESULT_BYTES_MAX = (2 << 20) - 4096
-"""The limit of a command, less the room for a key and for the steps of a transaction."""
 _WAY_OUT = "store the data elsewhere, and return its key"
 _CALLBACK_SECONDS = 1.0
 """How soon the greenlet that serves `AsyncResult.then` also waits for a new result."""
@@ -146,13 +145,13 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     def _encode_to_fit(self, meta: Meta) -> str | bytes:
         """Encode a record. If it is too large, shorten its largest fields, except for a return value."""
         value: str | bytes = self.encode(meta)
-        if _size_of(value) <= _RESULT_BYTES_MAX:
+        if size_of(value) <= BYTES_MAX:
             return value
         shorter = dict(replacements(meta))
-        names = sorted(shorter, key=lambda name: _size_of(self.encode(meta[name])), reverse=True)
+        names = sorted(shorter, key=lambda name: size_of(self.encode(meta[name])), reverse=True)
         for count, name in enumerate(names, 1):
             meta |= {name: shorter[name], "shortened": names[:count]}
-            if _size_of(value := self.encode(meta)) <= _RESULT_BYTES_MAX:
+            if size_of(value := self.encode(meta)) <= BYTES_MAX:
                 _warn_if_shortened(meta)
                 break
         return value
@@ -164,7 +163,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     def _overwrite(self, key: str, value: str | bytes, ttl: float | None, state: str) -> None:
         stored = self._stored
         while (before := stored.get(key)) is None or self.decode(before)["status"] != states.SUCCESS:
-            if _size_of(before or "") + _size_of(value) > _RESULT_BYTES_MAX:
+            if size_of(before or "") + size_of(value) > BYTES_MAX:
                 # One command cannot hold both values. A success may replace anything that has arrived since
                 # the read. Another state must not, so the old one is deleted first, if it is still there.
                 if state == states.SUCCESS:
@@ -180,7 +179,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
 
     @contextmanager
     def _storing(self, value: str | bytes) -> Iterator[None]:
-        if (size := _size_of(value)) > _RESULT_BYTES_MAX:
+        if (size := size_of(value)) > BYTES_MAX:
             # For this error, Celery marks the task as failed, and those who wait for it learn why.
             raise EncodeError(f"the result has {_excess(size)}")
         try:
@@ -310,7 +309,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     def _outcome(self, task_id: str, state: str, result: Any) -> str | bytes:
         """Encode what a chord keeps of a part. A return value that is too large makes it a failed part."""
         outcome: str | bytes = self.encode([task_id, state, result])
-        if (size := _size_of(outcome)) > _RESULT_BYTES_MAX:
+        if (size := size_of(outcome)) > BYTES_MAX:
             if state not in states.EXCEPTION_STATES:
                 state = states.FAILURE
                 result = self.encode_result(EncodeError(f"the result has {_excess(size)}"), state)
@@ -328,8 +327,8 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
             body.delay(results)
         except Exception as error:
             message = f"Callback error: {error!r}"
-            size = sum(_size_of(each.outcome) for each in parts)
-            if isinstance(error, UsageError) and 2 * size > _RESULT_BYTES_MAX:  # A route may double a task.
+            size = sum(size_of(each.outcome) for each in parts)
+            if isinstance(error, UsageError) and 2 * size > BYTES_MAX:  # A route may double a task.
                 message += f". The results of a chord's parts have to fit into one task together: {_WAY_OUT}"
             self._fail(body, ChordError(message))
 
@@ -385,8 +384,4 @@ def _warn_if_shortened(meta: Meta) -> None:
 
 
 def _excess(size: int) -> str:
-    return f"{size:,} bytes, but the limit is {_RESULT_BYTES_MAX:,}: {_WAY_OUT}"
-
-
-def _size_of(value: str | bytes) -> int:
-    return len(value.encode() if isinstance(value, str) else value)
+    return f"{size:,} bytes, but the limit is {BYTES_MAX:,}: {_WAY_OUT}"

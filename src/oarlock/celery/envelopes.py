@@ -13,10 +13,14 @@ from kombu.message import Message
 from kombu.utils import json
 
 import oarlock
+from oarlock.errors import UsageError
 
 Envelope = dict[str, Any]
 """`meta` is the JSON of all but the body. `body` is the serializer's text or bytes, without base64."""
 Delivery = oarlock.Delivery[Envelope]
+
+BYTES_MAX = (2 << 20) - 4096
+"""The limit of a command, less the room for a key and for the steps of a transaction."""
 
 _TRANSIENT = 1
 _LEAD_SECONDS = 30.0
@@ -42,11 +46,23 @@ class Outgoing:
         self.exchange, self.routing_key = exchange, routing_key
         headers, properties = message["headers"], message["properties"]
         self.is_task = "task" in headers
+        self._task_name = headers.get("task")
         self.is_durable = self.is_task or properties.get("delivery_mode") != _TRANSIENT
         self.priority = priority_in(properties)
         self.delay = timetable.delay(headers) if self.is_task else 0.0
         meta = {**message, "exchange": exchange, "routing_key": routing_key}
         self.envelope: Envelope = {"body": meta.pop("body"), "meta": json.dumps(meta)}
+
+    def check_size(self, copies: int) -> None:
+        """Raise `UsageError` if one command cannot hold this number of copies."""
+        size = sum(map(size_of, self.envelope.values()))
+        if size * copies > BYTES_MAX:
+            what = f"the task {self._task_name!r:.200}" if self.is_task else "the task or message"
+            repeated = f", and its route needs {copies} copies" if copies > 1 else ""
+            raise UsageError(
+                f"{what} was not sent, because it has {size:,} bytes{repeated}, and the limit is just under "
+                "2 MiB: store large arguments elsewhere, and pass their key"
+            ) from None
 
 
 class Timetable:
@@ -77,6 +93,10 @@ class Timetable:
             self._early.add(task_id)
             heappush(self._due, (due, task_id))
         return task_id in self._early
+
+
+def size_of(value: str | bytes) -> int:
+    return len(value.encode(errors="replace") if isinstance(value, str) else value)
 
 
 def _time_of(eta: object) -> float | None:

@@ -170,16 +170,33 @@ class Publisher:
     def publish(self, message: Outgoing, timeout: float, *, fail_fast: bool = False) -> None:
         """Store a message in all its queues and channels with one command. Raises `OarlockError`."""
         queues, channels = self._route(message, timeout, fail_fast)
+        try:
+            is_received = self._store(message, queues, channels, timeout, fail_fast)
+        except UsageError:
+            message.check_size(len(queues) + len(channels))  # The cluster's refusal only speaks of a command.
+            raise
+        if message.is_task and not is_received:
+            self._report_unrouted(message.exchange, message.routing_key)
+
+    def _store(
+        self,
+        message: Outgoing,
+        queues: list[NamedQueue[Envelope]],
+        channels: list[NamedChannel[Envelope]],
+        timeout: float,
+        fail_fast: bool,
+    ) -> bool:
+        """Store a message. Return False if it turns out to have neither a queue nor a subscriber."""
         envelope, delay, priority = message.envelope, message.delay, message.priority
         condition = _condition.get() if message.is_durable else None
         if condition is not None and condition.cluster is not self.cluster:
             condition = None
         if condition is None and len(queues) == 1 and not channels:
             queues[0].within(timeout, fail_fast=fail_fast).put(envelope, delay=delay, priority=priority)
-            return
+            return True
         if not message.is_durable and len(channels) == 1 and not queues:
             channels[0].within(timeout, fail_fast=fail_fast).broadcast(envelope)
-            return
+            return True
         try:
             with self.cluster.transaction(timeout=timeout) as tx:
                 if condition is not None:
@@ -190,9 +207,8 @@ class Publisher:
         except ConditionFailed:
             if condition is None or not condition.is_optional:
                 raise
-            return
-        if message.is_task and not queues and not any(each.result for each in audiences):
-            self._report_unrouted(message.exchange, message.routing_key)
+            return True
+        return bool(queues) or any(each.result for each in audiences)
 
     def _report_unrouted(self, exchange: str, key: str) -> None:
         """Refuse a task that nobody has got, unless it was only meant for those who are listening."""
