@@ -7,6 +7,7 @@ module.
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,6 +17,9 @@ import msgspec
 
 T = TypeVar("T")
 _lock = threading.RLock()
+
+if hasattr(os, "register_at_fork"):  # A child must inherit neither a held lock nor a half-prepared type.
+    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
 
 
 @contextmanager

@@ -8,7 +8,6 @@ the form in which the reader would have stored it, and the reader then decodes i
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from functools import cached_property
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -17,6 +16,7 @@ from msgspec import Raw
 from msgspec.structs import asdict, replace
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.compatibility import (
     Mismatch,
     Node,

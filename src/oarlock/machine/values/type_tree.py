@@ -12,12 +12,13 @@ import types
 import typing
 from collections import abc
 from collections.abc import Callable, Iterator
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from typing import Any
 
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.pydantic_models import from_fields
 from oarlock.machine.values.records import Record, Style, style_of
 

@@ -1,0 +1,45 @@
+"""Types can be prepared in any thread, even while another one forks."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+FORKING = """
+import os, signal, threading
+from oarlock import decoders
+from oarlock.machine.values.type_tree import tree_of
+
+entered, forking, forked = threading.Barrier(3), threading.Event(), threading.Event()
+os.register_at_fork(before=forking.set)  # The latest hook runs first.
+
+def prepare():
+    with decoders._preparing():
+        entered.wait()
+        forking.wait()
+        forked.wait(0.05)
+
+def walk():
+    entered.wait()
+    forked.wait()
+    return []
+
+tree = tree_of(int)
+tree.walk = walk
+threading.Thread(target=prepare).start()
+threading.Thread(target=lambda: tree.records).start()
+entered.wait()
+if not os.fork():
+    signal.alarm(30)
+    os._exit(tree_of(str).native(b"\\xa1a") != "a" or tree_of(str).records != [])
+forked.set()
+assert os.wait()[1] == 0
+"""
+
+
+@pytest.mark.processes
+def test_a_child_can_build_decoders_although_it_was_forked_while_other_threads_did() -> None:
+    """A client works out a method's signature when it first calls the method, in any thread."""
+    subprocess.run([sys.executable, "-c", FORKING], check=True, timeout=60)
