@@ -145,7 +145,7 @@ __all__ = [
     "NamedDict",
     "NamedQueue",
     "NamedSet",
-    "NoRoom",  # compat: 0.1
+    "NoRoom",  # compat-api: 0.1
     "NotLeader",
     "OarlockError",
     "OutOfSpace",
@@ -172,7 +172,7 @@ __all__ = [
     "Step",
     "Stopped",
     "StorageError",
-    "Survivor",  # compat: 0.1
+    "Survivor",  # compat-api: 0.1
     "Transaction",
     "UsageError",
     "Watch",

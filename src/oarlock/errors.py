@@ -316,7 +316,7 @@ class OutOfSpace(Busy):
     _code = "out_of_space"
 
 
-NoRoom = OutOfSpace  # compat: 0.1
+NoRoom = OutOfSpace  # compat-api: 0.1
 
 
 class RequestTimeout(RequestError):

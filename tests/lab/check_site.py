@@ -146,7 +146,7 @@ class Checks:
             page.evaluate("dispatchEvent(new Event('resize'))")
             self._inspect(page, "free-play", screen, thorough=True)
         self._check_sharing(page)
-        for fragment, shown in RELEASED["links"].items():  # compat: 0.1
+        for fragment, shown in RELEASED["links"].items():  # compat-api: 0.1
             page.goto(self._url + fragment)
             expect(page.locator("#clock")).to_have_text(f"{fragment.rpartition('=')[2]} s")
             drawn = "; ".join(members(page)).replace(", not in the cluster", "")

@@ -117,7 +117,7 @@ class Publisher:
 
     def sources(self, name: str) -> list[NamedQueue[Envelope]]:
         """Return the queues from which a consumer takes."""
-        # compat: 0.4, which stores the tasks for the member of an enum under a name such as "Queues.MAIL".
+        # compat-data: 0.4, which stores the tasks for an enum's member under a name such as "Queues.MAIL".
         return list(map(self.queue, dict.fromkeys([text_of(name), f"{name}"])))
 
     def channel(self, exchange: str, kind: str, key: str) -> NamedChannel[Envelope]:

@@ -112,5 +112,5 @@ def _show_member(path: Path) -> None:
 def _show_old_backup(file: Path) -> None:
     from oarlock.cli.maintenance import temporary_store
 
-    with temporary_store(file) as store:  # compat: 0.1
+    with temporary_store(file) as store:  # compat-data: 0.1
         click.echo(f"{file}: a backup of Oarlock 0.1 up to revision {store.revision}")

@@ -139,7 +139,7 @@ def _lesson_fragment(lesson: str) -> str:
     from oarlock.lab.lessons import LESSONS, NUMBERED
 
     names = [each.name for each in LESSONS]
-    numbers = [str(number + 1) for number in range(len(NUMBERED))]  # compat: 0.1
+    numbers = [str(number + 1) for number in range(len(NUMBERED))]  # compat-api: 0.1
     if lesson not in names + numbers:
         raise UsageError(f"there is no lesson {lesson!r}; there are: {', '.join(names)}")
     return f"#lesson={lesson}"

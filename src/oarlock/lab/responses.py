@@ -50,7 +50,7 @@ def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
         return "application/json", encode(_contents())
     if path == "/exercises.json":
         return "application/json", for_page()
-    if path == "/contents":  # compat: 0.1
+    if path == "/contents":  # compat-api: 0.1
         titles = [lesson.title for lesson in NUMBERED]
         return "application/json", encode({"lessons": titles, "rules": _contents()["rules"]})
     with _LOCK:
@@ -60,7 +60,7 @@ def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
             request = msgspec.json.decode(body, type=_Request)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise UsageError(f"invalid request for a run: {error}") from None
-        if request.lesson and isinstance(request.lesson, int):  # compat: 0.1
+        if request.lesson and isinstance(request.lesson, int):  # compat-api: 0.1
             run = _numbered_lesson(request.lesson, request)
             saves = path == "/save"
             return ("text/html", render_page(run).encode()) if saves else ("application/json", encode(run))

@@ -61,7 +61,7 @@ class Site:
         self._pages: dict[str, Handler] = {
             "/contents.json": _compute,
             "/exercises.json": _compute,
-            "/contents": _compute,  # compat: 0.1
+            "/contents": _compute,  # compat-api: 0.1
             "/advance": _play,
             "/save": _play,
             **{f"/{name}": _file(name, content) for name, content in files.items()},

@@ -12,7 +12,7 @@ import re
 
 from oarlock.errors import CommandFailed, UsageError, with_code
 
-_USAGE_CODES = {  # compat: 0.4
+_USAGE_CODES = {  # compat-peer: 0.4
     "unknown_query": re.compile(r"the member's .* has no query "),
     "not_admin": re.compile(r"this client may not administer the cluster"),
     "argument_mismatch": re.compile(r"\S+: argument \w+ does not match: "),
@@ -28,7 +28,7 @@ def command_failure(text: str) -> CommandFailed:
     return with_code(failure, "full") if text.startswith("Full: ") else failure
 
 
-def add_missing_code(error: Exception) -> None:  # compat: 0.4
+def add_missing_code(error: Exception) -> None:  # compat-peer: 0.4
     """Give an error from a member that sends no codes the code that today's members would send."""
     if type(error) is CommandFailed:
         error.code = command_failure(str(error)).code

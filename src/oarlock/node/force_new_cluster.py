@@ -93,7 +93,7 @@ class RecoveredMember(msgspec.Struct, frozen=True):
     """How and when the member's cluster was created; None if the data is from release 0.1."""
 
 
-Survivor = RecoveredMember  # compat: 0.1
+Survivor = RecoveredMember  # compat-api: 0.1
 
 
 def recover(

@@ -29,7 +29,7 @@ from oarlock.storage.files import Files, RealFiles
 
 LOST, PEERS = "LOST", "PEERS"
 _WAS_PROVEN = ("old copy", "data names no other")
-"""Release 0.1 stored only a message, in which these words indicate a stale data directory (compat: 0.1)."""
+"""In a stored message without a cause, these words indicate a stale data directory (compat-data: 0.1)."""
 
 
 class SuspectData(msgspec.Struct, frozen=True):

@@ -221,7 +221,7 @@ class CompactedPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     term: Term = 0
 
 
-LogBase = CompactedPrefix  # compat: 0.1, for custom storages
+LogBase = CompactedPrefix  # compat-api: 0.1, for custom storages
 
 
 class SkippedEntries(msgspec.Struct, frozen=True):

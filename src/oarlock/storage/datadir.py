@@ -256,7 +256,7 @@ class DataDir:
                 f"{path}: data format {found.format_version} is newer than this program's "
                 f"{EXTENDED_VERSION}: use the newer version of Oarlock"
             )
-        if found.checksum not in (None, found.expected_checksum):  # compat: 0.1 (None)
+        if found.checksum not in (None, found.expected_checksum):  # compat-data: 0.1 (None)
             raise _damaged(path / "IDENTITY", "the checksum is wrong")
         try:
             _ = found.ids

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from oarlock.transport.status import PeerStatus
     from oarlock.transport.tcp import TcpTransport
 
-    # compat: 0.1. Their module is in a layer above this one.
+    # compat-api: 0.1. Their module is in a layer above this one.
     Founding: Any
     invitation_for: Any
 else:
@@ -29,7 +29,7 @@ else:
             ".joining": "ask_to_join",
             ".status": "PeerStatus",
             ".tcp": "TcpTransport",
-            "oarlock._compat": "Founding invitation_for",  # compat: 0.1
+            "oarlock._compat": "Founding invitation_for",  # compat-api: 0.1
         },
     )
 
@@ -37,10 +37,10 @@ __all__ = [
     "Address",
     "ChannelNetwork",
     "ChannelTransport",
-    "Founding",  # compat: 0.1
+    "Founding",  # compat-api: 0.1
     "PeerStatus",
     "TcpTransport",
     "ask_to_join",
-    "invitation_for",  # compat: 0.1
+    "invitation_for",  # compat-api: 0.1
     "parse_peer_url",
 ]

@@ -30,7 +30,7 @@ CHAPTERS = {
 LESSONS = tuple(lesson for lessons in CHAPTERS.values() for lesson in lessons)
 """All lessons, in reading order."""
 
-NUMBERED = (  # compat: 0.1
+NUMBERED = (  # compat-api: 0.1
     basics.ELECTION,
     basics.REPLICATION,
     basics.SPLIT_VOTE,

@@ -164,7 +164,7 @@ class Lab {
   // ---- Lessons
 
   async openLesson({ lesson, step, time }) {
-    const numbered = /^\d+$/.test(lesson); // compat: 0.1
+    const numbered = /^\d+$/.test(lesson); // compat-api: 0.1
     const name = numbered ? this.numbered[lesson - 1] : lesson;
     if (!this.lessons.some((each) => each.name === name)) {
       if (!this.run) await this.openLesson({ lesson: this.lessons[0].name });

@@ -186,7 +186,7 @@ class ReplayCheck:
             complete = before.keys() == now.keys() or not self._changed()
             if complete and (self._other_result is None or LOSSY not in recorded):
                 self.restart()
-        elif before and self._earlier is None:  # compat: 0.2
+        elif before and self._earlier is None:  # compat-data: 0.2
             self._report("the type of the state has changed, so the checksums of Oarlock 0.2 do not cover it")
 
     def _differs(self, text: str, index: int = 0) -> None:
@@ -202,7 +202,7 @@ class ReplayCheck:
         else:
             raise ReplayDiffers(text, self._advice(), index)
 
-    def _corrects_lost_anchors(self) -> bool:  # compat: 0.3
+    def _corrects_lost_anchors(self) -> bool:  # compat-data: 0.3
         """Whether the recorded run has lost writes in a cache, which its commands now put into the state.
 
         To refuse would send the operator back to 0.3, whose next snapshot would lose them for good.

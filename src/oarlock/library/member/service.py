@@ -195,7 +195,7 @@ class Connection(asyncio.Protocol):
         self.admin: Access | None = None
         self.host = ""
         self.optional = False
-        self.is_before_0_4 = False  # compat: 0.3
+        self.is_before_0_4 = False  # compat-client: 0.3
         self.transport: asyncio.Transport
         self._service = service
         self._machine = service.frontend.machine

@@ -99,7 +99,7 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
             data=_data([*enumerate(error.args), *attributes.items()]),
         )
 
-    def for_0_3(self) -> Failure:  # compat: 0.3
+    def for_0_3(self) -> Failure:  # compat-client: 0.3
         """Return this failure with the names that clients of 0.3 and earlier know."""
         is_pinned = MODULES.get(self.name) == self.module
         return replace(

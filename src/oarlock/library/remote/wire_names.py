@@ -45,7 +45,7 @@ _NAMES_BY_MODULE = {
 }
 MODULES = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names.split()}
 """The module on the wire, by the name of the class."""
-MODULES_OF_0_3 = MODULES | {  # compat: 0.3
+MODULES_OF_0_3 = MODULES | {  # compat-client: 0.3
     "NotEnabled": "oarlock.machine.extensions",
     "Refused": "oarlock.machine.sessions",
     "ReplayDiffers": "oarlock.library.consistency.replay_check",

@@ -475,7 +475,8 @@ def hidden_enums(meant: Node, node: Node, writer: Types, reader: Types) -> list[
     if not (meant.hidden or node.hidden):
         return []
     theirs, ours = _enums_below(meant, writer), _enums_below(node, reader)
-    if meant.kind == "any" and not theirs:  # compat: 0.3 hides enums, but may have them in another place
+    # compat-data: 0.3 hides enums, but may have them in another place
+    if meant.kind == "any" and not theirs:
         theirs = {place: _namesakes(enums, writer) for place, enums in ours.items()}
     found = []
     for place, enums in theirs.items():

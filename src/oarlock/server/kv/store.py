@@ -113,7 +113,7 @@ class Store(StoreReader):
         """
         path = Path(path)
         try:
-            old_staging = path.with_name(f"{path.name}.new")  # compat: 0.1
+            old_staging = path.with_name(f"{path.name}.new")  # compat-data: 0.1
             for unfinished in (staging_directory(path), path / _REWRITTEN, old_staging):
                 lmdb_env.clear(unfinished)
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
