@@ -105,6 +105,6 @@ def test_celery_does_not_show_the_content_of_a_clients_file(
         shown = [shop.app.bugreport(), shop.app.conf.table(), shop.app.connection().as_uri()]
         shop.app.conf.update(broker_url="memory://", broker_transport=None)
         Scheduler(shop.app, lazy=True).close()
-    assert "OARLOCK_CLUSTER" in caplog.text  # With another broker, nothing hides the setting.
+    assert "OARLOCK_CLUSTER" in caplog.text  # Other programs than Celery may show the setting.
     for secret in (TOKEN, ENCODED[-60:]):
         assert secret not in f"{shown} {caplog.text}"

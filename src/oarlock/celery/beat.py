@@ -93,8 +93,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._ttl = float(app.conf.get("oarlock_beat_ttl") or _TTL_SECONDS)
         if _is_content(target):
             warn_once(
-                "oarlock_cluster holds a token, which `celery report` shows unless Oarlock is the broker: "
-                "set the environment variable OARLOCK_CLUSTER instead"
+                "oarlock_cluster holds a token, which logs and error reports may show: set the "
+                "environment variable OARLOCK_CLUSTER instead"
             )
         is_one_cluster = url.startswith(SCHEME) and ";" not in url
         self._is_broker = is_one_cluster and (not target or str(target) == file_in(url))

@@ -36,6 +36,7 @@ signals.worker_init.connect(_note_worker)
 signals.worker_process_init.connect(_note_worker)  # A child that is spawned inherits no variables.
 
 # `celery report` and `inspect conf` hide a setting by its name. Ours may hold a client's file.
+# `oarlock._celery_command` does the same for the commands that do not import this module.
 utils.HIDDEN_SETTINGS = re.compile(f"{utils.HIDDEN_SETTINGS.pattern}|OARLOCK_CLUSTER", re.IGNORECASE)
 
 
