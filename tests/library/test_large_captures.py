@@ -27,7 +27,7 @@ from oarlock.host import forked_work
 from oarlock.library import large_captures
 from oarlock.library.backups import read_backup
 from oarlock.library.consistency import replica_check
-from oarlock.machine import MachineAdapter
+from oarlock.machine import CaptureFailed, MachineAdapter
 from oarlock.server.processes import PortReservation
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(sys.platform != "linux", reason="only Linux forks")]
@@ -129,6 +129,22 @@ async def test_commands_go_on_while_a_child_captures_the_earlier_state(
     await backing_up
     assert (sizes_in(tmp_path / "backup"), len(children)) == ((LARGE, 1), 1)
     assert not state_of(children[0])
+
+
+def test_the_result_of_a_child_is_freed_as_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    chunk, holders = os.urandom(100), list[int]()
+    alone = sys.getrefcount(chunk)
+    monkeypatch.setattr(large_captures, "return_freed_memory", lambda: holders.append(sys.getrefcount(chunk)))
+    capture = large_captures._ReceivedCapture([chunk, b"end"], ())
+    assert [*map(len, capture.chunks())] == [100, 3]
+    assert holders == [alone]
+
+
+def test_the_closed_result_of_a_child_is_no_empty_state() -> None:
+    capture = large_captures._ReceivedCapture([b"state"], ())
+    capture.close()
+    with pytest.raises(CaptureFailed, match="abandoned"):
+        list(capture.chunks())
 
 
 async def test_a_child_runs_no_exit_handler_and_needs_no_exit_status(

@@ -11,6 +11,7 @@ import asyncio
 import logging
 import math
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import Any, TypeVar, cast
@@ -20,6 +21,7 @@ import msgspec
 from oarlock.errors import DECODE_ERRORS, OarlockError, invariant
 from oarlock.host import forked_work
 from oarlock.host.forked_work import ChildFailed, can_fork, shares_mapped_files
+from oarlock.host.malloc_tuning import return_freed_memory
 from oarlock.host.memory import available_bytes, resident_bytes
 from oarlock.host.pauses import Cause, activity
 from oarlock.machine import Capture, CaptureFailed, MachineAdapter
@@ -67,13 +69,20 @@ class _ReceivedCapture:
     """The snapshot that a child has sent. Implements `Capture`."""
 
     def __init__(self, chunks: list[bytes], omissions: Sequence[str]) -> None:
-        self._chunks, self.omissions = chunks, omissions
+        self._chunks: deque[bytes] | None = deque(chunks)
+        self.omissions = omissions
 
     def chunks(self) -> Iterator[bytes]:
-        return iter(self._chunks)
+        """Yield the chunks once, in a worker thread. The next child would copy any memory that they keep."""
+        left, self._chunks = self._chunks, None
+        if left is None:  # Without an error, the caller would store an empty state.
+            raise CaptureFailed("the capture was abandoned")
+        while left:
+            yield left.popleft()
+        return_freed_memory()
 
     def close(self) -> None:
-        self._chunks = []
+        self._chunks = None
 
 
 class LargeCaptures:
