@@ -8,19 +8,39 @@ track pending requests. `recovery` loads the stored state, `snapshot_writer` wri
 log. `ports` defines the interfaces to storage and transport.
 """
 
-from oarlock.runtime.ports import LogStorage, SnapshotStorage, Transport
-from oarlock.runtime.runtime import Runtime
-from oarlock.runtime.settings import (
-    COMMIT_DELAY,
-    EARLY_BYTES_MAX,
-    SPARE_INTERVAL,
-    UNWATCHED_INTERVAL,
-    Host,
-    MemberAttributes,
-    RuntimeLimits,
-    SnapshotPolicy,
-)
-from oarlock.runtime.status import Status
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from oarlock._exports import export_lazily
+
+if TYPE_CHECKING:
+    from oarlock.runtime.ports import LogStorage, SnapshotStorage, Transport
+    from oarlock.runtime.runtime import Runtime
+    from oarlock.runtime.settings import (
+        COMMIT_DELAY,
+        EARLY_BYTES_MAX,
+        SPARE_INTERVAL,
+        UNWATCHED_INTERVAL,
+        Host,
+        MemberAttributes,
+        RuntimeLimits,
+        SnapshotPolicy,
+    )
+    from oarlock.runtime.status import Status
+else:
+    export_lazily(
+        __name__,
+        {
+            ".ports": "LogStorage SnapshotStorage Transport",
+            ".runtime": "Runtime",
+            ".settings": """
+                COMMIT_DELAY EARLY_BYTES_MAX SPARE_INTERVAL UNWATCHED_INTERVAL Host MemberAttributes
+                RuntimeLimits SnapshotPolicy
+            """,
+            ".status": "Status",
+        },
+    )
 
 __all__ = [
     "COMMIT_DELAY",

@@ -16,16 +16,37 @@ describes the formats and each kind of crash.
 
 from __future__ import annotations
 
-from oarlock.storage.datadir import DataDir, Identity
-from oarlock.storage.disk import DiskStorage
-from oarlock.storage.files import File, Files, RealFiles, UnsyncedFiles
-from oarlock.storage.incarnations import Incarnations
-from oarlock.storage.memory import MemoryStorage
-from oarlock.storage.memory_files import MemoryFiles
-from oarlock.storage.memory_snapshots import MemorySnapshots
-from oarlock.storage.snapshots import DiskSnapshots
-from oarlock.storage.space import DiskSpace
-from oarlock.storage.worker import LoopWorker, ThreadWorker, Worker
+from typing import TYPE_CHECKING
+
+from oarlock._exports import export_lazily
+
+if TYPE_CHECKING:
+    from oarlock.storage.datadir import DataDir, Identity
+    from oarlock.storage.disk import DiskStorage
+    from oarlock.storage.files import File, Files, RealFiles, UnsyncedFiles
+    from oarlock.storage.incarnations import Incarnations
+    from oarlock.storage.memory import MemoryStorage
+    from oarlock.storage.memory_files import MemoryFiles
+    from oarlock.storage.memory_snapshots import MemorySnapshots
+    from oarlock.storage.snapshots import DiskSnapshots
+    from oarlock.storage.space import DiskSpace
+    from oarlock.storage.worker import LoopWorker, ThreadWorker, Worker
+else:
+    export_lazily(
+        __name__,
+        {
+            ".datadir": "DataDir Identity",
+            ".disk": "DiskStorage",
+            ".files": "File Files RealFiles UnsyncedFiles",
+            ".incarnations": "Incarnations",
+            ".memory": "MemoryStorage",
+            ".memory_files": "MemoryFiles",
+            ".memory_snapshots": "MemorySnapshots",
+            ".snapshots": "DiskSnapshots",
+            ".space": "DiskSpace",
+            ".worker": "LoopWorker ThreadWorker Worker",
+        },
+    )
 
 __all__ = [
     "DataDir",
