@@ -15,7 +15,7 @@ from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, OarlockError, UsageError
 from oarlock.lab.live import TEXT_MAX, Live
 from oarlock.lab.polling import Polling
-from oarlock.library.ready.files import serve_url_of
+from oarlock.library.ready.addresses import serve_url_of
 from oarlock.library.remote.messages import GetEvents, GetStatus
 from oarlock.monitoring.ready_findings import CERTIFICATE_DAYS
 from oarlock.runtime.status import MemberStatus, ReadyStatus, Status

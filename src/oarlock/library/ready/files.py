@@ -21,27 +21,16 @@ from oarlock.host.durability import sync, sync_name
 from oarlock.host.redaction import without_secrets
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.identity import BootstrapArguments, initial_members
+from oarlock.library.ready.addresses import PORT_STEP, peer_url_of
 from oarlock.library.ready.tokens import Tokens
 from oarlock.library.ready.toml_text import format_key, with_keys
 from oarlock.tls.authority import issue_bundle, new_authority
 
 AUTHORITY, CLIENT, ADMIN = "authority.pem", "client.toml", "admin.toml"
 CLIENT_PORT = 7101
-_PORT_STEP = 100
-"""The peer port is this much below the client port, and the monitoring port this much above."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _NUMERIC = re.compile(r".*\.(\d+|0x[0-9a-f]*)\.?|\d+")
 """No name ends with a number. The resolver would reject it, or read 10.0.1 as 10.0.0.1."""
-
-
-def peer_url_of(serve: Address) -> str:
-    return str(serve._replace(port=serve.port - _PORT_STEP))
-
-
-def serve_url_of(peer_url: str) -> str:
-    """Return where a member accepts clients, unless its file was edited."""
-    peer = parse_peer_url(peer_url)
-    return str(peer._replace(port=peer.port + _PORT_STEP))
 
 
 def parse_hosts(words: Iterable[str], others: Iterable[str] = ()) -> dict[str, Address]:
@@ -69,9 +58,9 @@ def parse_hosts(words: Iterable[str], others: Iterable[str] = ()) -> dict[str, A
         ports = [each.port for each in taken if each.host == address.host]
         if ports and not has_port:
             address = address._replace(port=max(ports) + 1)
-        overlaps = any(abs(address.port - port) in (0, _PORT_STEP, 2 * _PORT_STEP) for port in ports)
-        if overlaps or not _PORT_STEP < address.port < 65536 - _PORT_STEP:
-            raise UsageError(f"{word!r}: a member needs PORT and PORT±{_PORT_STEP}: choose another port")
+        overlaps = any(abs(address.port - port) in (0, PORT_STEP, 2 * PORT_STEP) for port in ports)
+        if overlaps or not PORT_STEP < address.port < 65536 - PORT_STEP:
+            raise UsageError(f"{word!r}: a member needs PORT and PORT±{PORT_STEP}: choose another port")
         hosts[name] = address
         taken.append(address)
     return hosts
@@ -116,7 +105,7 @@ def member_text(
     """Return the content of a new member's file. `origin` has the keys that bootstrap or join a cluster."""
     # A host often resolves its own name to a loopback address. With a name, 0.0.0.0 includes IPv6.
     local = address if is_ip(address.host) or is_loopback(address.host) else address._replace(host="0.0.0.0")
-    monitor = Address(local.host if is_loopback(local.host) else "127.0.0.1", local.port + _PORT_STEP, False)
+    monitor = Address(local.host if is_loopback(local.host) else "127.0.0.1", local.port + PORT_STEP, False)
     file = MemberFile(
         name=name,
         data_dir=f"{name}.data",

@@ -13,6 +13,7 @@ from oarlock.library.access import Access
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.members import id_of, new_member
 from oarlock.library.ready import files
+from oarlock.library.ready.addresses import peer_url_of, serve_url_of
 from oarlock.library.ready.peers import update_peers
 from oarlock.library.ready.tokens import Tokens
 from oarlock.library.remote.client import RemoteAccess
@@ -43,8 +44,8 @@ async def add_host(
     before = await _current(access)
     members = {each.name: each.peer_urls[0] for each in before.members if each.peer_urls}
     others = [url for each, url in members.items() if each != name]
-    address = files.parse_hosts([word], map(files.serve_url_of, others))[name]
-    path, url = directory / f"{name}.toml", files.peer_url_of(address)
+    address = files.parse_hosts([word], map(serve_url_of, others))[name]
+    path, url = directory / f"{name}.toml", peer_url_of(address)
     if members.get(name, url) != url or not others:
         raise UsageError(f"{name} is already a member, at {members[name]}: remove it, or choose another name")
     existing = files.member_files(directory)
@@ -112,9 +113,7 @@ async def remove_host(access: Access, config: Path | None, name: str) -> list[Pa
         return []
     with suppress(OSError):  # the files may be read-only, and clients skip an endpoint that is down
         for url in member.peer_urls:
-            files.change_endpoints(
-                config.parent, read_file(config, ClientFile).tls, remove=files.serve_url_of(url)
-            )
+            files.change_endpoints(config.parent, read_file(config, ClientFile).tls, remove=serve_url_of(url))
     return _update_members(config, [each for each in before.members if each is not member])
 
 

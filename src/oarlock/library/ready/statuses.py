@@ -13,7 +13,7 @@ from oarlock.errors import DECODE_ERRORS, OarlockError
 from oarlock.host.addresses import Address
 from oarlock.host.lookups import SECOND_SERVER_SECONDS, look_up
 from oarlock.host.timeouts import wait_for
-from oarlock.library.ready.files import serve_url_of
+from oarlock.library.ready.addresses import serve_url_of
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.endpoints import Endpoints, describe_problem
 from oarlock.library.remote.failures import Failure
