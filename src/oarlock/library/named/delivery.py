@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar, cast
+from collections.abc import Container
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 
 from oarlock.errors import LockLost, UsageError
 from oarlock.library.named.consumer_lease import ConsumerLease
 from oarlock.library.named.job_messages import Taken
 from oarlock.library.named.structures import Structures
 from oarlock.library.requests import Requests
-
-if TYPE_CHECKING:
-    from oarlock.library.named.consumer import ConsumerCalls
 
 V_co = TypeVar("V_co", covariant=True)
 
@@ -70,17 +68,30 @@ class Delivery(Generic[V_co]):
         return _InTransaction(self._holder.consumer, self.source.name, self.token)
 
 
+class _Consumer(Protocol):
+    """What a delivery needs of its consumer."""
+
+    _requests: Requests[Any]
+
+    @property
+    def _held(self) -> Container[int]: ...
+
+    def _check_process(self) -> None: ...
+
+    def _forget(self, token: int) -> None: ...
+
+
 class Holder(NamedTuple):
     """The consumer that holds a job, and the lease under which it does."""
 
-    consumer: ConsumerCalls[Any]
+    consumer: _Consumer
     lease: ConsumerLease
 
 
 class _InTransaction(NamedTuple):
     """The `HeldJob` of a delivery."""
 
-    consumer: ConsumerCalls[Any]
+    consumer: _Consumer
     queue: str
     token: int
 
