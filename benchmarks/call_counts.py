@@ -1,7 +1,8 @@
 """Count the Python calls of a named queue's operations, in a blocking client and in a ready member.
 
 The cluster has one member, and the client makes one call at a time. The counts include all threads and the
-standard library, and hardly depend on the machine or its load. The CPU time is measured without counting.
+standard library, but not the work of timers, so they hardly depend on the machine or its load. The CPU time
+is measured without counting.
 
     .venv/bin/python benchmarks/call_counts.py
     .venv/bin/python benchmarks/call_counts.py --previous ../before/.venv/bin/python --rounds 5

@@ -6,6 +6,7 @@ and the faster of the two counts. The first run builds library_member.go from De
 
     .venv/bin/python benchmarks/library_calls.py
     .venv/bin/python benchmarks/library_calls.py --callers 100 --rounds 1 --checkout ../before
+    .venv/bin/python benchmarks/library_calls.py --no-hashicorp --previous ../before/.venv/bin/python
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from oarlock.server.processes import HOST, TIMEOUT, PortReservation
 
 MEMBER = (sys.executable, str(Path(__file__).with_name("library_member.py")))
 WARM_UP_SECONDS = 0.3
+PREVIOUS = "previous"
 HASHICORP, BATCHING = "hashicorp/raft", "hashicorp/raft, large batches"
 
 
@@ -116,7 +118,7 @@ async def compare(
 
 
 def show(results: Rounds, names: list[str], ours: list[str], loads: list[int]) -> None:
-    """Print the tables, with the ratios of `ours` to the faster configuration of hashicorp/raft."""
+    """Print the tables, with the ratios to the previous release and to the faster hashicorp/raft."""
     compared = ours if HASHICORP in names else []
     for heading, field, unit in (
         ("callers: rate", "rate", "/s"),
@@ -126,6 +128,8 @@ def show(results: Rounds, names: list[str], ours: list[str], loads: list[int]) -
         for callers in loads:
             values = {name: [getattr(each, field) for each in results[name, callers]] for name in names}
             row = [f"{callers:,}", *(rounded(median(value), unit) for value in values.values())]
+            if PREVIOUS in names:
+                row.append(ratio_of_rounds(values["Oarlock"], values[PREVIOUS]))
             if compared:
                 _, faster = max(
                     (median(each.rate for each in results[name, callers]), name)
@@ -133,7 +137,9 @@ def show(results: Rounds, names: list[str], ours: list[str], loads: list[int]) -
                 )
                 row += [ratio_of_rounds(values[name], values[faster]) for name in compared]
             rows.append(row)
-        print_table([heading, *names, *(f"{name} / faster hashicorp/raft" for name in compared)], rows)
+        ratios = [f"Oarlock / {PREVIOUS}"] if PREVIOUS in names else []
+        ratios += [f"{name} / faster hashicorp/raft" for name in compared]
+        print_table([heading, *names, *ratios], rows)
 
 
 def main() -> None:
@@ -145,6 +151,9 @@ def main() -> None:
     add("--seconds", type=float, default=2.0, help="duration of each load (default: 2)")
     add("--rounds", type=int, default=3, help="number of rounds (default: 3)")
     add("--checkout", type=checkout, action="append", default=[], help="also measure this checkout")
+    add(
+        "--previous", type=executable, metavar="PYTHON", help="also measure the release that it has installed"
+    )
     add("--hashicorp", type=executable, help="the executable of library_member.go (default: build it)")
     add("--no-hashicorp", action="store_true", help="do not measure hashicorp/raft")
     add("--uvloop", action="store_true", help="also measure Oarlock on uvloop")
@@ -160,6 +169,8 @@ def main() -> None:
         if directory.name in programs:
             parser.error("each checkout needs a distinct directory name, which becomes its column's title")
         programs[directory.name] = in_checkout(directory, programs["Oarlock"])
+    if options.previous:
+        programs[PREVIOUS] = (str(options.previous), *programs["Oarlock"][1:])
     ours = list(programs)
     if options.uvloop:
         programs["Oarlock on uvloop"] = (*MEMBER, "uvloop")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import faulthandler
 import json
+import operator
 import runpy
 import signal
 import subprocess
@@ -17,12 +18,12 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, closing
+from functools import reduce
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
 
-BATCHES, BATCH_SIZE = 8, 5
-"""Timers add calls to some batches, so only the batch with the fewest calls counts."""
+COUNTED = 40
 WARM_UP = 20
 STUCK_SECONDS = 60
 
@@ -141,6 +142,11 @@ def loads_of(client: Any) -> dict[str, tuple[Callable[[], object], Callable[[int
     }
 
 
+def common_calls(samples: list[dict[str, int]]) -> dict[str, int]:
+    """Return the calls that all samples have, which leaves out those that timers add to some."""
+    return reduce(operator.and_, map(Counter, samples))
+
+
 def measure(operations: int) -> None:
     """Print the calls by function and the CPU time in microseconds, per operation, by load and process."""
     import oarlock.sync
@@ -160,10 +166,8 @@ def measure(operations: int) -> None:
             return {"client": own, "member": json.loads(process.stdout.readline())}
 
         def count(operation: Callable[[], object]) -> Any:
-            ask("calls")
             meter.watch_this_thread()
-            for _ in range(BATCH_SIZE):
-                operation()
+            operation()
             sys.setprofile(None)
             return ask("calls")
 
@@ -173,13 +177,13 @@ def measure(operations: int) -> None:
         process.send_signal(signal.SIGPROF)
         results: dict[str, Any] = {name: {"client": {}, "member": {}} for name in loads}
         for name, (operation, prepare) in loads.items():
-            prepare(WARM_UP + BATCHES * BATCH_SIZE)
+            prepare(WARM_UP + COUNTED)
             for _ in range(WARM_UP):
                 operation()
-            batches = [count(operation) for _ in range(BATCHES)]
+            ask("calls")
+            samples = [count(operation) for _ in range(COUNTED)]
             for side, result in results[name].items():
-                fewest = min((batch[side] for batch in batches), key=lambda calls: sum(calls.values()))
-                result["calls"] = {function: calls / BATCH_SIZE for function, calls in fewest.items()}
+                result["calls"] = common_calls([sample[side] for sample in samples])
         ask("stop_counting")
         for name, (operation, prepare) in loads.items() if operations else ():
             prepare(operations)
