@@ -22,6 +22,7 @@ from oarlock.library.changes import StateChange
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.commands import BoundCommand
+from oarlock.machine.values.calls import MethodSignature
 from oarlock.raft import Configuration, NodeId
 from oarlock.raft.types import Change
 
@@ -137,6 +138,13 @@ class Access(ABC):
     """Whether the member runs in another process, so that commands and queries need no event loop here."""
     may_block_loops = False
     """Whether blocking calls are allowed in a thread that runs an event loop, as Celery's users expect."""
+
+    def __init__(self) -> None:
+        self.submitted: dict[tuple[str, object], tuple[str, MethodSignature]] = {}
+        """The commands that `Requests.submit` has looked up, by its prefix and the method that it was given.
+
+        Each has the prefix of the state machine that runs it, and its signature.
+        """
 
     @abstractmethod
     async def start(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import FunctionType, MethodType
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
 import msgspec
@@ -27,6 +28,9 @@ Part = TypeVar("Part", bound=StateMachine)
 R = TypeVar("R")
 T = TypeVar("T")
 P = ParamSpec("P")
+
+_METHOD_TYPES = frozenset({FunctionType, MethodType})
+"""What a command usually is. Anything else that a caller passes may not be hashable."""
 
 
 class HasQueue(Protocol[T]):
@@ -58,8 +62,6 @@ class Requests(Generic[M]):
         self._timeout = timeout
         self._max_staleness = max_staleness
         self._fail_fast = fail_fast
-        self._checked: tuple[object, str, MethodSignature] | None = None
-        """The most recently submitted command, cached because programs often submit the same one."""
 
     @property
     def epoch(self) -> int:
@@ -146,20 +148,23 @@ class Requests(Generic[M]):
         """
         if self._fail_fast:
             self._check_outage()
-        checked = self._checked
-        if checked is None or checked[0] != command:
-            if isinstance(command, bytes):
-                data = encode_bytes(self.machine, command, args, kwargs)
-                return await self._access.submit(data, msgspec.msgpack.decode, self._timeout)
-            machine, prefix, method = locate(self.machine, self._prefix, command)
-            spec_of_command(method, machine)
-            # Use the spec of the method that will run, which may be an override.
-            spec = self._access.commands.find(prefix + command.__name__).spec
-            checked = self._checked = command, prefix, spec
-        _, prefix, spec = checked
-        return await self._access.submit(
-            spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout
-        )
+        access = self._access
+        known = access.submitted.get((self._prefix, command)) if type(command) in _METHOD_TYPES else None
+        if known is None and isinstance(command, bytes):
+            data = encode_bytes(self.machine, command, args, kwargs)
+            return await access.submit(data, msgspec.msgpack.decode, self._timeout)
+        prefix, spec = known or self._look_up(command)
+        return await access.submit(spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout)
+
+    def _look_up(self, command: Any) -> tuple[str, MethodSignature]:
+        """Return the prefix and the signature of a command, and remember them. Raises `UsageError`."""
+        machine, prefix, method = locate(self.machine, self._prefix, command)
+        spec_of_command(method, machine)
+        # Use the spec of the method that will run, which may be an override.
+        found = prefix, self._access.commands.find(prefix + command.__name__).spec
+        if type(command) in _METHOD_TYPES:
+            self._access.submitted[self._prefix, command] = found
+        return found
 
     @overload
     async def query(

@@ -81,6 +81,7 @@ class LocalAccess(MemberAccess):
         more_metrics: Callable[[LocalAccess], Iterable[Metric]] = lambda access: (),
         describe: Callable[[Status], Status] = lambda status: status,
     ) -> None:
+        super().__init__()
         self._machine = machine
         self.commands: CommandTable = machine.commands
         self.methods: Methods = Methods(machine)
