@@ -101,8 +101,11 @@ class Values:
         except (Rejected, RecursionError) as error:
             verb = " does not match" if isinstance(error, Mismatched) else ""
             raise UsageError(f"{name!r} holds {self._label}: the value{verb}: {error}") from None
-        details = passed.details or details_of(value, passed.received)
-        written = self._types.of(passed.encoded)
+        if type(value) in self._gate.atoms:
+            written, details = self._types.untagged, None
+        else:
+            written = self._types.of(passed.encoded)
+            details = passed.details or details_of(value, passed.received)
         return msgspec.msgpack.encode(StoredValue(msgspec.Raw(passed.encoded), written, details))
 
     def has_tags(self, encoded: bytes) -> bool:

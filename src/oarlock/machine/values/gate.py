@@ -11,9 +11,10 @@ import enum
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.codec import Codec
@@ -21,6 +22,7 @@ from oarlock.machine.values.constraints import constraints_test, has_only_instan
 from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.exactness import exactness_test
+from oarlock.machine.values.flat_results import atoms_in
 from oarlock.machine.values.graph import Comparison, is_plainly_equal
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of
 from oarlock.machine.values.reader import Reader
@@ -58,7 +60,7 @@ class Unnamed(Rejected):
     """A value has a subclass that no tag can name."""
 
 
-class Passed(NamedTuple):
+class Passed(msgspec.Struct, frozen=True):
     """A value that has passed a gate."""
 
     encoded: bytes
@@ -80,6 +82,7 @@ class Gate:
 
     Attributes:
         validate: The check of `validated`, or None if the type has no such constraints.
+        atoms: The types whose values are valid and arrive unchanged, if MessagePack can encode them at all.
 
     Raises:
         TypeError: The values of the type cannot be decoded.
@@ -98,6 +101,7 @@ class Gate:
         self.validate = (
             None if boundary in (Boundary.ITEM, Boundary.RESULT) else constraints_test(self.codec.tree)
         )
+        self.atoms = frozenset() if self.validate else atoms_in(annotation)
         self.is_needed = self._is_exact is not None and not self._is_untyped_result
         """Whether a value can be refused, or need details. A result without an annotation cannot."""
 
@@ -109,6 +113,8 @@ class Gate:
 
     def pass_(self, value: Any) -> Passed:
         """Encode a value. Raises `Rejected`, or `RecursionError` for a value that is nested too deeply."""
+        if type(value) in self.atoms:
+            return Passed(_encode(value), value)
         # The encoder fails for a value that contains itself, at which the test would never end.
         encoded = _encode(value) if self._encodes_first else b""
         if self._is_exact is None or self._is_exact(value):
@@ -124,7 +130,7 @@ class Gate:
         if conversions.noted:
             warn_once(self, f"{self._label}: {conversions.noted[0]}")
         return (
-            self._once(passed._replace(is_built=True), bool(conversions.noted))
+            self._once(replace(passed, is_built=True), bool(conversions.noted))
             if conversions.built
             else passed
         )
@@ -226,7 +232,7 @@ class Gate:
         ):
             return passed
         received = with_details(passed.received, details, trusted=self._is_trusted)
-        return passed._replace(received=received, details=details)
+        return replace(passed, received=received, details=details)
 
     def _checked(self, value: Any, passed: Passed) -> tuple[Passed, Conversions, list[Change]]:
         """Add the details that a decoded value lacks. Return the first change that remains, if any."""

@@ -7,6 +7,7 @@ for them: see `Call.shape`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -66,6 +67,9 @@ class Results:
         self.immutable = atoms_in(annotation)
         self._is_flat = flat_test_for(annotation)
         self._compare_zones = comparison_for(annotation)
+        self._decode_plain: Callable[[bytes], Any] = self._codec.decode_untagged
+        if self._codec.tree.records:  # Only these have validators, which may have to be overruled.
+            self._decode_plain = partial(self._codec.load, decode=self._decode_plain)
 
     def copy(self, result: Any) -> Any:
         """Copy a result for a caller in this process. Raises `UsageError` if it cannot arrive exactly."""
@@ -161,21 +165,20 @@ class Results:
 
     def decode(self, encoded: bytes) -> Any:
         """Decode a result. Raises `UsageError` if the result does not match its annotation."""
+        decode = self._decode_with_details if encoded[:1] == _WITH_DETAILS else self._decode_plain
         try:
-            return self._decode(encoded)
+            return decode(encoded)
         except MemoryError:
             raise
         except Exception as error:
-            if was_interrupted(self._decode, encoded):
+            if was_interrupted(decode, encoded):
                 raise
             with suppress(Exception):
                 encoded = split_result(encoded)[0]
             raise UnreadableResult(self._text(error), encoded) from None
 
-    def _decode(self, encoded: bytes) -> Any:
+    def _decode_with_details(self, encoded: bytes) -> Any:
         codec = self._codec
-        if encoded[:1] != _WITH_DETAILS:
-            return codec.load(encoded, codec.decode_untagged)
         encoded, details = split_result(encoded)
         if details is not None and details.refusal:
             raise Rejected(details.refusal)
@@ -185,7 +188,7 @@ class Results:
         elif is_tagged:
             value = codec.load(encoded, partial(Reader(untyped=True).read, codec.tree), untyped=True)
         else:
-            value = codec.load(encoded, codec.decode_untagged)
+            value = self._decode_plain(encoded)
         return with_details(value, placed(details, value, encoded))
 
     def _text(self, error: Exception) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any
 
 import msgspec
@@ -28,6 +28,11 @@ class StoredTypes:
         self._encoded = lru_cache(_KEPT_MAX)(self._encode)
         self._translation = lru_cache(_KEPT_MAX)(self._translate)
 
+    @cached_property
+    def untagged(self) -> bytes:
+        """The result of `of` for a value without tags."""
+        return self._encoded(_NO_CLASSES)
+
     def of(self, encoded: bytes) -> bytes:
         """Return the encoded types of a value, or no bytes if they have no names that a reader could change.
 
@@ -35,12 +40,12 @@ class StoredTypes:
         in all processes.
         """
         if ENCODED_TAG not in encoded:
-            return self._encoded(_NO_CLASSES)
+            return self.untagged
         return self._encoded(frozenset(tree.cls for _, tree in tags_in(self._tree, encoded) if tree))
 
     def translation(self, encoded: bytes | Raw, written: bytes) -> Translation:
         """Return the translation of a stored value, given the types that were stored with it."""
-        if ENCODED_TAG not in bytes(encoded):
+        if not self._tree.records or ENCODED_TAG not in bytes(encoded):
             return self._translation(_NO_CLASSES, written)
         # A subclass may have been loaded since the previous call.
         return self._translation(frozenset(each.cls for each in with_subclasses(self._tree)), written)
