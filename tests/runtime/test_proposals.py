@@ -244,7 +244,7 @@ async def test_in_any_schedule_each_command_is_applied_at_most_once_and_its_call
     world.check()
     assert len(world.answers) == world.count, "somebody was never answered"
     assert len(world.proposals) == 0
-    assert world.proposals._bytes == 0
+    assert world.proposals.size == 0
 
 
 @pytest.mark.parametrize("mishap", ["refused", "lost", "no leader", "refused and lost"])
@@ -528,7 +528,7 @@ async def test_commands_that_timed_out_leave_the_queue_even_without_a_leader() -
         world.add(timeout=1)
         world.send()
         await asyncio.sleep(1.5)
-    assert len(world.proposals._queue) <= len(patient) + 1
+    assert len(world.proposals.queued) <= len(patient) + 1
     world.leader_id = OTHER
     world.settle()
     assert world.applied_data() == patient

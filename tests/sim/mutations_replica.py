@@ -178,7 +178,7 @@ RUNTIME = (
         "6.4: without a leader a read waits",
         Reads.ask,
         "except (NotLeader, Busy):\n        return",
-        "except (NotLeader, Busy):\n        waiting, self._queue = self._queue, []\n        "
+        "except (NotLeader, Busy):\n        waiting, self.queued = self.queued, []\n        "
         "for waiter in waiting:\n            self._finish(waiter, None)\n        return",
     ),
     Mutation(
@@ -193,7 +193,7 @@ RUNTIME = (
         "a command that a snapshot may include is not sent again: its outcome is unknown",
         Proposals.skipped,
         'self._fail(tag, partial(OutcomeUnknown, "a snapshot may include the command"))',
-        "bundle.sent_in = _QUEUED\n            self._queue.appendleft(tag)",
+        "bundle.sent_in = _QUEUED\n            self.queued.appendleft(tag)",
     ),
     Mutation(
         "timeout_taken_for_a_failure",

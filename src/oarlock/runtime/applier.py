@@ -98,11 +98,13 @@ class Applier:
 
     def add(self, ready: Ready) -> None:
         """Process a `Ready` now, or queue it if earlier entries are still being applied."""
+        if ready.install is None and not ready.committed and ready.fetch is None and not ready.take_snapshot:
+            return
         if self._task is None and not self._pauses:
             self._process(ready)
             if self._waiting:
                 self._process_waiting()
-        elif ready.install is not None or ready.committed or ready.fetch is not None or ready.take_snapshot:
+        else:
             self._waiting.append(ready)
 
     def _process_waiting(self) -> None:

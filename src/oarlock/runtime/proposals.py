@@ -140,14 +140,15 @@ class Proposals:
         self._batch_bytes_max = batch_bytes_max
         self._number = 0
         self._count = 0
-        self._bytes = 0
+        self.size = 0
+        """The total size of the pending proposals in bytes."""
         self.awaited = 0
         """Number of pending proposals for which the next batch waits, or 0: see `Gathering`."""
         self.failed = 0
         """Number of proposals that failed or whose outcome is unknown."""
         self._waiting: dict[bytes, _ProposalBundle] = {}
         """All pending groups of proposals, keyed by the tag of their first proposal."""
-        self._queue: deque[bytes] = deque()
+        self.queued: deque[bytes] = deque()
         """The groups of proposals that are waiting to be sent, each given as its first tag.
 
         The queue may still contain groups that have already completed.
@@ -167,15 +168,6 @@ class Proposals:
 
     def __len__(self) -> int:
         return self._count
-
-    @property
-    def size(self) -> int:
-        """The total size of the pending proposals in bytes."""
-        return self._bytes
-
-    @property
-    def queued(self) -> bool:
-        return bool(self._queue)
 
     def add(
         self, data: bytes, on_done: OnDone, request: Any, timeout: float, now: float, only_in: Term = ANY
@@ -197,18 +189,18 @@ class Proposals:
         if size > self._batch_bytes_max:
             limit = self._batch_bytes_max - _TAG.size
             raise UsageError(f"the command has {len(data)} bytes; the limit is {limit}")
-        if self._count >= self._count_max or self._bytes + size > self._bytes_max:
-            raise Busy(f"{self._count} commands with {self._bytes} bytes are already pending: retry later")
-        self._open_capacity = min(self._batch_bytes_max, self._bytes_max - self._bytes) - size
+        if self._count >= self._count_max or self.size + size > self._bytes_max:
+            raise Busy(f"{self._count} commands with {self.size} bytes are already pending: retry later")
+        self._open_capacity = min(self._batch_bytes_max, self._bytes_max - self.size) - size
         self._number += 1
         self._count += 1
-        self._bytes += size
+        self.size += size
         deadline = now + timeout
         tag = _TAG.pack(self._origin, self._number)
         self._open = self._waiting[tag] = _ProposalBundle(
             [tag + data], [on_done], [request], timeout, deadline, only_in
         )
-        self._queue.append(tag)
+        self.queued.append(tag)
         if deadline < self._expiry.due:
             self._expiry.watch(deadline)
 
@@ -230,7 +222,7 @@ class Proposals:
         self._open_capacity -= size
         self._number += 1
         self._count += 1
-        self._bytes += size
+        self.size += size
         bundle.commands.append(command)
         bundle.callers.append(on_done)
         bundle.requests.append(request)
@@ -245,7 +237,7 @@ class Proposals:
     def send(self, raft: Raft, now: float) -> None:
         """Append the queued proposals if this member is the leader, or forward them to a known leader."""
         self._seal()
-        while self._queue and raft.leader_id != NOBODY and raft.term > self._refused_in:
+        while self.queued and raft.leader_id != NOBODY and raft.term > self._refused_in:
             bundles, commands = self._next_batch(raft.term)
             if not bundles:
                 return
@@ -259,7 +251,7 @@ class Proposals:
                     raft.forward(batch, commands, now)
                     self._remember_batch(batch, tuple(bundles))
             except NotLeader:
-                self._queue.extendleft(reversed(bundles))
+                self.queued.extendleft(reversed(bundles))
                 return
             except Busy as busy:
                 for tag in bundles:
@@ -279,7 +271,7 @@ class Proposals:
             else:
                 self._refused_in = max(self._refused_in, bundle.sent_in)
                 bundle.sent_in = _QUEUED
-                self._queue.appendleft(tag)
+                self.queued.appendleft(tag)
 
     def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], Ours]:
         """Return the commands among committed entries.
@@ -359,7 +351,7 @@ class Proposals:
         lost = [tag for tag, bundle in self._waiting.items() if 0 < bundle.sent_in < term]
         for tag in sorted(lost, reverse=True):  # the rest of a split bundle comes last in `_waiting`
             self._waiting[tag].sent_in = _QUEUED
-            self._queue.appendleft(tag)
+            self.queued.appendleft(tag)
 
     def _next_batch(self, term: Term) -> tuple[dict[bytes, _ProposalBundle], list[bytes]]:
         """Take the next batch of proposals from the queue.
@@ -369,8 +361,8 @@ class Proposals:
         bundles: dict[bytes, _ProposalBundle] = {}
         commands: list[bytes] = []
         size = 0
-        while self._queue:
-            tag = self._queue.popleft()
+        while self.queued:
+            tag = self.queued.popleft()
             bundle = self._waiting.get(tag)
             if bundle is None:
                 continue  # completed in the meantime
@@ -381,7 +373,7 @@ class Proposals:
                 continue
             size += sum(map(len, bundle.commands))
             if size > self._batch_bytes_max and bundles:
-                self._queue.appendleft(tag)
+                self.queued.appendleft(tag)
                 break
             bundles[tag] = bundle
             commands += bundle.commands
@@ -410,7 +402,7 @@ class Proposals:
             else:
                 self._fail(tag, partial(RequestTimeout, bundle.timeout, outcome_unknown=sent))
         # Without a leader, `send` does not remove them.
-        self._queue = deque(tag for tag in self._queue if tag in self._waiting)
+        self.queued = deque(tag for tag in self.queued if tag in self._waiting)
         return earliest
 
     def _fail(self, tag: bytes, error: Callable[[], BaseException]) -> None:
@@ -422,7 +414,7 @@ class Proposals:
         """Remove a group of proposals, and give each of its callers a result or an exception."""
         bundle = self._waiting.pop(tag)
         self._count -= len(bundle.commands)
-        self._bytes -= sum(map(len, bundle.commands))
+        self.size -= sum(map(len, bundle.commands))
         fatal = None
         for on_done, outcome in zip(bundle.callers, outcomes, strict=True):
             try:

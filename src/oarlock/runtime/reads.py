@@ -41,7 +41,8 @@ class Reads:
         self._count_max = count_max
         self._retry_after = retry_after
         self._count = 0
-        self._queue: list[_Read] = []
+        self.queued: list[_Read] = []
+        """The reads for which no read index has been requested yet."""
         self._requested: dict[int, tuple[float, list[_Read]]] = {}
         """Pending ReadIndex requests by ID, each with its send time and the reads that wait for it."""
         self._confirmed: list[tuple[Index, float, list[_Read]]] = []
@@ -57,10 +58,6 @@ class Reads:
     def __len__(self) -> int:
         return self._count
 
-    @property
-    def queued(self) -> bool:
-        return bool(self._queue)
-
     def add(self, on_ready: OnReady, timeout: float, now: float) -> None:
         """Queue a read. `on_ready` is called once: with None when the read may proceed, or with an error.
 
@@ -71,22 +68,22 @@ class Reads:
             raise Busy(f"{self._count} reads are already pending: retry later")
         self._count += 1
         deadline = now + timeout
-        self._queue.append(_Read(on_ready, timeout, deadline))
+        self.queued.append(_Read(on_ready, timeout, deadline))
         if deadline < self._expiry.due:
             self._expiry.watch(deadline)
 
     def ask(self, raft: Raft, now: float) -> None:
         """Request a read index for the queued reads, which stay queued if no leader is known."""
         self._requeue_unanswered(now)
-        if not self._queue:
+        if not self.queued:
             return
         self._context += 1
         try:
             raft.read(self._context, now)
         except (NotLeader, Busy):
             return
-        self._requested[self._context] = (now, self._queue)
-        self._queue = []
+        self._requested[self._context] = (now, self.queued)
+        self.queued = []
         self._expiry.watch(now + self._retry_after)
 
     def confirmed(self, context: int, index: Index) -> None:
@@ -98,7 +95,7 @@ class Reads:
     def rejected(self, context: int) -> None:
         """Requeue the reads of a ReadIndex request that was rejected or got no reply."""
         _, waiters = self._requested.pop(context, (0.0, []))
-        self._queue = [waiter for waiter in waiters if not waiter.done] + self._queue
+        self.queued = [waiter for waiter in waiters if not waiter.done] + self.queued
 
     def applied(self, index: Index) -> None:
         """Release the reads that waited for this index or an earlier one."""
@@ -121,7 +118,7 @@ class Reads:
             self._finish(waiter, error())
 
     def _all(self) -> list[_Read]:
-        groups = [self._queue, *(waiters for _, waiters in self._requested.values())]
+        groups = [self.queued, *(waiters for _, waiters in self._requested.values())]
         groups += [waiters for _, _, waiters in self._confirmed]
         return [waiter for group in groups for waiter in group if not waiter.done]
 
@@ -139,7 +136,7 @@ class Reads:
                 self._finish(waiter, RequestTimeout(waiter.timeout, outcome_unknown=False))
             else:
                 earliest = min(earliest, waiter.deadline)
-        self._queue = [waiter for waiter in self._queue if not waiter.done]
+        self.queued = [waiter for waiter in self.queued if not waiter.done]
         # New reads are confirmed even while this member applies nothing, for example because its disk hangs.
         alive = (
             (index, asked, [waiter for waiter in waiters if not waiter.done])
@@ -147,7 +144,7 @@ class Reads:
         )
         self._confirmed = [item for item in alive if item[2]]
         self._requeue_unanswered(now)
-        if self._queue or self._requested:
+        if self.queued or self._requested:
             earliest = min(earliest, now + self._retry_after)
         return earliest
 

@@ -196,8 +196,9 @@ class SnapshotWriter:
             return False
         if log.blocked or log.awaits_snapshot or log.size >= log.bytes_max * 3 / 4:
             return True
-        enough = min(self.policy.bytes, log.bytes_max / 4) / _FULL_DISK_DIVISOR
-        return (log.full or log.lacks_snapshot_space) and self._bytes >= enough
+        if not (log.full or log.lacks_snapshot_space):
+            return False
+        return self._bytes >= min(self.policy.bytes, log.bytes_max / 4) / _FULL_DISK_DIVISOR
 
     def _check_space(self) -> None:
         """Periodically check whether the log is out of space, and write a snapshot if it is.

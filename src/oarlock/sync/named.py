@@ -28,7 +28,7 @@ class _Blocks(Blocking):
     _requests: AsyncRequests[Any]
 
     def _block(self, call: Callable[[], Awaitable[R]]) -> R:
-        return drive(self._requests._access, call, INSTEAD, self._requests.timeout)
+        return drive(self._requests._access, call, INSTEAD, self._requests._timeout)
 
 
 class NamedDict(DictCalls[V], _Blocks):

@@ -38,17 +38,14 @@ class Retries:
         if self._overdue and (call.session, call.serial) in self._overdue:
             reply.finish_with(partial(self._retry, call, command, timeout))
         else:
-            self._attempt(call, command, timeout, reply)
-
-    def _attempt(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
-        self._proposer.start(call, command, timeout, _Attempt(self, call, self._runtime.term, reply))
+            self._proposer.start(call, command, timeout, _Attempt(self, call, self._runtime.term, reply))
 
     async def _retry(self, call: Call, command: bytes, timeout: float) -> bytes:
         deadline = asyncio.get_running_loop().time() + timeout
         if (result := await self._await_first_attempt(call, timeout)) is not None:
             return result
         timeout = max(deadline - asyncio.get_running_loop().time(), 0.001)
-        return await outcome_of(self._attempt, call, command, timeout)
+        return await outcome_of(self.start, call, command, timeout)
 
     def note_timeout(self, call: Call, term: Term) -> None:
         """Remember a command that was sent in a term, if it may only be waiting for a slow link."""
@@ -58,7 +55,7 @@ class Retries:
                 del self._overdue[next(iter(self._overdue))]
 
     async def _await_first_attempt(self, call: Call, timeout: float) -> bytes | None:
-        """Return the result of the first attempt, or None if that attempt may be lost."""
+        """Return the result of the first attempt, or None if it may be lost. It is then no longer overdue."""
         runtime, key = self._runtime, (call.session, call.serial)
         term = self._overdue.get(key)  # Another retry may have removed it meanwhile.
         known = self._machine.has_outcome

@@ -153,7 +153,7 @@ class _Read(msgspec.Struct, frozen=True):
     after: int
 
 
-class _Pending:
+class _Pending(msgspec.Struct, eq=False):
     """A request in flight, and the `Reply` to it.
 
     Attributes:
@@ -161,15 +161,12 @@ class _Pending:
         task: Is None for as long as callbacks suffice.
     """
 
-    __slots__ = ("connection", "is_command", "number", "size", "task", "waits")
-
-    def __init__(self, connection: Connection, number: int, size: int, is_command: bool, waits: bool) -> None:
-        self.connection = connection
-        self.number = number
-        self.size = size
-        self.is_command = is_command
-        self.waits = waits
-        self.task: asyncio.Task[None] | None = None
+    connection: Connection
+    number: int
+    size: int
+    is_command: bool
+    waits: bool
+    task: asyncio.Task[None] | None = None
 
     def finish(self, result: Any, error: BaseException | None) -> None:
         if error is None:

@@ -46,7 +46,7 @@ class _Level:
         return self.epoch == requests.epoch and self.until > 0
 
     def is_known(self, requests: Requests[Any]) -> bool:
-        return self.epoch == requests.epoch and monotonic() < self.until
+        return self.epoch == requests._access.epoch and monotonic() < self.until
 
 
 _levels: WeakKeyDictionary[Access, _Level] = WeakKeyDictionary()

@@ -17,6 +17,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from oarlock.errors import Busy, OarlockError, OutcomeUnknown, RequestError, RequestTimeout
 from oarlock.host.clock import monotonic
 from oarlock.library.access import Claim, claiming
@@ -40,7 +42,7 @@ _FINISH_SECONDS = 1.0
 _PAUSE_SECONDS = 0.05
 
 
-class _Turn:
+class _Turn(msgspec.Struct, eq=False):
     """One call's use of a lane.
 
     Attributes:
@@ -48,11 +50,10 @@ class _Turn:
         lane: The lane, until it is given back.
     """
 
-    def __init__(self, deadline: float, claim: Claim | None = None) -> None:
-        self.deadline = deadline
-        self.claim = claim
-        self.place = 0
-        self.lane: Lane | None = None
+    deadline: float
+    claim: Claim | None = None
+    place: int = 0
+    lane: Lane | None = None
 
 
 class Pool:
