@@ -178,7 +178,8 @@ class CommandTable:
                 f"{version}",
                 needed,
             )
-        return self._entry_for(call, data, spec, arguments)
+        adopted = spec.adopt(call, arguments, self.extensions.level)
+        return data if adopted is call else self._encode_adopted(adopted, call, spec)
 
     def _check_level(self, name: str) -> None:  # compat-level: 2
         level = self.extensions.level
@@ -191,10 +192,7 @@ class CommandTable:
         if level < (needed := self._levels.get(name, 0)):
             raise NotEnabled(f"{name} needs the features of Oarlock {RELEASES[needed]}", needed, waits=True)
 
-    def _entry_for(self, call: Call, data: bytes, spec: MethodSignature, arguments: list[Any]) -> bytes:
-        level = self.extensions.level
-        if not spec.needs_adoption(call, level) or (adopted := spec.adopt(call, arguments, level)) is call:
-            return data
+    def _encode_adopted(self, adopted: Call, call: Call, spec: MethodSignature) -> bytes:
         if adopted.tagged:
             self._check_tags(adopted, spec)
         return encode_decoded(msgspec.structs.replace(adopted, original=call.original or checksum_of(call)))

@@ -79,6 +79,7 @@ class MachineAdapter:
     the entry. After `IncompatibleCode`, the state is undefined until a snapshot is installed.
 
     Attributes:
+        applied_index: The index of the last entry that the state includes.
         backend: Holds the state.
         machine: The `StateMachine` whose methods the log entries name.
         commands: The commands of `machine` and of its nested state machines.
@@ -124,17 +125,14 @@ class MachineAdapter:
             name: (*target, target.spec.decoders)
             for name, target in self.commands.by_name.items()
             if not (self._excludes or backend.stage or target.spec.converts_result or name == ENABLE)
+            and not target.spec.has_wrapped_defaults
         }
         """The commands that `_apply_all` may call directly, with the decoders of their arguments."""
         self._version = ClusterVersion()
         self._loans = Loans(lambda: self.extensions.level >= Since.LOANS)
         self._sessions = Sessions()
-        self._applied_index = 0
+        self.applied_index = 0
         self.fingerprints = Fingerprints()
-
-    @property
-    def applied_index(self) -> int:
-        return self._applied_index
 
     @property
     def version(self) -> int:
@@ -157,7 +155,7 @@ class MachineAdapter:
             commands = commands[len(results) :]
         if self.extensions.level >= Since.FIXED_CONTEXT:
             self.context.of_commands.run(self._apply_batch, commands, results)
-        self._applied_index = applied_index or self._applied_index
+        self.applied_index = applied_index or self.applied_index
         self.fingerprints.reach(applied_index)
         # The traceback of a failure leads to the frames that hold `results`, which would close a cycle. For
         # the same reason, the copy has no name here.
@@ -364,16 +362,14 @@ class MachineAdapter:
     def install(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         """Replace the state. Raises `StorageError`, which is fatal, if `restore` fails."""
         self._version.number = prepared.version
-        self._as_machine(
-            lambda: self.backend.install(prepared, applied_index, used=bool(self._applied_index))
-        )
+        self._as_machine(lambda: self.backend.install(prepared, applied_index, used=bool(self.applied_index)))
         self._replace(prepared, applied_index)
 
     def _replace(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         self._sessions, self.added = prepared.sessions, prepared.added
         self.context.reset(prepared.decimal)
         self.fingerprints.restart(applied_index)
-        self._applied_index = self.replaced_at = self.changed_at = applied_index
+        self.applied_index = self.replaced_at = self.changed_at = applied_index
         self.extensions.install(prepared.extensions)
         if self.on_change is not None:
             self.on_change("", ())
@@ -408,10 +404,8 @@ class MachineAdapter:
                 try:
                     name, method, spec, decoders = shortcuts[call.name]
                     is_usual = call.shape == spec.shape or call.defaults is None
-                    if (
-                        is_usual
-                        and (len(raw := call.arguments), call.details, call.tagged) == spec.usual_call
-                    ):
+                    raw = call.arguments
+                    if is_usual and len(raw) == len(decoders) and call.details is None and not call.tagged:
                         arguments = [*map(operator.call, decoders, raw)]
                 except Exception:
                     pass  # `_apply_one` reports the error

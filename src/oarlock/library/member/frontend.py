@@ -125,7 +125,8 @@ class Frontend:
         """Replicate a command that this process has encoded, and return its result."""
         machine, proposer = self.machine, self.proposer
         may_need_level = self._leveled and machine.extensions.level < Since.NESTED_PARTS  # compat-level: 1
-        if self._versioned or may_need_level or ENCODED_TAG in data:
+        # `in` takes twice as long as `find`, because it first tries to read the tag as an integer.
+        if self._versioned or may_need_level or data.find(ENCODED_TAG) >= 0:
             try:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:

@@ -10,7 +10,6 @@ import inspect
 import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
 from itertools import accumulate
 from types import GenericAlias
 from typing import Any
@@ -24,7 +23,6 @@ from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.levels import Since
 from oarlock.machine.values.compatibility import Node, Problem, checksum, mismatches
 from oarlock.machine.values.details import Details, with_details
-from oarlock.machine.values.flat_results import atoms_in
 from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Passed, Rejected, reason
 from oarlock.machine.values.generics import GenericMachine, hints_of
 from oarlock.machine.values.graph import Comparison
@@ -43,9 +41,8 @@ _NO_CONTAINERS = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F 
 """All byte values that cannot be the first byte of a MessagePack array or map."""
 _WATCHED_CALLS = 16
 """How many calls of a method are searched for shared objects. Plain data is otherwise not compared."""
+_is_tagged = operator.attrgetter("is_tagged")
 _SPECS = "__oarlock_specs__"
-_EXACT = frozenset({type(None), bool, int, float, str, bytes})
-"""Types that need no round-trip check: MessagePack either rejects a value or preserves it exactly."""
 
 
 class MethodSignature:
@@ -64,6 +61,7 @@ class MethodSignature:
         results: Encodes, decodes and copies the results.
         decoders: Decode the arguments of a call without tags.
         defaults: The default values of the fields in the arguments.
+        has_wrapped_defaults: Whether any of those is a `pydantic.Field`, which `decoders` would not unwrap.
         validates: See `Schema.validates`, for the arguments.
         parameter_types, result_types: See `oarlock.machine.values.compatibility`.
         shape: A checksum of `parameter_types`; never 0.
@@ -119,6 +117,7 @@ class MethodSignature:
         )
         self.parameter_types = given.types = [head, *given.types[1:]]
         self.shape = checksum(given.types) or 1
+        self.has_wrapped_defaults = any(each.local.wrapped for each in given.types)
         self._is_nameless = not any(each.names for each in given.types[1:])
         self._watched_calls = 0 if self.is_built_in else _WATCHED_CALLS
         self._has_code = any(each.codec.has_code for each in self._gates)
@@ -129,21 +128,9 @@ class MethodSignature:
         """The rest of a `Call` with plain arguments. Its shape asks for the details of the result."""
         self._counts = tuple(range(len(needed), len(parameters) + 1))
         """The argument counts that the method accepts."""
-        self._exact = [
-            frozenset() if gate.validate else atoms_in(annotation) & _EXACT
-            for gate, annotation in zip(self._gates, self.annotations, strict=True)
-        ]
+        self._exact = [gate.atoms for gate in self._gates]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
         self._exact_counts = self._plain_counts()
-
-    @cached_property
-    def usual_call(self) -> tuple[int, None, bool] | None:
-        """The number of arguments, `details` and `tagged` of a call that needs only `decoders`, or None."""
-        return None if self._has_wrapped else (len(self.names), None, False)
-
-    @cached_property
-    def _has_wrapped(self) -> bool:
-        return any(each.local.wrapped for each in self.parameter_types)
 
     def _plain_counts(self) -> tuple[int, ...]:
         """Return the argument counts with which a call needs no description of the omitted parameters."""
@@ -187,11 +174,12 @@ class MethodSignature:
     def _encode_checked(self, name: str, args: tuple[Any, ...]) -> bytes:
         passed = self._pass(args)
         raw, details = [msgspec.Raw(each.encoded) for each in passed], [each.details for each in passed]
-        if any(map(is_too_deep, raw)) or (any(details) and are_too_deep(details)):
+        is_long = sum(map(len, raw)) > DEPTH_MAX  # Each level of nesting takes a byte.
+        if (is_long and any(map(is_too_deep, raw))) or (any(details) and are_too_deep(details)):
             raise self._too_deep()
         if self._watched_calls:
             self._warn_of_sharing(args, passed)
-        tagged = any(each.is_tagged for each in passed)
+        tagged = any(map(_is_tagged, passed))
         if self._is_nameless and not (tagged or any(details) or self._has_code):
             return encode_value((name, raw, *self._plain_tail))
         defaults = self._schema.defaults if tagged else self.defaults
@@ -269,7 +257,7 @@ class MethodSignature:
             return gate.codec.load(raw, first) if is_validated else first(raw)
 
         arguments = self._decoded(call, decode)
-        if self._has_wrapped and call.shape != self.shape:  # The entry may be older than a field.
+        if self.has_wrapped_defaults and call.shape != self.shape:  # The entry may be older than a field.
             unwrap_defaults(arguments)
         if call.details is None or level < Since.DETAILS:  # compat-data: 0.2
             return arguments
@@ -324,12 +312,6 @@ class MethodSignature:
         pairs = zip(self._gates, call.arguments, strict=False)
         return call.tagged or (self._is_extended and any(gate.codec.has_tags(raw) for gate, raw in pairs))
 
-    def needs_adoption(self, call: Call, level: int) -> bool:
-        """Whether a call comes from another class, or may have input that validators have to convert."""
-        return call.shape != self.shape or (
-            self._has_code and not call.stable and level >= Since.VALIDATES_ONCE
-        )
-
     def check_tags(self, call: Call) -> None:
         """Raise `UsageError` if a call names a subclass that a replay of the log might not find."""
         for gate, raw in zip(self._gates, call.arguments, strict=False):
@@ -341,12 +323,16 @@ class MethodSignature:
                     )
 
     def adopt(self, call: Call, arguments: list[Any], level: int) -> Call:
-        """Return the call of a client with another class, in a form that means the same to all members.
+        """Return a call in a form that means the same to all members, which usually is the call itself.
 
-        Defaults that differ each time are computed here, once.
+        It may come from a client with another class, or have input that validators have to convert. Defaults
+        that differ each time are computed here, once.
         """
+        needs_converting = self._has_code and not call.stable and level >= Since.VALIDATES_ONCE
+        if call.shape == self.shape and not needs_converting:
+            return call
         defaults = call.defaults
-        if self._has_fresh or (self._has_code and not call.stable and level >= Since.VALIDATES_ONCE):
+        if self._has_fresh or needs_converting:
             with suppress(UsageError):
                 own = decode_call(self.encode("", tuple(arguments), {}))
                 call = replace(call, arguments=own.arguments, details=own.details, defaults=own.defaults)
