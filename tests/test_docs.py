@@ -12,6 +12,7 @@ import runpy
 import signal
 import subprocess
 import sys
+import textwrap
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -156,8 +157,12 @@ def test_the_client_in_the_readme_works(oarlock_member: Any, capsys: Any) -> Non
 
 
 @pytest.mark.processes
-def test_the_shell_example_in_the_tls_guide_works(tmp_path: Path) -> None:
-    steps = "".join(blocks(ROOT / "docs/guide/server/tls.md", "sh"))
+def test_the_examples_in_the_tls_guide_work(tmp_path: Path) -> None:
+    page = ROOT / "docs/guide/server/tls.md"
+    [example] = blocks(page, "python")
+    body = textwrap.indent(example.replace("ssl=", "timeout=100, ssl="), "    ")
+    program = f"import asyncio\nasync def main():\n{body}asyncio.run(main())\nprint('written')\n"
+    steps = "".join(blocks(page, "sh")) + f"\"{sys.executable}\" - <<'END'\n{program}END\n"
     busy = {"OARLOCK_COMMAND_TIMEOUT": "100s", "OARLOCK_UNSAFE_NO_FSYNC": "true"}  # for a busy machine
     command = tmp_path / "oarlock"
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m oarlock.cli "$@"\n')
@@ -181,7 +186,7 @@ def test_the_shell_example_in_the_tls_guide_works(tmp_path: Path) -> None:
             finally:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(shell.pid, signal.SIGKILL)  # its members, if it has not stopped them
-    assert stdout == "OK\ngreeting\nhello\n", stderr
+    assert stdout == "OK\ngreeting\nhello\nwritten\n", stderr
 
 
 @pytest.mark.processes

@@ -6,6 +6,7 @@ import ast
 import asyncio
 import contextlib
 import re
+import subprocess
 import sys
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
@@ -39,7 +40,7 @@ class Reader:
         self.names.update(secret=SECRET, peers={"a": self.with_free_ports("http://10.0.0.1:7001")})
 
     def with_free_ports(self, text: str) -> str:
-        return re.sub(r"[\d.]+:7001", lambda address: self.addresses[address[0]], text)
+        return re.sub(r"[\d.]+:7[01]01", lambda address: self.addresses[address[0]], text)
 
     async def run(self, example: str, **names: Any) -> None:
         self.names.update(names)
@@ -148,6 +149,23 @@ async def test_a_member_runs_with_a_secret_from_a_file_or_without_a_disk(
         await reader.run(example, name="a", Path=Path)
         async with reader.names["replica"] as replica:
             assert await replica.submit(reader.names["Inventory"].add, "oar", 1) == 1
+
+
+@pytest.mark.processes
+async def test_members_and_clients_accept_certificates_and_a_token(reader: Reader) -> None:
+    create = blocks(ROOT / "docs/guide/server/tls.md", "sh")[0].replace("member.", "a.")
+    create += "openssl rand -hex 32 | tee tokens > token"
+    await asyncio.to_thread(subprocess.run, ["sh", "-ec", create], check=True, capture_output=True)
+    peers = {"a": reader.names["peers"]["a"].replace("http:", "https:")}
+    await reader.run(examples("guide/library/secure")[-1], peers=peers)
+    async with reader.names["replica"] as replica:
+        assert await replica.submit(reader.names["Inventory"].add, "oar", 1) == 1
+
+    shop, _, serve = examples("guide/library/remote")
+    serve = serve.replace("0.0.0.0", "10.0.0.1").replace('"data"', '"shop"')
+    await reader.run(shop + serve.replace("tls=trust", f"tls=trust, request_timeout={PATIENCE}"))
+    async with reader.names["replica"], reader.names["client"] as client:
+        assert await client.query(client.machine.sold_out, "oar")
 
 
 async def test_the_bank_keeps_its_old_behavior_until_the_switch(reader: Reader) -> None:
