@@ -55,7 +55,8 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     """
 
     key_t = staticmethod(text_of)
-    task_keyprefix, group_keyprefix = "task/", "group/"
+    task_keyprefix = "task/"
+    group_keyprefix = "group/"
     supports_autoexpire = supports_native_join = True
     supports_result_compression = supports_failure_expires = True
     is_async = True
