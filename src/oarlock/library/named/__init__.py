@@ -10,5 +10,6 @@ A client collects a `transaction` with `step_handles` and `queue_steps`. A membe
 `rehearsal`, which also tells whether a write fits into a budget. `ordered_keys` is the index for pages.
 
 `job_queue` is the battery with a history, and `named_job` a worker's side of it. `consumer` is the client of
-`consumer_commands`, whose state is in `consumer_table` and `channels`.
+`consumer_commands`, whose state is in `consumer_table` and `channels`. It holds a `consumer_lease`, chooses
+among its `consumer_queues`, and hands out each job as a `delivery`.
 """
