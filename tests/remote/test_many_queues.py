@@ -14,11 +14,10 @@ from oarlock.library.member import queue_lists, waits
 from oarlock.library.member.reads import Reads
 from oarlock.library.named import consumer_queues, job_messages, registry
 from oarlock.library.named.consumer_lease import ConsumerLease
-from oarlock.library.named.consumer_queues import FEW
 from oarlock.library.named.structures import Structures
 from tests.polling import PATIENCE, until
 
-MANY = 3 * FEW
+FEW, MANY = 4, 12
 LONG = 3600.0
 
 
@@ -35,6 +34,13 @@ def no_timers(monkeypatch):
     """Make sure that events, not timers, end each wait."""
     monkeypatch.setattr(consumer_queues, "WAIT_SECONDS", LONG)
     monkeypatch.setattr(queue_lists, "_KEPT_SECONDS", LONG)
+
+
+@pytest.fixture(autouse=True)
+def lower_threshold(monkeypatch):
+    """Make a dozen queues count as many, which keeps these tests quick."""
+    for module in ("consumer", "consumer_queues"):
+        monkeypatch.setattr(f"oarlock.library.named.{module}.FEW", FEW)
 
 
 @pytest.fixture

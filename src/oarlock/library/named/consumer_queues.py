@@ -21,7 +21,7 @@ from oarlock.library.recipes.watch import WAIT_SECONDS
 from oarlock.library.requests import Requests
 from oarlock.machine import encode_query
 
-FEW = 8
+FEW = 32
 """Naming this many queues in vain costs less than asking which of them have jobs."""
 _REFUSED_SECONDS = 60.0
 """After this long, a consumer tries again whether its member can wait for several queues."""
