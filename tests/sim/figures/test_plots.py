@@ -39,6 +39,8 @@ def test_a_table_has_three_lines_for_each_series(
     figure, series = played[number]
     lines = table.text(figure, series).splitlines()
     assert lines[0].startswith(f"Figure {number}: ")
+    assert lines[1].startswith(f"in {figure.unit} ")
+    assert lines[1].count("split votes") == lines[1].count("split votes (%)")
     assert len(lines) == 2 + 3 * len(series)
     assert sum("like for like" in line for line in lines) == len(series)
     assert sum(line.startswith(each.series.label) for line in lines for each in series) == len(series)

@@ -22,7 +22,7 @@ def text(figure: Figure, played: Sequence[MeasuredSeries]) -> str:
     are given in percentage points.
     """
     shown = [name for name in MEASURES if any(name in each.series.expected for each in played)]
-    rows = [[f"in {figure.unit}", "", *shown]]
+    rows = [[f"in {figure.unit}", "", *(f"{name} (%)" if name == "split votes" else name for name in shown)]]
     for each in played:
         expected = each.series.expected
         rows.append([each.series.label, figure.source, *(_number(expected.get(name)) for name in shown)])
