@@ -65,7 +65,7 @@ def test_help_does_not_import_what_the_commands_need() -> None:
 def test_help_lists_every_command(oarlock: Oarlock, arguments: list[str]) -> None:
     _, out, err = oarlock(*arguments)
     for command in {*COMMANDS, *_COMMANDS}:
-        assert (out + err).count(f"\n  {command} ") == 1
+        assert (out + err).count(f"\n  {command}  ") == 1
     assert "The library" in out + err
 
 

@@ -17,11 +17,11 @@ end_on_sigterm()  # This cannot wait for `main`, because the imports below take 
 
 import importlib
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from oarlock.cli.failure import BROKEN_PIPE, code_of, explained
+from oarlock.cli.failure import BROKEN_PIPE, code_of, explained, hint_on_timeout
 from oarlock.cli.streams import OutputError, replace_streams
 from oarlock.errors import DataDirError, OarlockError, UsageError
 from oarlock.host import fill_standard_streams
@@ -34,13 +34,13 @@ _COMMANDS = {
     "alarm": ("oarlock.cli.maintenance", "List and clear alarms."),
     "auth": ("oarlock.cli.auth", "Enable or disable authentication."),
     "bench": ("oarlock.cli.bench", "Measure the throughput and latency of a cluster."),
-    "check": ("oarlock.cli.check", "Check a history for linearizability, or a cluster's performance."),
+    "check": ("oarlock.cli.check", "Check a history's linearizability, or a cluster's speed."),
     "compaction": ("oarlock.cli.kv", "Compact the history before a revision."),
     "completion": ("oarlock.cli.completion", "Print a shell completion script."),
     "defrag": ("oarlock.cli.maintenance", "Release unused disk space."),
     "del": ("oarlock.cli.kv", "Delete a key or a range of keys."),
     "demo": ("oarlock.cli.demo", "Try out a cluster of three members on this machine."),
-    "doctor": ("oarlock.cli.doctor", "Diagnose why a cluster has no leader or makes no progress."),
+    "doctor": ("oarlock.cli.doctor", "Diagnose why a cluster has no leader, or is stuck."),
     "elect": ("oarlock.cli.lock", "Participate in an election, or observe its leader."),
     "endpoint": ("oarlock.cli.endpoint", "Show the status, health or data hash of each server."),
     "get": ("oarlock.cli.kv", "Read a key or a range of keys."),
@@ -53,7 +53,7 @@ _COMMANDS = {
     "member": ("oarlock.cli.member", "List, add, remove and change the members of a cluster."),
     "move-leader": ("oarlock.cli.leader", "Transfer leadership to another member."),
     "put": ("oarlock.cli.kv", "Write a key."),
-    "replica": ("oarlock.cli.replica", "Run and operate members with locks, queues, or your own class."),
+    "replica": ("oarlock.cli.replica", "List all commands for members, data, jobs and backups."),
     "role": ("oarlock.cli.role", "Manage roles and their permissions."),
     "serve": ("oarlock.cli.serve", "Run one member of a cluster; accepts etcd's flags."),
     "sim": ("oarlock.cli.sim", "Run the simulator, replay a run, shrink a failure."),
@@ -64,13 +64,29 @@ _COMMANDS = {
     "watch": ("oarlock.cli.watch", "Print changes to keys, or run a command for each."),
 }
 """Maps each command name to the module that implements it, and to its `--help` summary."""
-_SECTIONS = {
-    "The library (import oarlock)": "replica",
-    "Run an etcd server": "serve demo member move-leader endpoint snapshot hashkv compaction defrag alarm",
-    "Use an etcd server": "get put del txn watch lease lock elect make-mirror auth user role",
-    "Diagnose, learn and verify": "doctor inspect lab sim check bench",
-    "Other": "completion version",
+_REPLICA_COMMANDS = {
+    "replica serve": "Run a member with locks and queues, or with your class.",
+    "replica init": "Write the files of a new cluster, with TLS and tokens.",
+    "replica status": "Show the members, and diagnose what is wrong.",
+    "replica dashboard": "Show the members, queues and locks in the browser.",
+    "replica call": "Call a command or query of the state machine.",
+    "replica backup": "Write the state of a cluster to a file.",
 }
+"""The commands of `oarlock replica` that `oarlock --help` shows, with their summaries."""
+_SECTIONS = {
+    "The library: run and operate its members": (*_REPLICA_COMMANDS, "replica"),
+    "The etcd server: run a cluster": ("serve", "demo", "member", "move-leader", "endpoint", "bench"),
+    "The etcd server: read and write": ("get", "put", "del", "txn", "watch", "lease", "lock", "elect"),
+    "The etcd server: back up and maintain": (
+        *("snapshot", "hashkv", "make-mirror"),
+        *("compaction", "defrag", "alarm"),
+    ),
+    "The etcd server: control access": ("auth", "user", "role"),
+    "The library and the etcd server: find a fault": ("doctor", "inspect"),
+    "Learn Raft, and verify it": ("lab", "sim", "check"),
+    "Other": ("completion", "version"),
+}
+"""The headings of `oarlock --help`, by product and by task. Every command belongs under one of them."""
 _BARE_FLAGS = frozenset(
     {"--debug", "--hex", "--insecure-discovery", "--insecure-skip-tls-verify", "--insecure-transport"}
 )
@@ -125,11 +141,16 @@ class _LazyGroup(click.Group):
             command, args = command.get_command(ctx, args[0]), args[1:]
         return [*words, *options, *args]
 
+    def invoke(self, ctx: click.Context) -> Any:
+        with hint_on_timeout():
+            return super().invoke(ctx)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        width = max(map(len, _COMMANDS))
+        summaries = {name: line for name, (_, line) in _COMMANDS.items()} | _REPLICA_COMMANDS
+        width = max(map(len, summaries))
         for heading, names in _SECTIONS.items():
             with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), _COMMANDS[name][1]) for name in names.split()])
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         from click.shell_completion import CompletionItem
@@ -143,10 +164,10 @@ def oarlock() -> None:
     """Oarlock: Raft for Python.
 
     \b
-    A library for locks, queues and replicated classes: try `oarlock replica serve`.
-    A key-value server that speaks the etcd v3 API: try `oarlock demo`.
+    A library for replicated classes, locks and queues: `oarlock replica serve`.
+    A key-value server that speaks the etcd v3 API: `oarlock demo`.
 
-    Run `oarlock COMMAND --help` for the options of a command, and `oarlock --version` for the version.
+    Run `oarlock COMMAND --help` for the options of a command.
     """
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oarlock.cli.connection import tls_context
+from oarlock.cli.failure import current_hints
 from oarlock.cli.flags import group
 from oarlock.cli.options import (
     consistency_option,
@@ -56,7 +57,7 @@ def bench_command() -> None:
 @consistency_option("l: linearizable; s: serializable.")
 @_load_options
 def range_(consistency: str, **options: Any) -> int:
-    """Write a set of keys, then measure single-key reads in random order."""
+    """Write a set of keys, then read single keys in random order."""
     return _run("range", options, consistency)
 
 
@@ -66,13 +67,14 @@ for _name, _help in {
     "txn-put": "Write random keys in transactions.",
     "stm": "Read random keys, and write each back with a compare-and-swap.",
     "keep-alive": "Renew leases continuously, one per client.",
-    "watch": "Watch all keys with every client while others write, and count the events.",
+    "watch": "Count the events that every client's watch gets during writes.",
 }.items():
     bench_command.command(_name, help=_help)(_load_options(lambda name=_name, **options: _run(name, options)))
 
 
 def _run(operation: str, options: dict[str, Any], consistency: str = "l") -> int:
     from oarlock.cli.loadgen import Load, Operation
+    from oarlock.rpc.grpc import RpcError, StatusCode
 
     load = Load(
         operation=Operation(operation),
@@ -83,7 +85,12 @@ def _run(operation: str, options: dict[str, Any], consistency: str = "l") -> int
         linearizable=consistency == "l",
         **{name: options[name] for name in ("clients", "total", "key_size", "value_size", "keys", "seed")},
     )
-    report = run_async(_measure(load, options["write_out"] == "simple"))
+    try:
+        report = run_async(_measure(load, options["write_out"] == "simple"))
+    except RpcError as error:
+        if error.code is StatusCode.UNAVAILABLE and (hints := current_hints()):
+            error.add_note(hints.for_request)
+        raise
     if options["write_out"] == "json":
         click.echo(json.dumps(_as_json(report)))
     else:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from oarlock.cli.failure import set_hints
 from oarlock.cli.output import Text, show
 from oarlock.cli.runners import run_async
 from oarlock.cli.standard_input import read_password
@@ -53,6 +54,7 @@ def endpoints_of(options: dict[str, Any]) -> tuple[str, ...]:
     if domain := options["discovery_srv"]:
         from oarlock.cli.discovery import discover
 
+        set_hints(None)
         return discover(domain, options["discovery_srv_name"] or "", options["insecure_discovery"])
     endpoints: tuple[str, ...] = options["endpoints"]
     return endpoints

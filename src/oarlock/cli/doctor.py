@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oarlock.cli.connection import HTTP1, tls_context
+from oarlock.cli.failure import current_hints, set_hints
 from oarlock.cli.flags import command
 from oarlock.cli.options import duration_option, endpoints_option, json_option, tls_options
 from oarlock.cli.output import json_line
@@ -44,6 +45,9 @@ def doctor_command(
     rejected votes with their reasons, followers that hold back commits, slow disks and stuck membership
     changes. Works without a leader and changes nothing.
 
+    The --endpoints are etcd servers, or the monitoring ports of Replicas. For ready members, give --config,
+    or run `oarlock replica status`.
+
     The exit code is 0 if nothing is wrong, and 1 otherwise.
     """
     timeout = max(timeout, TIMEOUT_MIN)
@@ -51,6 +55,7 @@ def doctor_command(
         return report(run_async(gather(endpoints, timeout, tls_context(options, HTTP1))), write_out)
     from oarlock.library.ready.statuses import gather_statuses
 
+    set_hints(None)
     return report(run_async(gather_statuses(config, timeout)), write_out)
 
 
@@ -70,10 +75,13 @@ def _print(statuses: dict[str, Status | str], findings: list[Finding]) -> None:
     for endpoint, status in statuses.items():
         _print_line(f"{endpoint}: {status if isinstance(status, str) else _summary(status)}")
     click.echo()
+    hints = current_hints() if all(isinstance(status, str) for status in statuses.values()) else None
     for finding in findings:
         _print_line(f"{finding.severity.name:<8}  {finding.text}")
-        if finding.advice:
+        if finding.advice and not hints:
             _print_line(f"{'':8}  → {finding.advice}")
+    if hints:
+        _print_line(f"{'':8}  → {hints.for_diagnosis}")
     if not findings:
         click.echo("Nothing is wrong.")
 

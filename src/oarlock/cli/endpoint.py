@@ -11,11 +11,12 @@ import click
 
 from oarlock.cli import output
 from oarlock.cli.connection import call, endpoints_of, make_client
+from oarlock.cli.failure import current_hints
 from oarlock.cli.flags import INT64, group
 from oarlock.cli.options import client_options
 from oarlock.cli.quoting import quoted
 from oarlock.cli.runners import run_async
-from oarlock.errors import OarlockError
+from oarlock.errors import OarlockError, RequestTimeout
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, StatusCode
 
@@ -200,7 +201,18 @@ def query_all(
             return list(zip(endpoints, await asyncio.gather(*map(one, endpoints)), strict=True))
         return [(endpoint, await one(endpoint)) for endpoint in endpoints]
 
-    return run_async(every())
+    answers = run_async(every())
+    if (hints := current_hints()) and all(_is_unreachable(answer) for _, answer in answers):
+        # The hint follows the errors, which the caller prints.
+        click.get_current_context().call_on_close(
+            lambda: click.echo(f"oarlock: {hints.for_request}", err=True)
+        )
+    return answers
+
+
+def _is_unreachable(answer: object) -> bool:
+    refused = isinstance(answer, RpcError) and answer.code is StatusCode.UNAVAILABLE
+    return refused or isinstance(answer, RequestTimeout)
 
 
 def _status_row(endpoint: str, status: rpc_pb2.StatusResponse) -> list[str]:

@@ -1,4 +1,4 @@
-"""Errors that end a command, and their exit codes.
+"""Errors that end a command, their exit codes, and the hints that follow them.
 
 Commands that also exist in etcdctl use etcdctl's exit codes, so that scripts written for etcdctl need no
 change. Exit code 0 means success. Exit code 1 means any failure that has no code of its own.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
 import click
 
@@ -23,6 +24,8 @@ INTERRUPTED = 5
 BAD_ARGUMENTS = 128
 BROKEN_PIPE = 141
 """Exit code when the output pipe is closed (`| head`): the code that a shell reports for SIGPIPE."""
+_HINTS_KEY = "oarlock.default_address"
+_OWN_PROGRAM = "For a Replica in your own program, run `oarlock doctor --endpoints` with its monitoring port"
 
 
 class Failure(click.ClickException):
@@ -72,3 +75,56 @@ def file_errors(name: object) -> Iterator[None]:
         yield
     except OSError as error:
         raise UsageError(f"{name}: {error.strerror or error}") from None
+
+
+class Hints(NamedTuple):
+    """What to tell a user whose command has asked a default address, at which nothing answers.
+
+    An etcd server and a ready member have different commands and different default ports, so the user may be
+    running the other kind. No command tries the other port instead: a script that checks a dead etcd server
+    must not succeed because a ready member runs on the same machine.
+    """
+
+    for_request: str
+    """Follows the error of a request."""
+    for_diagnosis: str
+    """Replaces the advice of `oarlock doctor` or `oarlock replica status`."""
+
+
+ETCD_SERVER = Hints(
+    "this command is for an etcd server: for a ready member, see `oarlock replica --help`",
+    "this is the default address of an etcd server (`oarlock serve`): start it, or give --endpoints. For a "
+    f"ready member (`oarlock replica serve`), run `oarlock replica status`. {_OWN_PROGRAM}",
+)
+READY_MEMBER = Hints(
+    "this command is for the library's members: for an etcd server, see `oarlock --help`",
+    "this is the default address of a ready member (`oarlock replica serve`): start it, or give --config "
+    f"admin.toml. For an etcd server (`oarlock serve`), run `oarlock doctor`. {_OWN_PROGRAM}",
+)
+
+
+def set_hints(hints: Hints | None) -> None:
+    """Record which default address the running command uses; None if the user has given an address."""
+    if context := click.get_current_context(silent=True):
+        context.meta[_HINTS_KEY] = hints
+
+
+def current_hints() -> Hints | None:
+    """Return the hints for the running command; None if the user has given an address."""
+    context = click.get_current_context(silent=True)
+    return context.meta.get(_HINTS_KEY) if context else None
+
+
+@contextmanager
+def hint_on_timeout() -> Iterator[None]:
+    """Add the hint to the error of a request that times out inside the `with` block."""
+    try:
+        yield
+    except RequestTimeout as error:
+        if hints := current_hints():
+            raise Failure(f"{explained(error)}; {hints.for_request}") from None
+        raise
+    except Failure as failure:
+        if isinstance(failure.__context__, RequestTimeout) and (hints := current_hints()):
+            raise Failure(f"{failure.message}; {hints.for_request}", failure.exit_code) from None
+        raise

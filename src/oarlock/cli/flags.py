@@ -9,7 +9,8 @@ With `--debug`, a command first prints the settings in effect.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -139,11 +140,23 @@ class Group(click.Group):
     """A group of commands that accept options in the forms that etcdctl accepts."""
 
     command_class = Command
+    sections: Mapping[str, Sequence[str]] | None = None
+    """The headings of `--help`, each with its commands. Without them, the commands are in one sorted list."""
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by section. A long description is wrapped, where click would cut it off."""
+        width = max(map(len, self.commands))
+        summaries = {name: each.get_short_help_str(sys.maxsize) for name, each in self.commands.items()}
+        for heading, names in (self.sections or {"Commands": self.list_commands(ctx)}).items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
 
-def command(name: str, cls: type[Command] = Command) -> Callable[[Callable[..., Any]], Command]:
-    """Declare a top-level command."""
-    return click.command(name, cls=cls)
+def command(
+    name: str, cls: type[Command] = Command, short_help: str | None = None
+) -> Callable[[Callable[..., Any]], Command]:
+    """Declare a command. Its group's help shows `short_help`, or else the first sentence of its docstring."""
+    return click.command(name, cls=cls, short_help=short_help)
 
 
 def group(name: str, cls: type[Group] = Group) -> Callable[[Callable[..., Any]], Group]:

@@ -37,6 +37,15 @@ def member_command() -> None:
     """
 
 
+member_command.sections = {
+    "List and change the members of a running cluster": (
+        *("list", "add", "promote"),
+        *("update", "remove", "change"),
+    ),
+    "Repair a stopped member, in its data directory": ("replace", "recover"),
+}
+
+
 @member_command.command("list", short_help="List the members.")
 @consistency_option("l: linearizable; s: this server's local view, which needs no leader.")
 @client_options(default=None)

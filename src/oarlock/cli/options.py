@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
+from oarlock.cli.failure import ETCD_SERVER, set_hints
 from oarlock.errors import UsageError
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -43,8 +44,9 @@ def split_list(text: str) -> tuple[str, ...]:
 
 def _split_endpoints(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
     variable = os.environ.get("OARLOCK_ENDPOINTS") or os.environ.get("ETCDCTL_ENDPOINTS")
-    given = ",".join(texts) or variable or DEFAULT_ENDPOINT
-    return split_list(given)
+    given = ",".join(texts) or variable
+    set_hints(None if given else ETCD_SERVER)
+    return split_list(given or DEFAULT_ENDPOINT)
 
 
 endpoints_option = click.option(

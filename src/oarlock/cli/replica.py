@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from oarlock.library.remote.client import RemoteAccess
 
 _CONNECT_SECONDS = 30.0
+_HEADINGS = {"size": "items", "budget": "budget (bytes)", "oldest": "oldest (seconds)"}
+"""The headings of the columns whose names in JSON do not tell their units."""
 _EXISTING = click.Path(exists=True, file_okay=False, path_type=Path)
 _data_dir = click.argument("data_dir", type=_EXISTING)
 _timeout = timeout_option(3600)
@@ -49,6 +51,13 @@ for _each in (*COMMANDS, *replica_values.COMMANDS, *replica_jobs.COMMANDS, *repl
     replica_command.add_command(_each)
 replica_command.add_command(dashboard.dashboard_command)
 replica_command.add_command(tie_breaker_command)
+replica_command.sections = {
+    "Start a cluster": ("serve", "init", "tie-breaker"),
+    "See what is going on": ("status", "dashboard", "list", "jobs", "locks"),
+    "Read and change the data": ("get", "set", "call", "delete", "retry", "unlock", "limit"),
+    "Change and maintain the members": ("add", "remove", "renew", "upgrade"),
+    "Back up and restore": ("backup", "restore", "snapshot"),
+}
 
 
 class _CallCommand(Command):
@@ -117,13 +126,13 @@ def _call_with_json(method: str, args: list[bytes], kwargs: dict[str, bytes], op
 def _list(**options: Any) -> None:
     """List the named structures, with each queue's backlog.
 
-    OLDEST is the age of the oldest waiting item in seconds. `oarlock replica jobs NAME` says
+    OLDEST is the age of the oldest waiting item. `oarlock replica jobs NAME` says
     why a queue is stuck.
     """
     _show("structures", "name kind size bytes budget waiting in_progress dead_letters oldest", options)
 
 
-@replica_command.command("locks")
+@replica_command.command("locks", short_help="List who holds which lock, and who is next.")
 @client_options
 @json_option
 def _locks(**options: Any) -> None:
@@ -138,11 +147,12 @@ def _show(query: str, columns: str, options: dict[str, Any]) -> None:
     text = _call_with_json(query, [], {}, options)
     if options["write_out"] != "json":
         rows = [[cell(row.get(column)) for column in columns.split()] for row in json.loads(text)]
-        text = table([column.replace("_", " ") for column in columns.split()], sorted(rows)).rstrip()
+        heading = [_HEADINGS.get(column, column.replace("_", " ")) for column in columns.split()]
+        text = table(heading, sorted(rows)).rstrip()
     click.echo(text)
 
 
-@replica_command.command("snapshot")
+@replica_command.command("snapshot", short_help="Make a running member write a snapshot.")
 @_data_dir
 @_timeout
 def _snapshot(data_dir: Path, timeout: float) -> None:
@@ -152,7 +162,7 @@ def _snapshot(data_dir: Path, timeout: float) -> None:
     click.echo(f"The member has a snapshot up to index {send_request(data_dir, 'snapshot', timeout)}.")
 
 
-@replica_command.command("backup")
+@replica_command.command("backup", short_help="Write the state of a cluster to a file.")
 @click.argument("data_dir", nargs=-1, type=_EXISTING, metavar="[DATA_DIR]")
 @click.argument("file", type=FILE)
 @click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
@@ -215,7 +225,7 @@ def _copy_backup(data_dir: Path, file: Path, timeout: float) -> int:
     return snapshot.index
 
 
-@replica_command.command("restore")
+@replica_command.command("restore", short_help="Create a member's data directory from a backup.")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.argument("data_dir", type=DIRECTORY, required=False)
 @click.option("--config", type=FILE, help="The member's file, with defaults for DATA_DIR and all options.")
@@ -249,7 +259,9 @@ def _restore(
     click.echo(f"{data_dir} has the state up to index {index}. Restore the others, then start them all.")
 
 
-@replica_command.command("upgrade")
+@replica_command.command(
+    "upgrade", short_help="Enable the features of this release, once all members run it."
+)
 @click.argument("data_dir", required=False, type=_EXISTING)
 @click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
 def _upgrade(data_dir: Path | None, config: Path | None) -> None:

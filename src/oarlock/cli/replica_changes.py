@@ -124,7 +124,7 @@ def _delete_structure(inspector: Inspector, found: Summary, noun: str, options: 
     return count
 
 
-@command("unlock")
+@command("unlock", short_help="Take a lock or a semaphore away from its holders.")
 @click.argument("name")
 @click.option("--owner", help="Only this holder, as `oarlock replica locks` prints it.")
 @yes_option
@@ -160,7 +160,7 @@ def _unlock(name: str, owner: str | None, **options: Any) -> None:
     report(options, text, released=released)
 
 
-@command("limit")
+@command("limit", short_help="Show or set the total size limit, or one structure's budget.")
 @click.argument("words", metavar="[NAME] [SIZE]", nargs=-1)
 @click.option("--items", metavar="COUNT", help="Limit the number of items of NAME; none removes the limit.")
 @client_options

@@ -12,7 +12,7 @@ import click
 from oarlock.cli.failure import Failure
 from oarlock.cli.options import split_list, together
 from oarlock.cli.output import json_line
-from oarlock.cli.replica_cluster import FILE, timeout_option
+from oarlock.cli.replica_cluster import FILE, note_target, timeout_option
 from oarlock.cli.standard_input import input_lines
 from oarlock.errors import UsageError
 from oarlock.host.escaping import one_line
@@ -46,6 +46,7 @@ def endpoints_of(options: dict[str, Any]) -> Endpoints:
         target = split_list(options["endpoints"])
         token_file = token_file or os.environ.get("OARLOCK_REPLICA_TOKEN_FILE") or None
     tls = Certificates(trusted_ca_file=options["cacert"], cert_file=options["cert"], key_file=options["key"])
+    note_target(target)
     return find_endpoints(target, tls if tls.files else None, token_file)
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from oarlock.cli.failure import Failure, explained
+from oarlock.cli.failure import READY_MEMBER, Failure, explained, set_hints
 from oarlock.cli.flags import command
 from oarlock.cli.options import Decorator, json_option
 from oarlock.cli.runners import run_async
@@ -35,6 +35,13 @@ _days = click.option(
 def timeout_option(seconds: float) -> Decorator:
     kind = click.FloatRange(0, min_open=True)
     return click.option("--timeout", type=kind, default=seconds, show_default=True, help="Seconds.")
+
+
+def note_target(target: object) -> None:
+    """Record whether `find_endpoints(target)` falls back on the default address."""
+    from oarlock.library.remote.settings import target_in_environment
+
+    set_hints(READY_MEMBER if target is None and not target_in_environment() else None)
 
 
 def with_cluster(endpoints: Endpoints, timeout: float, use: Callable[[RemoteAccess], Awaitable[T]]) -> T:
@@ -89,7 +96,7 @@ def _explain_start(path: Path, host: str) -> None:
     click.echo(f"Copy {path} to {host}, and run there: oarlock replica serve --config {path}")
 
 
-@command("serve")
+@command("serve", short_help="Run a member with locks and queues, or with your class.")
 @click.argument("machine", required=False, metavar="[MODULE:CLASS]")
 @click.option("--config", type=FILE, help="The member's file from `oarlock replica init`.")
 @click.option("--data-dir", type=DIRECTORY, help="[NAME.data beside the file, or ./oarlock.data]")
@@ -126,7 +133,7 @@ def _serve(
         raise
 
 
-@command("status")
+@command("status", short_help="Show the members, and diagnose what is wrong.")
 @_admin_file
 @timeout_option(2)
 @json_option
@@ -135,6 +142,7 @@ def _status(config: Path | None, timeout: float, write_out: str) -> int:
     from oarlock.cli.doctor import report
     from oarlock.library.ready.statuses import gather_statuses
 
+    note_target(config)
     return report(run_async(gather_statuses(config, timeout)), write_out)
 
 

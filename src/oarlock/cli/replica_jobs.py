@@ -103,7 +103,7 @@ def _history(job: dict[str, Any]) -> str:
     return ", ".join(parts)
 
 
-@command("retry")
+@command("retry", short_help="Run dead letters again, or delayed jobs now.")
 @click.argument("name")
 @click.argument("ids", metavar="[ID]...", nargs=-1)
 @click.option("--dead", is_flag=True, help="Retry all dead letters.")

@@ -115,7 +115,7 @@ def _print_all(items: Iterator[tuple[str, Any]], in_one_line: bool) -> None:
 @client_options
 @json_option
 def _set(name: str, item: str, value: str, ttl: float | None, force: bool, **options: Any) -> None:
-    """Store a value that is given as JSON, and print the previous one.
+    """Store a value that is given as JSON, and print the old one.
 
     Plain text that is not JSON counts as a string, and - reads the JSON from standard input. A value of
     another type than the dictionary's others is refused, because the application could not read it. A counter

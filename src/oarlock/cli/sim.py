@@ -40,7 +40,7 @@ def sim_command() -> None:
     \b
     oarlock sim run                                run 100 new seeds
     oarlock sim run --seconds 10m --keep-going     run new seeds for ten minutes
-    oarlock sim replay 17 --log                    run one seed, with its event log
+    oarlock sim replay 17 --log                    run one seed, with its log
     oarlock sim shrink sim-failures/seed-17.json   simplify a failure
     """
 

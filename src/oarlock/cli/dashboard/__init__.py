@@ -18,7 +18,7 @@ from oarlock.cli.runners import run_async
 PORT = 2391
 
 
-@command("dashboard")
+@command("dashboard", short_help="Show the members, queues and locks in the browser.")
 @click.option(
     "--port", type=click.IntRange(0, 65535), help=f"Port; 0 selects a free one. [{PORT}, if that is free]"
 )

@@ -43,9 +43,8 @@ def find_endpoints(
     """
     default_token: str | None = None
     if target is None:
-        variable = os.environ.get
-        target = variable("OARLOCK_CLUSTER") or variable("OARLOCK_REPLICA_ENDPOINTS") or DEFAULT_URL
-        default_token = variable("OARLOCK_REPLICA_TOKEN_FILE") or None
+        target = target_in_environment() or DEFAULT_URL
+        default_token = os.environ.get("OARLOCK_REPLICA_TOKEN_FILE") or None
     if isinstance(target, str | Path) and (found := _client_file(target)) is not None:
         file, credentials = found
         target, default_token = file.endpoints, credentials
@@ -56,6 +55,11 @@ def find_endpoints(
         raise UsageError(f"a list can only hold URLs: give {_CONTENT} as one string")
     token = absolute(default_token if token_file is None else token_file)
     return Endpoints(urls, tls or Certificates(), token)
+
+
+def target_in_environment() -> str | None:
+    """Return the client's file or the URLs that the environment names, if any."""
+    return os.environ.get("OARLOCK_CLUSTER") or os.environ.get("OARLOCK_REPLICA_ENDPOINTS")
 
 
 def is_content(target: str) -> bool:
