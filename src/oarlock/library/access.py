@@ -140,7 +140,7 @@ class Access(ABC):
     """Whether blocking calls are allowed in a thread that runs an event loop, as Celery's users expect."""
 
     def __init__(self) -> None:
-        self.submitted: dict[tuple[str, object], tuple[str, MethodSignature]] = {}
+        self.submitted: dict[str, dict[object, tuple[str, MethodSignature]]] = {}
         """The commands that `Requests.submit` has looked up, by its prefix and the method that it was given.
 
         Each has the prefix of the state machine that runs it, and its signature.

@@ -62,6 +62,7 @@ class Requests(Generic[M]):
         self._timeout = timeout
         self._max_staleness = max_staleness
         self._fail_fast = fail_fast
+        self._submitted = access.submitted.setdefault(prefix, {})
 
     @property
     def epoch(self) -> int:
@@ -148,13 +149,14 @@ class Requests(Generic[M]):
         """
         if self._fail_fast:
             self._check_outage()
-        access = self._access
-        known = access.submitted.get((self._prefix, command)) if type(command) in _METHOD_TYPES else None
+        known = self._submitted.get(command) if type(command) in _METHOD_TYPES else None
         if known is None and isinstance(command, bytes):
             data = encode_bytes(self.machine, command, args, kwargs)
-            return await access.submit(data, msgspec.msgpack.decode, self._timeout)
+            return await self._access.submit(data, msgspec.msgpack.decode, self._timeout)
         prefix, spec = known or self._look_up(command)
-        return await access.submit(spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout)
+        return await self._access.submit(
+            spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout
+        )
 
     def _look_up(self, command: Any) -> tuple[str, MethodSignature]:
         """Return the prefix and the signature of a command, and remember them. Raises `UsageError`."""
@@ -163,7 +165,7 @@ class Requests(Generic[M]):
         # Use the spec of the method that will run, which may be an override.
         found = prefix, self._access.commands.find(prefix + command.__name__).spec
         if type(command) in _METHOD_TYPES:
-            self._access.submitted[self._prefix, command] = found
+            self._submitted[command] = found
         return found
 
     @overload
