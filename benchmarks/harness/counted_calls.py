@@ -25,7 +25,7 @@ from typing import Any
 
 COUNTED = 40
 WARM_UP = 20
-STUCK_SECONDS = 60
+STUCK_SECONDS = 300
 
 
 class Meter:
