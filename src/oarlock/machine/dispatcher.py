@@ -403,7 +403,7 @@ class MachineAdapter:
             if not call.session and call is not request:
                 try:
                     name, method, spec, decoders = shortcuts[call.name]
-                    is_usual = call.shape == spec.shape or call.defaults is None
+                    is_usual = call.defaults is None or call.shape == spec.shape
                     raw = call.arguments
                     if is_usual and len(raw) == len(decoders) and call.details is None and not call.tagged:
                         arguments = [*map(operator.call, decoders, raw)]

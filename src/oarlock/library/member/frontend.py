@@ -72,6 +72,7 @@ class Frontend:
         """The commands that wait for a probe or behind one. The event of the first is set."""
         commands = machine.commands
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
+        self._takes_records = any(each.spec.takes_records for each in commands.by_name.values())
         self._leveled = not commands.lowest_level or any(
             prefix.count(".") > 1 for prefix in commands.machines
         )
@@ -126,7 +127,7 @@ class Frontend:
         machine, proposer = self.machine, self.proposer
         may_need_level = self._leveled and machine.extensions.level < Since.NESTED_PARTS  # compat-level: 1
         # `in` takes twice as long as `find`, because it first tries to read the tag as an integer.
-        if self._versioned or may_need_level or data.find(ENCODED_TAG) >= 0:
+        if self._versioned or may_need_level or (self._takes_records and data.find(ENCODED_TAG) >= 0):
             try:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:
