@@ -41,7 +41,7 @@ TITLES = (
 )
 SAMPLE_SECONDS = 0.25
 """Reading the PSS of a large process takes some ten milliseconds."""
-SECONDS_MAX = 600
+SECONDS_MAX = 1200
 
 
 def pss_of(pid: int) -> int:
