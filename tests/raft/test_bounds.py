@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from oarlock.errors import Busy
-from oarlock.raft.messages import ReadIndex, ReadIndexReply
+from oarlock.raft.messages import AppendEntries, ReadIndex, ReadIndexReply
 from oarlock.raft.roles import Role
+from tests.raft.alone import core
 from tests.raft.stage import Stage
 
 
@@ -54,3 +55,14 @@ def test_uncommitted_entries_of_earlier_leaders_count_toward_the_limit() -> None
     stage.propose(2, "ab")
     stage.deliver()
     stage.propose(2, "8 bytes.", "ab")
+
+
+def test_a_backlog_of_tiny_entries_is_applied_in_several_steps() -> None:
+    raft = core(*[1] * 5000, commit=1)
+    raft.step(AppendEntries(1, 2, 1, 5001, 1, 5001), 0.0)
+    batches = []
+    while (ready := raft.ready()) is not None:
+        batches.append([entry.index for entry in ready.committed])
+        raft.stored(ready.number)
+    assert max(map(len, batches)) <= 2048
+    assert [index for batch in batches for index in batch] == [*range(2, 5002)]

@@ -17,6 +17,9 @@ from oarlock.raft.types import Entry
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
+_ENTRIES_MAX = 2048
+"""Maximum number of entries that are applied in one step. That many small commands take about 30 ms."""
+
 
 class ApplyPolicy:
     """Passes one member's committed entries to the driver, immediately or in batches."""
@@ -49,6 +52,7 @@ class ApplyPolicy:
             return (), 0
         self._due = raft.now + raft.config.unwatched_interval
         first = log.next_to_apply
-        limit, _ = log.batch_end(first, log.last_index, raft.config.committed_bytes_max)
+        last = min(log.last_index, first + _ENTRIES_MAX - 1)
+        limit, _ = log.batch_end(first, last, raft.config.committed_bytes_max)
         committed = log.take_committed(limit)
         return committed, log.bytes_between(first, committed[-1].index)
