@@ -68,7 +68,7 @@ def lab_command(
 
     \b
     To write the rules of Raft yourself:
-      oarlock lab exercises my_raft.py   writes a file with ten functions to fill in
+      oarlock lab exercises my_raft.py   writes a file with functions to fill in
       oarlock lab check my_raft.py       runs them, and shows what goes wrong
     """
     if endpoints:
@@ -82,7 +82,7 @@ def lab_command(
 @command("exercises")
 @click.argument("file", type=click.Path(path_type=Path))
 def exercises_command(file: Path) -> int:
-    """Write a Python file with the rules of Raft as ten empty functions. An existing file is left alone."""
+    """Write a Python file with the rules of Raft as empty functions. An existing file is left alone."""
     from oarlock.lab.exercises.report import template_source
 
     try:

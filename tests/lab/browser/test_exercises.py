@@ -9,17 +9,21 @@ import sys
 import pytest
 from playwright.sync_api import expect
 
-from tests.lab.exercises.solutions import file_with
+from tests.lab.exercises.solutions import COUNTS_OLD_TERMS, file_with
 
 pytestmark = pytest.mark.peers
 
 
 @pytest.fixture
 def failure(tmp_path):
-    """The address at which `oarlock lab check` shows two wrong functions."""
+    """The address at which `oarlock lab check` shows three wrong functions."""
     file = tmp_path / "my_raft.py"
     file.write_text(
-        file_with(grant_vote="print('<b>hi</b>')\nreturn up_to_date", majority="return size // 0")
+        file_with(
+            grant_vote="print('<b>hi</b>')\nreturn up_to_date",
+            majority="return size // 0",
+            new_commit_index=COUNTS_OLD_TERMS,
+        )
     )
     command = [sys.executable, "-m", "oarlock", "lab", "check", str(file), "--lab", "--no-browser"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -30,7 +34,7 @@ def failure(tmp_path):
         assert process.wait() == 1
 
 
-def test_the_first_failure_is_played_with_its_deciding_call(open_page, failure):
+def test_a_failure_is_played_with_its_deciding_call_the_variables_and_all_logs(open_page, failure):
     page = open_page(failure)
     outcome = page.locator("#outcome")
     expect(outcome).to_contain_text("3. Granting a vote: violates election safety")
@@ -42,6 +46,18 @@ def test_the_first_failure_is_played_with_its_deciding_call(open_page, failure):
     expect(page.locator("#story")).to_contain_text("Your grant_vote(voted_for=1, candidate=3")
     page.get_by_role("button", name="5. Counting a majority").click()
     expect(outcome).to_contain_text("ZeroDivisionError")
+
+    page.set_viewport_size({"width": 1366, "height": 768})
+    page.get_by_role("button", name="8. The commit rule").click()
+    expect(outcome).to_contain_text("This result is unsafe. Entry 3 is from an earlier term")
+    page.get_by_role("button", name="n5★").click()
+    variables = page.get_by_role("table", name="Variables of n5 (leader)")
+    expect(variables.get_by_role("row", name="currentTerm")).to_have_text("currentTerm5")
+    expect(variables.get_by_role("row", name="matchIndex[]")).to_contain_text("n1: 0, n2: 0, n3: 0, n4: 0")
+    page.evaluate("scrollTo(0, 0)")
+    expect(page.locator(".logs tbody tr")).to_have_count(5)
+    logs, timeline = page.locator(".logs").bounding_box(), page.locator("#time").bounding_box()
+    assert logs["y"] + logs["height"] <= timeline["y"] < 768
 
 
 def test_the_local_lab_has_no_editor_and_takes_no_code(open_page, lab):

@@ -6,8 +6,21 @@ import inspect
 import textwrap
 
 from oarlock.lab.exercises import template
-from oarlock.lab.exercises.trial import APPEND_ONLY, COMMITS_LAST, NO_WAY_BACK, PATIENCE, PROGRESS
-from oarlock.lab.safety import ELECTION_SAFETY, LEADER_COMPLETENESS, LOG_MATCHING, STATE_MACHINE_SAFETY
+from oarlock.lab.exercises.trial import (
+    APPEND_ONLY,
+    COMMITS_LAST,
+    NO_WAY_BACK,
+    PATIENCE,
+    PROGRESS,
+    RIGHTFUL_LEADER,
+)
+from oarlock.lab.safety import (
+    ELECTION_SAFETY,
+    INVARIANTS,
+    LEADER_COMPLETENESS,
+    LOG_MATCHING,
+    STATE_MACHINE_SAFETY,
+)
 
 
 def file_with(**bodies: str) -> str:
@@ -110,18 +123,58 @@ RIGHT = {
         return rest if last == snapshot_term else []
         """,
     ),
+    "resets_timer": (
+        'return accepted or (request == "AppendEntries" and message_term >= current_term)',
+        """
+        if message_term < current_term:
+            return False
+        return request != "RequestVote" or accepted
+        """,
+    ),
+    "clears_vote": ("return new_term != current_term", "return current_term < new_term"),
+    "follower_commit_index": (
+        """
+        last_new = prev_index + len(entries)
+        return leader_commit if leader_commit < last_new else last_new
+        """,
+        "return min(leader_commit, prev_index + len(entries), len(log) - 1)",
+    ),
+    "progress_after_reply": (
+        """
+        if not success:
+            return match_index, max(1, next_index - 1)
+        stored = max(match_index, prev_index + len(entries))
+        return stored, stored + 1
+        """,
+        """
+        if prev_index != next_index - 1:
+            return match_index, next_index
+        if success:
+            return prev_index + len(entries), next_index + len(entries)
+        return match_index, match_index + 1
+        """,
+    ),
 }
 
 _MEDIAN = "index = sorted(match_indexes)[(len(match_indexes) - 1) // 2]\n"
 _IF_OWN_TERM = "return index if index > commit_index and log[index] == current_term else commit_index"
 COUNTS_OLD_TERMS = _MEDIAN + "return max(commit_index, index)"
+TRUNCATES_EARLIER_TERMS = """
+for index, term in enumerate(entries, prev_index + 1):
+    if index < len(log) and log[index] < term:
+        del log[index:]
+    if index >= len(log):
+        log.append(term)
+return log
+"""
+_IF_REJECTED = "if not success:\n    return match_index, max(1, min(next_index, prev_index))\n"
 
 WRONG = {
     "handle_term": {
-        "never rejects": ('return "adopt" if message_term > current_term else "process"', ELECTION_SAFETY),
+        "never rejects": ('return "adopt" if message_term > current_term else "process"', RIGHTFUL_LEADER),
         "never adopts": ('return "reject" if message_term < current_term else "process"', PROGRESS),
         "adopts its own term": ('return "adopt" if message_term >= current_term else "reject"', PROGRESS),
-        "adopts any term": ('return "process" if message_term == current_term else "adopt"', NO_WAY_BACK),
+        "adopts any term": ('return "process" if message_term == current_term else "adopt"', INVARIANTS),
         "always refuses": ('return "reject"', PROGRESS),
     },
     "election_timeout": {
@@ -162,7 +215,7 @@ WRONG = {
     },
     "log_matches": {
         "ignores the term": ("return prev_index < len(log)", LOG_MATCHING),
-        "accepts a gap": ("return prev_index >= len(log) or log[prev_index] == prev_term", LOG_MATCHING),
+        "accepts a gap": ("return prev_index >= len(log) or log[prev_index] == prev_term", INVARIANTS),
         "accepts earlier terms": (
             "return prev_index < len(log) and log[prev_index] <= prev_term",
             LOG_MATCHING,
@@ -181,7 +234,7 @@ WRONG = {
             COMMITS_LAST,
         ),
         "never truncates": ("return log + entries[len(log) - prev_index - 1 :]", STATE_MACHINE_SAFETY),
-        "appends blindly": ("return log + entries", LOG_MATCHING),
+        "truncates only earlier terms": (TRUNCATES_EARLIER_TERMS, STATE_MACHINE_SAFETY),
         "keeps what follows a conflict": (
             "log[prev_index + 1 : prev_index + 1 + len(entries)] = entries\nreturn log",
             LOG_MATCHING,
@@ -226,6 +279,38 @@ WRONG = {
         "compares the last term": (
             "return log[snapshot_index + 1 :] if log[-1] == snapshot_term else []",
             APPEND_ONLY,
+        ),
+    },
+    "resets_timer": {
+        "never resets": ("return False", PATIENCE),
+        "resets only for votes": ('return request == "RequestVote" and accepted', PATIENCE),
+    },
+    "clears_vote": {
+        "always clears": ("return True", ELECTION_SAFETY),
+        "never clears": ("return False", PROGRESS),
+    },
+    "follower_commit_index": {
+        "stops at the end of its log": ("return min(leader_commit, len(log) - 1)", STATE_MACHINE_SAFETY),
+        "commits what it has stored": ("return prev_index + len(entries)", LEADER_COMPLETENESS),
+        "never commits": ("return 0", PROGRESS),
+    },
+    "progress_after_reply": {
+        "counts the leader's whole log": (
+            _IF_REJECTED + "return len(log) - 1, len(log)",
+            LEADER_COMPLETENESS,
+        ),
+        "counts all that was sent since": (
+            _IF_REJECTED + "last = max(next_index - 1, prev_index + len(entries))\nreturn last, last + 1",
+            LEADER_COMPLETENESS,
+        ),
+        "believes a stale reply": (
+            _IF_REJECTED + "return prev_index + len(entries), prev_index + len(entries) + 1",
+            NO_WAY_BACK,
+        ),
+        "never goes back": (
+            "stored = max(match_index, prev_index + len(entries)) if success else match_index\n"
+            "return stored, max(next_index, stored + 1)",
+            PROGRESS,
         ),
     },
 }

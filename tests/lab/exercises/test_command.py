@@ -19,8 +19,8 @@ def test_the_file_is_written_once_and_all_its_functions_are_empty(tmp_path, caps
     assert run(["lab", "exercises", str(file)]) == 0
     assert run(["lab", "check", str(file)]) == 0
     output = capsys.readouterr().out
-    assert output.count("not written yet") == 10
-    assert output.endswith("0 of 10 functions pass. Next: handle_term.\n")
+    assert output.count("not written yet") == 14
+    assert output.endswith("0 of 14 functions pass. Next: handle_term.\n")
     file.write_text("mine")
     assert run(["lab", "exercises", str(file)]) == 2
     assert "already exists" in capsys.readouterr().err
@@ -33,8 +33,8 @@ def test_a_complete_solution_passes_alone_and_together(tmp_path, capsys):
     file.write_text(file_with(**{name: right[0] for name, right in RIGHT.items()}))
     assert run(["lab", "check", str(file)]) == 0
     output = capsys.readouterr().out
-    assert output.count(" runs\n") == 11
-    assert output.endswith("10 of 10 functions pass. You have written Raft.\n")
+    assert output.count(" runs\n") == 15
+    assert output.endswith("14 of 14 functions pass. You have written Raft.\n")
 
 
 @pytest.mark.processes
@@ -48,6 +48,16 @@ def test_a_failure_names_the_property_the_call_and_the_run(tmp_path, capsys, enc
     assert "Violated: election safety. A term has at most one leader.\nn1 and n3 both lead term 2." in output
     assert "grant_vote(voted_for=1, candidate=3, up_to_date=True)\n    returned True, but the" in output
     assert "0.010 s  cut 1 3" in output
+
+
+@pytest.mark.processes
+def test_a_file_with_only_the_first_ten_functions_is_checked_and_told_of_the_others(tmp_path, capsys):
+    file = tmp_path / "my_raft.py"
+    file.write_text(file_with(grant_vote=RIGHT["grant_vote"][0]).partition("def resets_timer")[0])
+    assert run(["lab", "check", str(file)]) == 0
+    output = capsys.readouterr().out
+    assert output.count("not in the file") == 4
+    assert "1 of 14 functions pass." in output
 
 
 @pytest.mark.processes

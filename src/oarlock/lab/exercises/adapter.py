@@ -6,12 +6,13 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from oarlock.lab.exercises.trial import APPEND_ONLY, COMMITS_LAST, NO_WAY_BACK, Trial, Violated
-from oarlock.lab.safety import LOG_MATCHING
-from oarlock.raft import log_changes, votes
-from oarlock.raft.messages import AppendEntries, Message, PreVote, RequestVote
+from oarlock.raft import leader, log_changes, votes
+from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Message, PreVote, RequestVote
+from oarlock.raft.progress import Progress, ProgressState
 from oarlock.raft.quorum import Value, VoteResult
 from oarlock.raft.raft import Raft
 from oarlock.raft.reasons import Reason
+from oarlock.raft.roles import Role
 from oarlock.raft.types import NOBODY, Configuration, Index, NodeId, Snapshot, Term
 
 Ask = Callable[..., Any]
@@ -27,6 +28,9 @@ class Adapter:
 
     trial: Trial
     ask: Ask
+    _term_before: Term
+    _deadline_before: float
+    """The term and the election deadline of the member that handles a message, from before it arrived."""
 
     def handle_term(self, raft: Raft, message: Message) -> str:
         return str(self.ask(raft.id, "handle_term", raft.term, message.term))
@@ -72,7 +76,7 @@ class Adapter:
         for index, term in wanted:
             if (index, term) not in known:
                 raise Violated(
-                    LOG_MATCHING,
+                    None,
                     f"n{raft.id} puts an entry of term {term} at index {index}. "
                     "Neither its log nor the request has such an entry there.",
                 )
@@ -129,6 +133,67 @@ class Adapter:
     def snapshot_taken(self, raft: Raft, snapshot: Snapshot) -> None:
         """Discard the entries after a member's own snapshot that the learner's function does not keep."""
         self._truncate(raft, snapshot.index + self._kept(raft, snapshot) + 1)
+
+    def message_arrives(self, raft: Raft) -> None:
+        self._term_before, self._deadline_before = raft.term, raft.timer.deadline
+
+    def leader_heard(self, raft: Raft, message: AppendEntries) -> None:
+        """Undo the core's reset of the election timer, unless the learner's function resets it too."""
+        compacted = message.previous_index < raft.log.base_index
+        accepted = compacted or raft.log.term_at(message.previous_index) == message.previous_term
+        if not self._resets_timer(raft, message, accepted):
+            raft.timer.deadline = max(raft.now, self._deadline_before)
+
+    def answered(self, raft: Raft, message: Message, accepted: bool) -> None:
+        """Reset the election timer after a vote or a refusal, if the learner's function says so."""
+        if not isinstance(message, PreVote) and self._resets_timer(raft, message, accepted):
+            raft.rearm_election()
+
+    def _resets_timer(self, raft: Raft, message: Message, accepted: bool) -> bool:
+        request = type(message).__name__
+        return bool(self.ask(raft.id, "resets_timer", request, self._term_before, message.term, accepted))
+
+    def clear_vote(self, raft: Raft, term: Term) -> None:
+        role = Role.FOLLOWER if raft.role is Role.PRE_CANDIDATE else raft.role
+        if self.ask(raft.id, "clears_vote", role.value, raft.term, term):
+            raft.voted_for = NOBODY
+
+    def follower_commit_index(self, raft: Raft, message: AppendEntries) -> Index:
+        request = message.previous_index, [entry.term for entry in message.entries], message.commit_index
+        index: Index = self.ask(raft.id, "follower_commit_index", self._terms(raft), *request)
+        return index
+
+    def handles_reply(self, progress: Progress, reply: AppendEntriesReply) -> bool:
+        """Whether a reply is the learner's to handle. Snapshots and requests of earlier terms are not."""
+        return progress.state is not ProgressState.SNAPSHOT and (reply.success or reply.match_index > 0)
+
+    def handle_reply(self, raft: Raft, progress: Progress, reply: AppendEntriesReply) -> None:
+        before = progress.match_index, progress.next_index
+        match_index, next_index = self.ask(
+            raft.id, "progress_after_reply", self._terms(raft), *before, *self._request(reply), reply.success
+        )
+        last = raft.log.last_index
+        if match_index < progress.match_index:
+            text = f"n{raft.id} lowers n{reply.sender}'s match index from {before[0]} to {match_index}."
+            raise Violated(NO_WAY_BACK, text)
+        if match_index > last or not 1 <= next_index <= last + 1:
+            text = f"`match_index` can be at most {last}, and `next_index` has to be from 1 to {last + 1}."
+            raise Violated(None, text)
+        if reply.success or match_index > progress.match_index:
+            leader._on_match(raft, reply.sender, progress, match_index)
+        if reply.success:
+            # The core sends entries without waiting for replies, and does not repeat those in flight.
+            progress.next_index = max(progress.next_index, next_index)
+        elif next_index != progress.next_index:
+            progress.become_probe(next_index)
+
+    def _request(self, reply: AppendEntriesReply) -> tuple[Index, list[Term]]:
+        """Return the previous index and the entries of a request that has this reply."""
+        for request in reversed(self.trial.requests.get((reply.term, reply.sender), [])):
+            acknowledged = len(request.entries) if reply.success else 0
+            if request.previous_index + acknowledged == reply.match_index:
+                return request.previous_index, [entry.term for entry in request.entries]
+        return reply.match_index, []  # the follower has stored only a part so far
 
     def _kept(self, raft: Raft, snapshot: Snapshot) -> int:
         log = self._terms(raft)

@@ -1,7 +1,8 @@
 """The core's rules in the form of the exercises. Do not read on if you want to solve them.
 
-A verdict comes from the properties of a run, not from a comparison with these functions. They serve to find
-the call that decided a failure. The tests check that the core behaves exactly the same with them as without.
+A verdict comes from `safe_results` and from the properties of a run, so other answers pass too. These serve
+to find the call that decided a failure. The tests check that the core behaves exactly the same with them as
+without, except that `progress_after_reply` backtracks by single entries, as the paper does.
 """
 
 from __future__ import annotations
@@ -51,3 +52,24 @@ def joint_quorum(agreeing: set[int], old: set[int], new: set[int]) -> bool:
 
 def entries_after_snapshot(log: list[int], snapshot_index: int, snapshot_term: int) -> list[int]:
     return log[snapshot_index + 1 :] if log_matches(log, snapshot_index, snapshot_term) else []
+
+
+def resets_timer(request: str, current_term: int, message_term: int, accepted: bool) -> bool:
+    return message_term >= current_term if request == "AppendEntries" else accepted
+
+
+def clears_vote(role: str, current_term: int, new_term: int) -> bool:
+    return new_term > current_term
+
+
+def follower_commit_index(log: list[int], prev_index: int, entries: list[int], leader_commit: int) -> int:
+    return min(leader_commit, prev_index + len(entries))
+
+
+def progress_after_reply(
+    log: list[int], match_index: int, next_index: int, prev_index: int, entries: list[int], success: bool
+) -> tuple[int, int]:
+    if success:
+        match_index = max(match_index, prev_index + len(entries))
+        return match_index, max(next_index, match_index + 1)
+    return match_index, prev_index if match_index < prev_index < next_index else next_index

@@ -29,12 +29,16 @@ class Exercise(msgspec.Struct, frozen=True):
     returns: Returns
     edits: tuple[Edit, ...]
     has_one_answer: bool = True
-    """Whether the paper prescribes the result, so that any other result deserves a remark."""
+    """Whether the paper prescribes the result, so that a verdict can show it."""
 
 
 _BOOL = Returns("True or False", lambda result: type(result) is bool)
 _INT = Returns("an int", lambda result: type(result) is int and abs(result) < 1 << 63)
 _TERMS = Returns("a list of terms", lambda result: type(result) is list and all(map(_INT.accepts, result)))
+_INDEXES = Returns(
+    "a tuple of two ints",
+    lambda result: type(result) is tuple and len(result) == 2 and all(map(_INT.accepts, result)),
+)
 _SECONDS = Returns(
     "a positive number of seconds",
     lambda result: (type(result) is float or _INT.accepts(result)) and 0 < result < math.inf,
@@ -172,6 +176,60 @@ _EXERCISES = (
                 "self.describing = 0; learner.snapshot_taken(raft, stored.snapshot)",
             ),
         ),
+    ),
+    Exercise(
+        "resets_timer",
+        "Resetting the timer",
+        _BOOL,
+        (
+            Edit("raft.Raft.step", "self.now = now", "self.now = now; learner.message_arrives(self)"),
+            Edit(
+                "follower._handle_append_entries",
+                "_on_leader_contact(raft, message.sender)",
+                "_on_leader_contact(raft, message.sender); learner.leader_heard(raft, message)",
+            ),
+            Edit("votes.request_vote", "raft.rearm_election()", "learner.answered(raft, message, True)"),
+            Edit("votes.reject", "text = reason", "learner.answered(raft, message, False); text = reason"),
+            Edit(
+                "term_rule.reject_stale", "raft.send(", "learner.answered(raft, message, False); raft.send("
+            ),
+        ),
+    ),
+    Exercise(
+        "clears_vote",
+        "Clearing the vote",
+        _BOOL,
+        (
+            Edit("raft.Raft.become_follower", "self.voted_for = NOBODY", "pass"),
+            Edit("raft.Raft.become_follower", "changed = ", "learner.clear_vote(self, term); changed = "),
+        ),
+    ),
+    Exercise(
+        "follower_commit_index",
+        "A follower's commit",
+        _INT,
+        (
+            Edit(
+                "follower.accept",
+                "min(message.commit_index, match_index)",
+                "learner.follower_commit_index(raft, message)",
+            ),
+        ),
+    ),
+    Exercise(
+        "progress_after_reply",
+        "Handling a reply",
+        _INDEXES,
+        (
+            Edit(
+                "leader._handle_reply",
+                "if message.success:",
+                "if learner.handles_reply(progress, message):\n"
+                "            learner.handle_reply(raft, progress, message)\n"
+                "        elif message.success:",
+            ),
+        ),
+        has_one_answer=False,
     ),
 )
 

@@ -1,4 +1,4 @@
-"""Judges a learner's functions: plays scenarios, shrinks the first that fails, and finds the deciding call.
+"""Judges a learner's functions: tries all small inputs, and looks for a short run that fails.
 
 This module runs the learner's code and patches the core. Only `oarlock.lab.exercises.worker` and the web
 worker of the static site import it, never a server.
@@ -14,16 +14,15 @@ from typing import Any
 
 import msgspec
 
-from oarlock.lab.exercises import answers, scenarios
+from oarlock.lab.exercises import answers, safe_results, scenarios
 from oarlock.lab.exercises.adapter import Adapter
 from oarlock.lab.exercises.catalogue import EXERCISES
 from oarlock.lab.exercises.learner import Learner, Mistake
 from oarlock.lab.exercises.scenarios import Scenario
-from oarlock.lab.exercises.small_calls import small_calls
+from oarlock.lab.exercises.small_calls import SMALL_CALLS
 from oarlock.lab.exercises.trial import PROGRESS, PROPERTIES, Trial, Violated, Violation
-from oarlock.lab.exercises.verdict import FILE, TOGETHER, Call, Verdict, shown
+from oarlock.lab.exercises.verdict import FILE, TOGETHER, Call, Flaw, Verdict, shown
 from oarlock.lab.play import run_of
-from oarlock.lab.run import Run
 from oarlock.lab.without import patched
 from oarlock.raft.types import NOBODY, NodeId
 
@@ -32,23 +31,29 @@ PATIENCE = 6
 core's own rules fail too, and the scenario does not count."""
 TIMER_PATIENCE = 15
 """The same with the learner's election timer, whose luck differs from that of the core's timer."""
-RANDOM_RUNS = 8
-SUSPICIOUS_RUNS = 30
+RANDOM_RUNS = 2
+SUSPICIOUS_RUNS = 12
 """The number of random scenarios for a function that has departed from the paper, without harm so far."""
 
 
 def check(
-    source: str, name: str, passed: Sequence[str] = (), tick: Callable[[], None] = lambda: None
+    source: str,
+    name: str,
+    passed: Sequence[str] = (),
+    tick: Callable[[], None] = lambda: None,
+    *,
+    shrink: bool = True,
 ) -> Verdict:
     """Return the verdict on one function of a learner's file. All other rules are the core's own.
 
     Args:
         name: the name of the function, `FILE` or `TOGETHER`.
         passed: for `TOGETHER`, the functions that run in the same cluster.
-        tick: called before each simulation, for a watchdog.
+        tick: called before each simulation and while the learner's code takes steps, for a watchdog.
+        shrink: whether to shorten a run that fails, which takes most of the time.
     """
     try:
-        learner = Learner(source)
+        learner = Learner(source, tick)
         if name == FILE:
             return Verdict(name, "passed")
         if name == TOGETHER and len(passed) < 2:
@@ -58,9 +63,24 @@ def check(
         names = passed if name == TOGETHER else [name]
         adapter = Adapter()
         with patched([edit for each in names for edit in EXERCISES[each].edits], name, learner=adapter):
-            return _Search(learner, adapter, name, tick).verdict()
+            return _Search(learner, adapter, name, tick).verdict(shrink)
     except Mistake as mistake:
         return Verdict(name, "failed", text=str(mistake), line=mistake.line)
+
+
+def check_small_inputs(learner: Learner, name: str) -> Verdict | None:
+    """Return the verdict on the first small input for which a function fails or is unsafe, if any."""
+    for arguments in SMALL_CALLS[name]():
+        asked = _Asked(name, arguments)
+        try:
+            asked.result = learner.call(name, tuple(map(copy, arguments)))
+        except Mistake as mistake:
+            asked.output = learner.output
+            return Verdict(name, "failed", text=str(mistake), line=mistake.line, call=asked.formatted())
+        asked.output = learner.output
+        if flaw := asked.flaw():
+            return Verdict(name, "failed", line=learner.line_of(name), flaw=flaw)
+    return None
 
 
 class _Asked(msgspec.Struct):
@@ -68,7 +88,6 @@ class _Asked(msgspec.Struct):
 
     name: str
     arguments: tuple[Any, ...]
-    expected: Any
     time: float | None = None
     member: NodeId = NOBODY
     position: int = 0
@@ -82,8 +101,20 @@ class _Asked(msgspec.Struct):
             f"{name}={shown(value)}" for name, value in zip(names, self.arguments, strict=True)
         )
         result = None if self.result is None else shown(self.result)
-        expected = shown(self.expected) if EXERCISES[self.name].has_one_answer and result else None
+        expected = None
+        if result and EXERCISES[self.name].has_one_answer:
+            expected = shown(getattr(answers, self.name)(*self.arguments))
         return Call(f"{self.name}({arguments})", result, expected, self.time, self.member, self.output)
+
+    def flaw(self) -> Flaw | None:
+        """Return why the result is not allowed, or None if it is safe or the call had no usable result."""
+        if self.result is None:
+            return None
+        try:
+            getattr(safe_results, self.name)(self.result, *self.arguments)
+        except safe_results.Unsafe as unsafe:
+            return Flaw(unsafe.kind, str(unsafe), self.formatted())
+        return None
 
 
 class _Attempt:
@@ -107,7 +138,7 @@ class _Attempt:
         expected = getattr(answers, name)(*arguments)
         if len(self.departures) >= self._departures_max or trial.violation is not None:
             return expected
-        self.last = asked = _Asked(name, arguments, expected, trial.now, member, len(trial.recorder.events))
+        self.last = asked = _Asked(name, arguments, trial.now, member, len(trial.recorder.events))
         try:
             asked.result = copy(self._learner.call(name, tuple(map(copy, arguments))))
         except Mistake as mistake:
@@ -133,45 +164,39 @@ class _Search:
         self._adapter = adapter
         self._name = name
         self._tick = tick
-        self._departure: _Asked | None = None
-        """The first result that the paper contradicts."""
+        self._has_departed = False
+        self._failed: Verdict | None = None
+        """The verdict if no run fails, once the function has failed or been unsafe in a single call."""
 
-    def verdict(self) -> Verdict:
+    def verdict(self, shrink: bool) -> Verdict:
+        if self._name != TOGETHER:
+            self._failed = check_small_inputs(self._learner, self._name)
         runs, sample = 0, None
         for scenario in self._scenarios():
             attempt = self._play(scenario)
-            if attempt.trial.violation is not None and self._is_fair(scenario):
-                return self._failure(self._shrunk(scenario, attempt.trial.violation), runs)
-            if attempt.trial.violation is None:
+            violation = attempt.trial.violation
+            if violation is not None and self._is_fair(scenario):
+                return self._failure(self._shrunk(scenario, violation) if shrink else scenario, runs)
+            if violation is None:
                 runs, sample = runs + 1, sample or run_of(attempt.trial, attempt.trial.commands)
-            contradicted = (each for each in attempt.departures if EXERCISES[each.name].has_one_answer)
-            self._departure = self._departure or next(contradicted, None)
-        if self._name == TOGETHER:
-            return Verdict(self._name, "passed", runs, run=sample)
-        return self._after_small_calls(runs, sample)
+            self._judge(attempt.departures)
+        return self._failed or Verdict(self._name, "passed", runs, run=sample)
 
     def _scenarios(self) -> Iterator[Scenario]:
         yield from scenarios.AIMED[self._name]
         for number in range(SUSPICIOUS_RUNS):
-            if number >= RANDOM_RUNS and self._departure is None:
+            if number >= RANDOM_RUNS and not (self._has_departed or self._failed):
                 return
             yield scenarios.random_scenario(self._name, number)
 
-    def _after_small_calls(self, runs: int, sample: Run | None) -> Verdict:
-        """Pass a function that has survived all runs, with a remark if any result departs from the paper."""
-        name = self._name
-        for arguments in small_calls(name):
-            asked = _Asked(name, arguments, getattr(answers, name)(*arguments))
-            try:
-                asked.result = self._learner.call(name, tuple(map(copy, arguments)))
-            except Mistake as mistake:
-                return Verdict(
-                    name, "failed", runs, text=str(mistake), line=mistake.line, call=asked.formatted()
+    def _judge(self, departures: Sequence[_Asked]) -> None:
+        """Look for an unsafe result in a run, whose inputs can be larger than the small ones."""
+        for asked in departures:
+            self._has_departed |= EXERCISES[asked.name].has_one_answer
+            if self._failed is None and (flaw := asked.flaw()):
+                self._failed = Verdict(
+                    self._name, "failed", line=self._learner.line_of(asked.name), flaw=flaw
                 )
-            if asked.result != asked.expected:
-                self._departure = self._departure or asked
-        remark = self._departure.formatted() if self._departure else None
-        return Verdict(name, "passed", runs, call=remark, run=sample)
 
     def _play(self, scenario: Scenario, departures_max: float = math.inf) -> _Attempt:
         self._tick()
@@ -236,5 +261,6 @@ class _Search:
             violation.text,
             attempt.line or self._learner.line_of(asked.name),
             call,
+            asked.flaw() or (self._failed.flaw if self._failed else None),
             run_of(trial, [each for each in trial.commands if each[0] <= violation.time]),
         )

@@ -21,11 +21,13 @@ from oarlock.lab.exercises import answers
 from oarlock.lab.exercises.catalogue import EXERCISES
 from oarlock.lab.exercises.verdict import FILE_NAME, shown
 
-ITERATIONS_MAX = 100_000
-"""The iterations of all loops in one call. Unlike a timeout, this gives the same verdict on every machine."""
+STEPS_MAX = 100_000
+"""The limit for one call, where a step is an iteration of a loop or a call of a function in the file. Unlike
+a timeout, this gives the same verdict on every machine."""
+STEPS_PER_TICK = 2000
 OUTPUT_MAX = 2000
 """The characters that are kept of what one call prints."""
-_COUNTER = "__count_iteration__"
+_COUNTER = "__count_step__"
 _OURS = "__our_function__"
 
 
@@ -53,6 +55,9 @@ class _Output(io.TextIOBase):
 class Learner:
     """The functions in a learner's file.
 
+    Args:
+        tick: called every `STEPS_PER_TICK` steps, so that a watchdog stops only code that takes no steps.
+
     Attributes:
         written: the names of the exercises whose functions are not empty.
         output: what the latest call printed.
@@ -61,21 +66,23 @@ class Learner:
         Mistake: the file cannot be loaded.
     """
 
-    def __init__(self, source: str) -> None:
+    def __init__(self, source: str, tick: Callable[[], None] = lambda: None) -> None:
         try:
             with warnings.catch_warnings(action="ignore"):
                 tree = ast.parse(source, FILE_NAME)
                 self._lines = {n.name: n.lineno for n in tree.body if isinstance(n, ast.FunctionDef)}
                 _replace_empty_functions(tree)
-                _count_iterations(tree)
+                _count_steps(tree)
                 self._code = compile(tree, FILE_NAME, "exec", dont_inherit=True)
         except SyntaxError as error:
             raise Mistake(f"{type(error).__name__}: {error.msg}.", error.lineno) from None
         except (ValueError, RecursionError, MemoryError) as error:
             raise Mistake(f"This is not Python source code: {error}.", None) from None
-        self._iterations = 0
+        self._tick = tick
+        self._steps = 0
+        self._steps_in_all_calls = 0
         self._depths: dict[int, int] = {}
-        """The depth of the stack at each loop, by line, that ran in the second half of `ITERATIONS_MAX`."""
+        """The depth of the stack at each loop, by line, that ran in the second half of `STEPS_MAX`."""
         self._namespace: dict[str, Any] = {}
         self.output = ""
         self.reload()
@@ -116,7 +123,7 @@ class Learner:
 
     def _guarded(self, action: Callable[[], Any], name: str | None) -> Any:
         output = _Output()
-        self._iterations, self._depths = 0, {}
+        self._steps, self._depths = 0, {}
         try:
             with redirect_stdout(output), redirect_stderr(output):
                 return action()
@@ -125,7 +132,7 @@ class Learner:
         except _Endless:
             # The limit is often reached in a harmless inner loop, so blame the outermost that still runs.
             _, endless = min((depth, line) for line, depth in self._depths.items())
-            text = f"it was still running after {ITERATIONS_MAX:,} iterations."
+            text = f"it was still running after {STEPS_MAX:,} steps."
             raise Mistake(f"This looks like an endless loop: {text}", endless) from None
         except BaseException as error:
             frames = traceback.walk_tb(error.__traceback__)
@@ -143,10 +150,13 @@ class Learner:
         return ours
 
     def _count(self, line: int) -> bool:
-        self._iterations += 1
-        if self._iterations > ITERATIONS_MAX // 2 and line not in self._depths:
+        self._steps += 1
+        self._steps_in_all_calls += 1
+        if self._steps_in_all_calls % STEPS_PER_TICK == 0:
+            self._tick()
+        if self._steps > STEPS_MAX // 2 and line not in self._depths:
             self._depths[line] = len(list(traceback.walk_stack(None)))
-        if self._iterations > ITERATIONS_MAX:
+        if self._steps > STEPS_MAX:
             raise _Endless
         return True
 
@@ -164,10 +174,10 @@ def _replace_empty_functions(tree: ast.Module) -> None:
             tree.body[position] = ast.increment_lineno(assignment, node.lineno - 1)
 
 
-def _count_iterations(tree: ast.Module) -> None:
-    """Make every loop call the counter. `sys.settrace` would miss `while True: pass` in Python 3.11."""
+def _count_steps(tree: ast.Module) -> None:
+    """Make every loop and function call the counter. `sys.settrace` would miss `while True: pass` in 3.11."""
 
-    def counter(place: ast.expr) -> ast.Call:
+    def counter(place: ast.expr | ast.stmt) -> ast.Call:
         call = ast.Call(ast.Name(_COUNTER, ast.Load()), [ast.Constant(place.lineno)], [])
         return ast.copy_location(call, place)
 
@@ -178,6 +188,12 @@ def _count_iterations(tree: ast.Module) -> None:
             node.body.insert(0, ast.copy_location(ast.Expr(counter(node.iter)), node.iter))
         elif isinstance(node, ast.comprehension):
             node.ifs.insert(0, counter(node.iter))
+        elif isinstance(node, ast.FunctionDef):
+            position = 0 if ast.get_docstring(node) is None else 1
+            last = node.body[-1]
+            node.body.insert(position, ast.copy_location(ast.Expr(counter(last)), last))
+        elif isinstance(node, ast.Lambda):
+            node.body = ast.copy_location(ast.BoolOp(ast.And(), [counter(node), node.body]), node)
     ast.fix_missing_locations(tree)
 
 

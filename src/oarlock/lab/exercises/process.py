@@ -16,7 +16,7 @@ from oarlock.lab.exercises.catalogue import EXERCISES
 from oarlock.lab.exercises.verdict import FILE, FILE_NAME, TOGETHER, Verdict
 
 SECONDS_MAX = 10.0
-"""Timeout for one simulation, which normally takes a few hundredths of a second."""
+"""Timeout for code that takes no steps, such as `time.sleep`. Loops are limited by their steps instead."""
 
 
 def verdicts_on(source: str) -> Iterator[Verdict]:

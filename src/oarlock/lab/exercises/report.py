@@ -10,7 +10,7 @@ import msgspec
 
 from oarlock.lab.exercises import template
 from oarlock.lab.exercises.catalogue import EXERCISES
-from oarlock.lab.exercises.verdict import FILE, TOGETHER, Call, Verdict
+from oarlock.lab.exercises.verdict import FILE, TOGETHER, Call, Flaw, Verdict
 from oarlock.lab.run import Run
 
 STORY_LINES = 12
@@ -38,23 +38,24 @@ def summary(verdict: Verdict) -> str:
     if verdict.status == "skipped" or (verdict.name == FILE and verdict.status == "passed"):
         return ""
     outcome = {
-        "passed": f"passed {verdict.runs} runs" + (", with a remark" if verdict.call else ""),
-        "failed": f"FAILED: {verdict.violated or 'error'}",
+        "passed": f"passed {verdict.runs} runs",
+        "failed": f"FAILED: {_cause(verdict)}",
         "empty": "not written yet",
         "missing": "not in the file",
     }[verdict.status]
     return f"{_TITLES[verdict.name]:28}{verdict.name if verdict.name in EXERCISES else '':24}{outcome}"
 
 
+def _cause(verdict: Verdict) -> str:
+    return verdict.violated or (f"{verdict.flaw.kind} result" if verdict.flaw else "error")
+
+
 def details(verdicts: Sequence[Verdict], file: str, source: str) -> str:
-    """Return the explanation of each failure and remark, and what to do next."""
+    """Return the explanation of each failure, and what to do next."""
     lines: list[str] = []
     for verdict in verdicts:
         if verdict.status == "failed":
             lines += ["", f"---- {_TITLES[verdict.name]}", *_failure(verdict, file, source)]
-        elif verdict.call:
-            remark = "No run went wrong, but this result departs from the paper, and may be unsafe:"
-            lines += ["", f"---- {_TITLES[verdict.name]}", "", remark, *_call(verdict.call)]
     return "\n".join([*lines, "", _conclusion(verdicts)])
 
 
@@ -63,22 +64,24 @@ def _conclusion(verdicts: Sequence[Verdict]) -> str:
         return "The file could not be loaded, so no function was checked."
     passed = sum(each.status == "passed" for each in verdicts if each.name in EXERCISES)
     count = f"{passed} of {len(EXERCISES)} functions pass."
-    remaining = [each.name for each in verdicts if each.status != "passed" and each.name in EXERCISES]
+    remaining = [each for each in verdicts if each.status != "passed" and each.name in EXERCISES]
+    if remaining and remaining[0].status == "missing":
+        source = "`oarlock lab exercises new.py` writes a file from which you can copy it"
+        return f"{count} Next: {remaining[0].name}, which is not in your file. {source}."
     if remaining:
-        return f"{count} Next: {remaining[0]}."
-    if any(each.call for each in verdicts if each.name in EXERCISES):
-        return f"{count} Some depart from the paper: read the remarks before you trust them."
+        return f"{count} Next: {remaining[0].name}."
     return f"{count} You have written Raft." if verdicts[-1].status == "passed" else count
 
 
 def _failure(verdict: Verdict, file: str, source: str) -> Iterator[str]:
     place = f"{file}:{verdict.line}" if verdict.line else file
     call = verdict.call
-    yield ""
     if verdict.violated:
+        yield ""
         yield f"Violated: {verdict.violated}. {verdict.promise}"
         yield verdict.text
-    else:
+    elif verdict.text:
+        yield ""
         yield f"{place}: {verdict.text}"
         if verdict.line:
             yield from (f"    {line.strip()}" for line in source.split("\n")[verdict.line - 1 : verdict.line])
@@ -88,8 +91,20 @@ def _failure(verdict: Verdict, file: str, source: str) -> Iterator[str]:
         yield ""
         yield f"The call that decided it{where} ({place}):" if verdict.violated else f"The call{where}:"
         yield from _call(call)
+    if verdict.flaw:
+        yield from _flaw(verdict.flaw, call, place)
     if verdict.run and verdict.violated:
         yield from _run(verdict.run)
+    elif not verdict.text:
+        yield "None of the simulated runs went wrong because of it, but a real cluster can."
+
+
+def _flaw(flaw: Flaw, shown_already: Call | None, place: str) -> Iterator[str]:
+    if flaw.call != shown_already:
+        yield ""
+        yield f"For this input ({place}):"
+        yield from _call(flaw.call)
+    yield f"This result is {flaw.kind}. {flaw.reason}"
 
 
 def _call(call: Call) -> Iterator[str]:

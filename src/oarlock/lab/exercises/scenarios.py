@@ -141,6 +141,17 @@ _SNAPSHOT_FOR_DIVERGED_LOG = _script(
     f"{_SHORT_LOGS} 1 cut 1; {_writes(1, 1.05, 10)} {_writes(2, 3.3, 6)} 4 heal"
 )
 
+# n2 lacks an entry, so it rejects the winner's first request. Then the other candidate's request arrives.
+_LATE_CANDIDATE = _script(
+    f"{_THREE} 0.9 crash 2; 1 put x 1; 1.3 crash 1; 1.3 crash 3; 1.4 cut 1 3; 1.5 restart 1; 1.5 restart 2; "
+    "1.5 restart 3; 1.5 time_out 1; 1.5 time_out 3; 1.551 slow 2 3 0.15; 1.62 heal 2 3; 1.65 slow 1 2 0.3; "
+    "3 heal"
+)
+# The reply to a heartbeat arrives after the leader has sent an entry, which is then lost.
+_REPLY_BEFORE_ENTRY = _script(
+    f"{_THREE} 0.9 crash 3; 0.9 slow 1 2 0.3; 2 put x 1; 2.3 cut 1; 2.3 crash 1; 2.4 restart 3"
+)
+
 AIMED: dict[str, tuple[Scenario, ...]] = {
     "handle_term": (_CALM, _FAILOVER, _LATE_REQUEST, _LATE_REQUEST_TO_FOLLOWER, _LONG_LOG_IS_REPAIRED),
     "election_timeout": (_CALM, _SPLIT_VOTES, _FAILOVER, _HICCUPS),
@@ -171,6 +182,7 @@ AIMED: dict[str, tuple[Scenario, ...]] = {
         _LONG_LOG_IS_REPAIRED,
         _LAGGING_FOLLOWER,
         _NEWCOMER,
+        _EARLIER_TERM_WINS,
     ),
     "new_commit_index": (
         _MINORITY_WRITES,
@@ -194,6 +206,16 @@ AIMED: dict[str, tuple[Scenario, ...]] = {
         _SNAPSHOT_OF_NEW_LEADER,
         _SNAPSHOT_FOR_SHORT_LOG,
         _SNAPSHOT_FOR_DIVERGED_LOG,
+    ),
+    "resets_timer": (_CALM, _FAILOVER, _LATE_REQUEST_TO_FOLLOWER),
+    "clears_vote": (_LATE_CANDIDATE, _FAILOVER, _CANDIDATES_MEET),
+    "follower_commit_index": (_LONG_LOG_IS_REPAIRED, _MINORITY_WRITES, _LAGGING_FOLLOWER, _CALM),
+    "progress_after_reply": (
+        _REPLY_BEFORE_ENTRY,
+        _OVERTAKEN_ENTRY,
+        _LAGGING_FOLLOWER,
+        _LONG_LOG_MEETS_NEXT_LEADER,
+        _NEWCOMER,
     ),
     TOGETHER: (_FIGURE_8, _LONG_LOG_CAMPAIGNS, _OLD_VOTERS_STAY_JOINT, _SNAPSHOT_FOR_DIVERGED_LOG),
 }

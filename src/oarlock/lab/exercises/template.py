@@ -1,4 +1,4 @@
-"""Write Raft yourself: ten functions, in the order in which one builds it.
+"""Write Raft yourself: fourteen functions, each of which is one of its rules.
 
 Replace `raise NotImplementedError` in one function at a time, and check it
 with the Check button, or with:
@@ -9,7 +9,8 @@ A real Raft implementation then calls your function in place of its own rule,
 in simulated clusters whose members crash and whose messages are delayed,
 reordered or lost. A function that is still empty is left to that
 implementation. If something goes wrong, you see a short run, and the call that
-decided it.
+decided it. Your function is also called with all small inputs, and fails if
+one of its results is unsafe.
 
 Each function gets all that it needs as arguments, and returns a decision.
 Sending messages and writing to disk are done for you. Your functions may call
@@ -287,5 +288,118 @@ def entries_after_snapshot(
 
     Paper: section 7, and figure 13.
     Dissertation: section 5.1.
+    """
+    raise NotImplementedError
+
+
+def resets_timer(
+    request: str,
+    current_term: int,
+    message_term: int,
+    accepted: bool,
+) -> bool:
+    """11. Resetting the timer: decide whether a request delays an election.
+
+    A member campaigns when its election timer expires. If it resets the timer
+    too rarely, it deposes leaders that are healthy, or that have just been
+    elected. If it resets the timer too often, members that cannot lead keep
+    the others from campaigning.
+
+    Args:
+        request: "AppendEntries" or "RequestVote".
+        current_term: the receiver's term before the request arrived.
+        message_term: the term in the request.
+        accepted: whether the member has stored the entries, or has granted its
+            vote. It rejects every request of an earlier term, and also entries
+            that fail the consistency check.
+
+    Returns:
+        True to reset the timer.
+
+    Paper: section 5.2, and "Followers" in figure 2.
+    Dissertation: section 3.4.
+    """
+    raise NotImplementedError
+
+
+def clears_vote(role: str, current_term: int, new_term: int) -> bool:
+    """12. Clearing the vote: decide whether a member forgets its vote.
+
+    This is called whenever a member becomes a follower, or starts to follow a
+    leader. It may have seen a later term, lost an election, heard from the
+    winner, or stepped down as the leader. Requests for its vote may still be
+    under way.
+
+    Args:
+        role: the member's role so far: "follower", "candidate" or "leader".
+        current_term: the member's term so far.
+        new_term: its term from now on, which is the same or a later one.
+
+    Returns:
+        True to set `voted_for` to None.
+
+    Paper: sections 5.1 and 5.2, and "State" in figure 2.
+    Dissertation: section 3.4.
+    """
+    raise NotImplementedError
+
+
+def follower_commit_index(
+    log: list[int],
+    prev_index: int,
+    entries: list[int],
+    leader_commit: int,
+) -> int:
+    """13. A follower's commit: decide how much of its log it may apply.
+
+    The follower has accepted an AppendEntries request, and has repaired its
+    log. The request need not hold all the entries that the follower lacks, and
+    the log may still end with entries of a deposed leader.
+
+    Args:
+        log: the follower's log, after the repair.
+        prev_index: the index of the entry that precedes the new ones.
+        entries: the terms of the entries in the request. Empty in a heartbeat.
+        leader_commit: the leader's commit index, from the request.
+
+    Returns:
+        The index up to which the request shows that the follower's log is
+        committed. If the follower's commit index is higher already, it stays.
+
+    Paper: section 5.3, and "AppendEntries RPC" in figure 2.
+    Dissertation: section 3.5.
+    """
+    raise NotImplementedError
+
+
+def progress_after_reply(
+    log: list[int],
+    match_index: int,
+    next_index: int,
+    prev_index: int,
+    entries: list[int],
+    success: bool,
+) -> tuple[int, int]:
+    """14. Handling a reply: update what a leader knows about a follower.
+
+    A follower has replied to an AppendEntries request of the current term. The
+    reply may be stale: since the request, the leader may have appended more
+    entries, sent further requests, and handled the replies to those. As figure
+    2 says, `match_index` must never decrease.
+
+    Args:
+        log: the leader's log now.
+        match_index: the last index up to which the follower is known to have
+            stored the leader's log, or 0.
+        next_index: the index of the next entry to send to the follower.
+        prev_index: the index of the entry that preceded those in the request.
+        entries: the terms of the entries in the request. Empty in a heartbeat.
+        success: whether the request passed the consistency check.
+
+    Returns:
+        The new `match_index` and the new `next_index`, as a tuple.
+
+    Paper: section 5.3, and "State" and "Leaders" in figure 2.
+    Dissertation: section 3.5.
     """
     raise NotImplementedError

@@ -1,6 +1,6 @@
 """One simulation with a learner's functions, which ends as soon as a property is violated.
 
-Beyond the lab's safety properties, a trial checks progress, and names what the core's own guards detect.
+Beyond the lab's safety properties, a trial checks progress and a few promises of a single member.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ from oarlock.lab.commands import parse_all
 from oarlock.lab.engine import Engine
 from oarlock.lab.exercises.scenarios import Scenario
 from oarlock.lab.member import Member
-from oarlock.lab.safety import ELECTION_SAFETY, INVARIANTS, LOG_MATCHING, STATE_MACHINE_SAFETY
+from oarlock.lab.safety import INVARIANTS
 from oarlock.raft import trace
+from oarlock.raft.messages import AppendEntries
 from oarlock.raft.raft import Raft
 from oarlock.raft.types import NOBODY, NodeId, Term
 
@@ -24,24 +25,16 @@ PATIENCE = "patient followers"
 NO_WAY_BACK = "monotonicity"
 COMMITS_LAST = "durability of commits"
 APPEND_ONLY = "leader append-only"
+RIGHTFUL_LEADER = "rightful leader"
 
 PROPERTIES = safety.PROPERTIES | {
     PROGRESS: "While a majority can communicate, it elects a leader, and commits and applies its entries.",
     PATIENCE: "A follower waits for its leader for at least the minimum election timeout.",
-    NO_WAY_BACK: "A member's term and its commit index never decrease.",
+    NO_WAY_BACK: "A member's term and commit index, and a leader's match indexes, never decrease.",
     COMMITS_LAST: "No member deletes a committed entry, unless a snapshot covers it.",
     APPEND_ONLY: "A leader never overwrites or deletes entries of its own log.",
+    RIGHTFUL_LEADER: "A member follows only the leader that was elected in its current term.",
 }
-
-_GUARDS = {
-    "the term would decrease": NO_WAY_BACK,
-    "two leaders in term": ELECTION_SAFETY,
-    "appended without a gap": LOG_MATCHING,
-    "terms never decrease along the log": LOG_MATCHING,
-    "only entries of the log can be committed": LOG_MATCHING,
-    "is committed, but the leader has another entry": STATE_MACHINE_SAFETY,
-}
-"""The property that each invariant of the core protects, by a part of the invariant's message."""
 
 AFTERMATH_SECONDS = 1.0
 """How long a trial lasts at least after its last command."""
@@ -78,6 +71,7 @@ class Trial(Engine):
     Attributes:
         violation: what went wrong first, or None.
         overruled: the member and the time of the latest decision that the core would have made differently.
+        requests: the AppendEntries requests so far, by their term and their receiver.
     """
 
     def __init__(self, scenario: Scenario, patience: int) -> None:
@@ -85,6 +79,7 @@ class Trial(Engine):
         self.violation: Violation | None = None
         self.overruled: tuple[NodeId, float] | None = None
         self.commands = parse_all(scenario.commands)
+        self.requests: dict[tuple[Term, NodeId], list[AppendEntries]] = {}
         self._leaders: dict[Term, NodeId] = {}
         self._following: dict[NodeId, Raft] = {}
         """The cores that know a leader. A restarted member has another core."""
@@ -134,7 +129,7 @@ class Trial(Engine):
 
     def broken(self, violated: str, text: str) -> None:
         if violated == INVARIANTS:
-            violated = next((name for words, name in _GUARDS.items() if words in text), violated)
+            # The core stops before the harm is done, so no other property has been violated yet.
             text = text.replace(" stops: ", " stops, because a check in its core fails: ") + "."
         self._end(violated, text)
 
@@ -147,6 +142,8 @@ class Trial(Engine):
     def traced(self, event: trace.Event) -> None:
         position = len(self.recorder.events)
         super().traced(event)
+        if isinstance(event, trace.MessageQueued) and isinstance(event.message, AppendEntries):
+            self.requests.setdefault((event.message.term, event.message.to), []).append(event.message)
         if isinstance(event, trace.RoleChanged) and event.node in self.cores:
             self._role_changed(event, self.cores[event.node])
         if self.overruled == (event.node, self.now) and not isinstance(event, trace.RoleChanged):
@@ -167,7 +164,7 @@ class Trial(Engine):
             self._following[raft.id] = raft
             if self._leaders.get(event.term) != event.leader_id:
                 text = f"n{raft.id} takes n{event.leader_id} for the leader of term {event.term}"
-                self.broken(ELECTION_SAFETY, f"{text}, which n{event.leader_id} has not won.")
+                self.broken(RIGHTFUL_LEADER, f"{text}, which n{event.leader_id} has not won.")
         elif event.role == "pre-candidate" and had_leader and not self._forcing_timeout:
             minimum = raft.config.election_timeout
             if raft.leader_silence < minimum - 0.001:  # the lab rounds times to milliseconds

@@ -46,6 +46,15 @@ class Call(msgspec.Struct, frozen=True):
     """What the call printed."""
 
 
+class Flaw(msgspec.Struct, frozen=True):
+    """A call whose result `oarlock.lab.exercises.safe_results` does not allow."""
+
+    kind: str
+    """Either "unsafe" or "disruptive"."""
+    reason: str
+    call: Call
+
+
 class Verdict(msgspec.Struct, frozen=True):
     """Whether a function is correct, and if not, why."""
 
@@ -55,14 +64,16 @@ class Verdict(msgspec.Struct, frozen=True):
     runs: int = 0
     """The number of scenarios that the function has passed."""
     violated: str | None = None
-    """The name of the violated property, or None if the code itself failed."""
+    """The name of the violated property, or None if no run has violated one."""
     promise: str = ""
     """What that property promises."""
     text: str = ""
     """What went wrong."""
     line: int | None = None
     call: Call | None = None
-    """The call that decided a failure. If the function passed: a call that departs from the paper."""
+    """The call that decided a failed run, or in which the code itself failed."""
+    flaw: Flaw | None = None
+    """A result that is not allowed: that of `call` if possible, and otherwise one for a small input."""
     run: Run | None = None
     """The shrunk run, which ends with the failure. If the function passed: its first run."""
 

@@ -22,7 +22,7 @@ MEMORY_MAX = 2 << 30
 
 
 def main(seconds: float) -> None:
-    """Answer requests. `seconds` limits each simulation."""
+    """Answer requests. `seconds` limits the time between two signs of life from the check."""
     if sys.platform != "win32":
         import resource
 

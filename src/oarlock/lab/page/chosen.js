@@ -2,6 +2,7 @@
 
 import { each, html, say, set } from "./dom.js";
 import { leaderOf, linkOf } from "./run.js";
+import { Variables } from "./variables.js";
 import { entrySentences, memberSentences, messageFields, messageName, name, seconds } from "./words.js";
 
 // For each state of a link: its label, what its button does, and the commands for that.
@@ -14,6 +15,7 @@ const LINKS = {
 export class Chosen {
   constructor(parent, { command }) {
     this.text = html("p");
+    this.variables = new Variables();
     this.acts = html("div", { class: "acts" });
     this.links = html("div", { class: "acts links", role: "group", "aria-label": "Links" });
     this.put = html("input", { value: "x=1", size: 8, maxlength: 40, spellcheck: "false" });
@@ -27,7 +29,7 @@ export class Chosen {
     this.frozen = html(
       "p", { class: "quiet recording" }, "This is a recording. To change a run, start ", html("code", {}, "oarlock lab"), ".",
     );
-    parent.append(this.text, this.acts, html("div", { class: "acts apart" }, this.form, this.links), this.frozen);
+    parent.append(this.text, this.acts, html("div", { class: "acts apart" }, this.form, this.links), this.variables.table, this.frozen);
     this.command = command;
   }
 
@@ -50,6 +52,7 @@ export class Chosen {
     this.id = view.member;
     const onMember = !message && Boolean(member);
     for (const part of [this.form, this.links]) set(part, "hidden", !onMember || !view.canChange);
+    set(this.variables.table, "hidden", !onMember);
     set(this.acts, "hidden", !view.canChange);
     set(this.frozen, "hidden", view.canChange);
     if (message) {
@@ -65,6 +68,7 @@ export class Chosen {
     }
     const entry = view.entry?.id === view.member ? ` ${entrySentences(view.entry.index, view.entry.id, state)}` : "";
     say(this.text, memberSentences(view.member, state, time) + entry);
+    this.variables.draw(view.member, member);
     this.offer(actions(view.member, state).filter(([, , part]) => !part || view.parts.has(part)));
     const others = Object.keys(state.members).map(Number).filter((id) => id !== view.member);
     each(this.links, others, () => html("button", { type: "button" }), (button, other) => {

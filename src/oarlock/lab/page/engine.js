@@ -1,6 +1,6 @@
 // Calls `oarlock.lab.responses`: over HTTP under `oarlock lab`, and in a web worker on the static site.
 
-const TIMEOUT = 60_000; // milliseconds after which a simulation in the worker is aborted
+const TIMEOUT = 60_000; // milliseconds without a sign of life, after which the worker is stopped
 
 /** On the static site, the number of bytes that the worker has to load. Otherwise 0. */
 const pythonBytes = Number(document.documentElement.dataset.pythonBytes ?? 0);
@@ -65,14 +65,19 @@ function startWorker() {
 async function callWorker(path, body) {
   const started = await startWorker();
   return new Promise((resolve, reject) => {
-    const timer = setTimeout(() => {
+    const giveUp = () => {
       started.terminate();
       worker = null;
       const advice = path === "check" ? "Look for code that never ends." : "Try a shorter one.";
       reject(new Error(`The run took longer than ${TIMEOUT / 1000} s. ${advice}`));
-    }, TIMEOUT);
+    };
+    let timer = setTimeout(giveUp, TIMEOUT);
     started.onmessage = ({ data }) => {
       clearTimeout(timer);
+      if (data.alive) {
+        timer = setTimeout(giveUp, TIMEOUT); // the check limits the learner's loops by their steps
+        return;
+      }
       if (data.crashed) {
         started.terminate(); // Python may be beyond repair, so the next request starts it again
         worker = null;

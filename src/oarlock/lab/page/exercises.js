@@ -14,9 +14,9 @@ const $ = (id) => document.getElementById(id);
 const button = (text, onclick) => html("button", { type: "button", onclick }, text);
 
 export class Exercises {
-  /** `play` shows a recorded run with a title, and `go` pauses it at a time. */
+  /** `play` shows a recorded run, or a healthy cluster for null, with a title. `go` pauses it at a time. */
   constructor({ template, titles, verdicts }, { play, go }) {
-    Object.assign(this, { titles, play, go, selected: null, editor: null });
+    Object.assign(this, { template, titles, play, go, selected: null, editor: null });
     this.verdicts = new Map(verdicts.map((verdict) => [verdict.name, verdict]));
     this.names = Object.keys(titles).filter((name) => name !== FILE && name !== TOGETHER);
     this.buttons = new Map(Object.keys(titles).map((name) => [name, button("", () => this.select(name, true))]));
@@ -45,7 +45,7 @@ export class Exercises {
   show() {
     const verdicts = [...this.verdicts.values()];
     const passed = verdicts.filter(({ name, status }) => status === "passed" && name !== FILE);
-    const shown = verdicts.find(({ status }) => status === "failed") ?? passed.find(({ call }) => call) ?? passed.at(-1);
+    const shown = verdicts.find(({ status }) => status === "failed") ?? passed.at(-1);
     this.select(shown?.name ?? null);
   }
 
@@ -88,6 +88,7 @@ export class Exercises {
     this.editor?.blame(this.editor.text === this.checked ? verdict?.line : null);
     if (this.editor?.blamed && !verdict.violated) this.editor.revealIfHidden(verdict.line);
     if (verdict?.run) this.playRun(verdict);
+    else if (verdict?.status === "failed") this.play(null, "No run shows this failure. This is a cluster with Oarlock's own rules.");
   }
 
   playRun({ name, status, run }) {
@@ -110,38 +111,50 @@ export class Exercises {
     if (verdict?.status === "failed") return this.failure(verdict);
     if (verdict?.status === "passed") return this.success(verdict);
     if (!this.editor) {
-      const commands = "oarlock lab exercises my_raft.py   # writes ten empty functions\noarlock lab check my_raft.py       # runs them, and plays a failure here";
+      const commands = "oarlock lab exercises my_raft.py   # writes the empty functions\noarlock lab check my_raft.py       # runs them, and plays a failure here";
       return [html("p", {}, "Write the rules of Raft in your own editor, and the production core runs them."), html("pre", {}, commands)];
+    }
+    if (name && name !== FILE && name !== TOGETHER && !this.editor.lineOf(name)) {
+      return [html("p", {}, `Your file has no function ${name}.`), button("add it to the file", () => this.add(name))];
     }
     const task = name ? `Fill in ${name}` : this.verdicts.size ? "All functions are still empty. Fill in the first" : "Fill in one function at a time";
     return [html("p", {}, `${task}, and press Check. Your code is kept and run only in this browser.`)];
   }
 
-  success({ name, runs, call }) {
+  /** Append an empty function from the template, for a file that was saved without it. */
+  add(name) {
+    const definition = this.template.split("\n\n\n").find((part) => part.startsWith(`def ${name}(`));
+    this.editor.replace(`${this.editor.text.trimEnd()}\n\n\n${definition.trimEnd()}\n`);
+    this.select(name, true);
+  }
+
+  success({ name, runs }) {
     const remaining = this.names.filter((each) => this.verdicts.get(each)?.status !== "passed");
     const count = `${this.names.length - remaining.length} of ${this.names.length} functions pass.`;
-    const hasRemarks = this.names.some((each) => this.verdicts.get(each)?.call);
-    const done = !remaining.length && !hasRemarks && this.verdicts.get(TOGETHER)?.status === "passed";
+    const done = !remaining.length && this.verdicts.get(TOGETHER)?.status === "passed";
     const next = remaining.length ? [button(`Next: ${this.titles[remaining[0]]} ›`, () => this.select(remaining[0], true))] : [];
     return [
       html("h2", { class: "right" }, `${this.titles[name]}: passed ${runs} runs`),
-      ...(call ? [html("p", {}, "No run went wrong, but this result departs from the paper, and may be unsafe:"), ...described(call)] : []),
       html("p", {}, done ? `${count} You have written Raft.` : count),
       ...next,
     ];
   }
 
   failure(verdict) {
-    const { name, violated, promise, text, line, call, run } = verdict;
+    const { name, violated, promise, text, line, call, flaw, run } = verdict;
     const where = `${call?.member ? ` on n${call.member}` : ""}${run ? ` at ${seconds(call.time)}` : ""}`;
     const actions = [
       ...(run ? [button("go to the call", () => this.go(call.time)), button("play again", () => this.playRun(verdict))] : []),
       ...(line && this.editor ? [button(`edit line ${line}`, () => this.editor.edit(line))] : []),
     ];
+    const cause = violated ? `violates ${violated}` : flaw ? `${flaw.kind} result` : line ? `error in line ${line}` : "error";
+    const noRun = "None of the simulated runs went wrong because of this result, but a real cluster can.";
     return [
-      html("h2", { class: "wrong" }, `${this.titles[name]}: ${violated ? `violates ${violated}` : line ? `error in line ${line}` : "error"}`),
-      html("p", {}, violated ? `${promise} But: ${text}` : text),
+      html("h2", { class: "wrong" }, `${this.titles[name]}: ${cause}`),
+      html("p", {}, violated ? `${promise} But: ${text}` : text || noRun),
       ...(call ? [html("p", {}, `The call${violated ? " that decided it" : ""}${where}:`), ...described(call)] : []),
+      ...(flaw && flaw.call.text !== call?.text ? [html("p", {}, "For this input:"), ...described(flaw.call)] : []),
+      ...(flaw ? [html("p", {}, `This result is ${flaw.kind}. ${flaw.reason}`)] : []),
       html("div", { class: "acts" }, ...actions),
     ];
   }

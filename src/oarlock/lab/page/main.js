@@ -222,7 +222,7 @@ class Lab {
     if (!data) return;
     const [exercises, lesson] = data;
     this.exercises ??= new Exercises(exercises, {
-      play: (run, title) => this.exercising && this.playRecorded(run, title),
+      play: (run, title) => this.exercising && this.playRecorded(run ?? lesson.scenes[0].run, title),
       go: (time) => this.go(time),
     });
     this.lesson = null;
@@ -238,6 +238,7 @@ class Lab {
     this.view.canChange = !shown;
     set($("exercises"), "hidden", !shown);
     set($("save"), "hidden", shown);
+    set($("chosen"), "tabindex", shown ? 0 : null); // beside the exercises, it scrolls
     say($("tab-events"), shown ? "Events" : "Events and code");
   }
 

@@ -1,6 +1,7 @@
 // The static site's web worker: runs the production core under Pyodide. `scripts/build_lab.py` provides `python/`.
 
 const ENTRY_POINT = `
+from js import signOfLife
 from msgspec import json
 from oarlock.errors import OarlockError
 from oarlock.lab.responses import answer_to
@@ -10,7 +11,7 @@ def answer(path, body):
     if path == "/check":  # only here: the server of "oarlock lab" must not run code that it receives
         from oarlock.lab.exercises.check import check
 
-        return to_js([json.encode(check(*json.decode(body))).decode(), None])
+        return to_js([json.encode(check(*json.decode(body), tick=signOfLife)).decode(), None])
     try:
         return to_js([answer_to(path, body.encode())[1].decode(), None])
     except OarlockError as error:
@@ -18,6 +19,8 @@ def answer(path, body):
 
 answer
 `;
+
+self.signOfLife = () => postMessage({ alive: true });
 
 // Pyodide fetches its own files and reports no progress, so count the bytes as they pass through `fetch`.
 const plainFetch = fetch;
