@@ -56,6 +56,7 @@ from oarlock.machine.values.loans import Loans, current_loans
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
+_Shortcuts = dict[str, tuple[str, Callable[..., Any], MethodSignature, list[Callable[[Any], Any]]]]
 _number = msgspec.msgpack.Decoder(int)
 
 
@@ -121,7 +122,7 @@ class MachineAdapter:
         self.running: Command | None = None
         self._declared = declared = self.commands.declared
         self._excludes = bool(declared.retired or declared.skip)
-        self._shortcuts = {
+        self._shortcuts: _Shortcuts = {
             name: (*target, target.spec.decoders)
             for name, target in self.commands.by_name.items()
             if not (self._excludes or backend.stage or target.spec.converts_result or name == ENABLE)
@@ -170,7 +171,7 @@ class MachineAdapter:
         try:
             with self._clock:
                 self._clock.milliseconds = self._sessions.now
-                self._apply_all(commands, results)
+                self._apply_all(commands, results, self._shortcuts if self.on_change is None else {})
             self.extensions.cleanup.run()
         finally:
             self.inside = False
@@ -383,12 +384,11 @@ class MachineAdapter:
 
     # ---- Commands
 
-    def _apply_all(self, commands: Sequence[Command], results: list[Any]) -> None:
+    def _apply_all(self, commands: Sequence[Command], results: list[Any], shortcuts: _Shortcuts) -> None:
         """Add the result of `_apply_one` for each command. For speed, the usual case is inlined.
 
         The command that enables the fixed context is the last, because the next one has to run in it.
         """
-        shortcuts = self._shortcuts if self.on_change is None else {}
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
         loans = self._loans
         for command in commands:

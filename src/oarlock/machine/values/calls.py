@@ -65,7 +65,6 @@ class MethodSignature:
         validates: See `Schema.validates`, for the arguments.
         parameter_types, result_types: See `oarlock.machine.values.compatibility`.
         shape: A checksum of `parameter_types`; never 0.
-        takes_records: Whether a parameter's type has classes with fields, without which a call has no tags.
         is_built_in: Whether the method is one of a battery that is not subclassed.
     """
 
@@ -123,7 +122,6 @@ class MethodSignature:
         self._watched_calls = 0 if self.is_built_in else _WATCHED_CALLS
         self._has_code = any(each.codec.has_code for each in self._gates)
         self._is_extended = any(each.codec.is_extended for each in self._gates)
-        self.takes_records = any(each.codec.tree.records for each in self._gates)
         self._is_plain = all(map(_is_plain, self._gates))
         self._has_fresh = any(each.fresh for each in given.types)
         self._plain_tail = (0, 0, 0, None, self.shape) if self.results.may_have_details else ()
@@ -141,6 +139,11 @@ class MethodSignature:
     def _loaded_classes(self) -> set[type]:
         trees = [each.codec.tree for each in (*self._gates, self.results.gate)]
         return {each.cls for tree in trees for each in with_subclasses(tree)}
+
+    @property
+    def takes_records(self) -> bool:
+        """Whether a parameter's type has classes with fields, without which a call has no tags."""
+        return any(each.codec.tree.records for each in self._gates)
 
     @property
     def is_outdated(self) -> bool:
