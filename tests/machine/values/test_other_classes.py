@@ -7,6 +7,7 @@ import pytest
 from oarlock import StateMachine, command, query
 from oarlock.errors import IncompatibleCode
 from oarlock.library.long_polls import digest
+from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.schema_guard import SchemaGuard
 from oarlock.machine import MachineAdapter, encode_call, encode_query
 from oarlock.machine.built_in.extensions import NotEnabled
@@ -16,6 +17,11 @@ from tests.machine.snapshots.test_derived import enabled
 from tests.machine.snapshots.test_snapshot import apply
 from tests.machine.values.test_placement import LIMA, OSLO, PLAIN, typed_dict, zones
 from tests.machine.values.test_translation import state
+
+
+def guard_of(machine: Any) -> SchemaGuard:
+    interface = Interface(machine)
+    return SchemaGuard(interface.checksum, interface.describe)
 
 
 def register(hint: Any) -> Any:
@@ -65,7 +71,7 @@ CLIENT, MEMBER = register(FIRST), register(SECOND)
 
 
 def test_a_translated_call_is_still_known_as_a_retry() -> None:
-    guard, member = SchemaGuard(MachineAdapter(CLIENT()).schema), enabled(MEMBER())
+    guard, member = guard_of(CLIENT()), enabled(MEMBER())
     call = encode_call(CLIENT.put, (FIRST.DONE,), {})
     entry = member.commands.admit(guard.translate_call(call, member.schema, writes=True), 1)
     apply(member, entry)
@@ -74,7 +80,7 @@ def test_a_translated_call_is_still_known_as_a_retry() -> None:
 
 
 def test_a_client_waits_for_a_change_of_the_result_that_the_member_has_sent() -> None:
-    guard, member = SchemaGuard(MachineAdapter(CLIENT()).schema), MachineAdapter(MEMBER()).schema
+    guard, member = guard_of(CLIENT()), MachineAdapter(MEMBER()).schema
     call, sent = encode_query(CLIENT(), CLIENT.get, (), {}), spec_of(MEMBER.get).results.encode(SECOND.DONE)
     own = spec_of(CLIENT.get).results.encode(FIRST.DONE)
     assert guard.translate_digest(call, digest(own), member) not in (digest(own), digest(sent))
@@ -91,7 +97,7 @@ def test_a_member_refuses_to_misread_an_entry_once_it_knows_the_writer_s_types()
 
 
 def test_a_client_warns_once_of_a_field_that_it_drops(caplog: pytest.LogCaptureFixture) -> None:
-    guard, member = SchemaGuard(MachineAdapter(NEW()).schema), MachineAdapter(OLD()).schema
+    guard, member = guard_of(NEW()), MachineAdapter(OLD()).schema
     for _ in range(2):
         guard.translate_result(
             encode_query(NEW(), NEW.get, (), {}), spec_of(OLD.get).results.encode(SPAN), member
