@@ -105,7 +105,7 @@ def _check_rest(rest: list[int], required: list[int]) -> None:
     if rest[: len(required)] != required:
         raise Unsafe("The member deletes entries that it may have acknowledged, and that may be committed.")
     if rest != required:
-        raise Unsafe("The log ends with entries that followed other entries in the log of their leader.")
+        raise Unsafe("The log ends with entries that do not belong there, such as those of a deposed leader.")
 
 
 def resets_timer(result: bool, request: str, current_term: int, message_term: int, accepted: bool) -> None:
