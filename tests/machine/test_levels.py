@@ -47,3 +47,7 @@ def test_no_level_is_compared_with_a_bare_number() -> None:
 
 def test_each_level_has_rules_a_release_and_a_snapshot_format() -> None:
     assert {*RULES.values()} == RELEASES.keys() == LEVEL_FORMATS.keys() == {*range(1, LEVEL + 1)}
+
+
+def test_the_released_levels_keep_their_snapshot_formats() -> None:
+    assert {1: 3, 2: 4, 3: 5}.items() <= LEVEL_FORMATS.items()

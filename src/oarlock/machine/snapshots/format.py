@@ -10,6 +10,7 @@ from oarlock.errors import IncompatibleCode
 from oarlock.machine.built_in.extensions import StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.context import DecimalSettings
+from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.schema import Defaults
 from oarlock.machine.versions import NewerVersion, VersionDeclaration
@@ -18,7 +19,7 @@ FORMAT = 1
 """The format of `SnapshotContent` while the cluster is at version 1 of its state machine."""
 VERSIONED_FORMAT = 2
 """The snapshot format for state machine versions 2 and later. Oarlock 0.1 rejects this format."""
-LEVEL_FORMATS = {1: 3, 2: 4, 3: 5}
+LEVEL_FORMATS = {level: VERSIONED_FORMAT + level for level in range(1, LEVEL + 1)}
 """The snapshot format of each feature level, which releases without that level reject."""
 ANY_VALUE = -1
 """In `SnapshotContent.defaults`: older code may drop the field whatever its value is."""
