@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import inspect
 import re
-from types import ModuleType
+from itertools import cycle
+from types import ModuleType, SimpleNamespace
 
 import msgspec
 import pytest
 
 import oarlock
 from oarlock.library.named import handles, job_level, step_handles
-from oarlock.library.named.operations import rehearsal_of
+from oarlock.library.named.operations import reads_key, rehearsal_of
 from oarlock.library.named.raw_calls import STORING
 from oarlock.library.named.steps import Draft, LoggedStep
 from oarlock.library.named.structures import Structures
@@ -20,15 +21,17 @@ from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.declare import commands_of, queries_of
 from oarlock.machine.levels import LEVEL, RELEASES
+from oarlock.machine.topics import scope_of
 
 METHODS = {each.__name__: each for each in (*commands_of(Structures).values(), *queries_of(Structures))}
 KEYED = {name for name in METHODS if name.startswith(("dict_", "counter_", "set_"))}
 STEPS = {name for name in KEYED if rehearsal_of(METHODS[name])}
 STEPS_WITHOUT_CALLS = {"dict_replace", "dict_replace_keeping_ttl", "dict_setdefault"}
 """A transaction has `require` and `add` instead."""
+OWN_REHEARSALS = sorted(name for name in STEPS if rehearsal_of(METHODS[name]) is METHODS[name])
 NEEDS_LEVEL = "__oarlock_needs_level__"
+KEYS = ("k", "other")
 SAMPLES = {
-    "str": "k",
     "bytes": b"new",
     "int": 2,
     "float": 5.0,
@@ -36,7 +39,7 @@ SAMPLES = {
     "list[str]": ["k", "other"],
     "dict[str, bytes]": {"k": b"new", "other": b""},
 }
-"""An argument for each annotation."""
+"""An argument for each annotation but `str`."""
 
 
 def used_in(module: ModuleType) -> set[str]:
@@ -47,6 +50,20 @@ def member() -> MachineAdapter:
     adapter = MachineAdapter(Structures())
     adapter.apply([Command(1, 1, encode_enable(LEVEL), None, 0)], 1)
     return adapter
+
+
+def arguments_for(name: str) -> list[object]:
+    """Return arguments for an operation. If it has two parameters for keys, they get different ones."""
+    _, *annotations, _ = (each.removesuffix(" | None") for each in METHODS[name].__annotations__.values())
+    keys = cycle(KEYS)
+    return [name.partition("_")[0], *(next(keys) if each == "str" else SAMPLES[each] for each in annotations)]
+
+
+def fill(machine: Structures, keys: tuple[str, ...]) -> None:
+    for key in keys:
+        machine.dict_set("dict", key, b"old value")
+        machine.counter_add("counter", key)
+        machine.set_add("set", key)
 
 
 def test_every_operation_has_a_call_on_its_handle():
@@ -68,27 +85,31 @@ def test_every_operation_that_names_its_keys_is_a_step():
     assert on_keys - STEPS == set(), "declare the operation with `step=True`"
 
 
-@pytest.mark.parametrize("exists", [False, True])
-@pytest.mark.parametrize(
-    "name", sorted(name for name in STEPS if rehearsal_of(METHODS[name]) is METHODS[name])
-)
-def test_a_rehearsal_changes_nothing_and_predicts_the_result_and_the_growth(name, exists):
-    adapter, method, kind = member(), METHODS[name], name.partition("_")[0]
+@pytest.mark.parametrize("existing", [(), KEYS[:1], KEYS], ids=len)
+@pytest.mark.parametrize("name", OWN_REHEARSALS)
+def test_a_rehearsal_changes_nothing_and_predicts_the_result_and_the_growth(name, existing):
+    adapter, method, arguments = member(), METHODS[name], arguments_for(name)
     machine = adapter.machine
-    _, *annotations, _ = method.__annotations__.values()
-    arguments = [kind, *(SAMPLES[each.removesuffix(" | None")] for each in annotations)]
     with CommandClock(0, adapter.extensions):
-        if exists:
-            machine.dict_set("dict", "k", b"old value")
-            machine.counter_add("counter", "k")
-            machine.set_add("set", "k")
+        fill(machine, existing)
         before, size, draft = machine.snapshot(), machine._bytes, Draft(machine)
         rehearsed = method(draft, *arguments)
         assert machine.snapshot() == before
         growth = draft.growth
         assert method(machine, *arguments) == rehearsed
-    assert machine._bytes - size == growth
+    assert machine._bytes - size == growth, "list all keys that the operation uses"
     assert growth <= 0 or machine.structures(), "declare the change with `grows=True`"
+
+
+@pytest.mark.parametrize("name", [each for each in OWN_REHEARSALS if each in commands_of(Structures)])
+def test_a_command_wakes_the_watches_of_every_key_that_it_lists(name):
+    machine, arguments, listed = Structures(), arguments_for(name), []
+    recorder = SimpleNamespace(_change_keys=lambda kind, name, keys, change, **_: listed.extend(keys))
+    METHODS[name](recorder, *arguments)
+    changed = set(scope_of(machine, name)(machine, arguments))
+    assert listed
+    for key in listed:
+        assert changed.intersection(reads_key(machine, [arguments[0], key])), "declare `changes_all`"
 
 
 def test_the_arguments_that_hold_values_follow_from_the_annotations():
