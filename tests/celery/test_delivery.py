@@ -15,6 +15,7 @@ from kombu.common import Broadcast
 
 from oarlock import UsageError
 from oarlock.celery import envelopes
+from oarlock.celery.envelopes import Envelope
 from tests.celery.conftest import Shop
 from tests.polling import PATIENCE
 
@@ -174,6 +175,20 @@ def test_a_task_that_workers_keep_returning_is_not_delayed(shop: Shop) -> None:
         with worker(shop, "celery") as messages:
             next(messages).requeue()
             assert argument(next(messages)) == "busy"  # It returns again when the worker stops.
+
+
+@pytest.mark.slow
+def test_a_task_whose_failures_were_reported_is_not_delayed_whatever_they_say(
+    shop: Shop, oarlock_member: Any
+) -> None:
+    shop.note.delay("returned")
+    shop.note.apply_async(["unimportant"], priority=9)
+    client = oarlock_member.client
+    with client.consumer(client.queue(f"{shop.prefix}/celery", Envelope), attempts=None) as consumer:
+        for _ in range(2):
+            consumer.requeue(*consumer.take(), error="the words of another release")
+    with worker(shop, "celery") as messages:
+        assert argument(next(messages)) == "returned"
 
 
 @pytest.mark.parametrize(("strategy", "order"), [("priority", "zzzaaa"), ("sorted", "aaazzz")])

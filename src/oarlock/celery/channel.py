@@ -15,7 +15,6 @@ from oarlock.celery.clusters import is_worker, text_of, timeout_in
 from oarlock.celery.connection import Connection, Receiver
 from oarlock.celery.envelopes import Delivery, Envelope, Outgoing, unpack
 from oarlock.celery.errors import as_connection_errors, as_kombu_errors
-from oarlock.celery.fatal_tasks import REQUEUED, STOPPED
 from oarlock.celery.publishing import Binding
 from oarlock.celery.settings import check_queue, warn_once
 from oarlock.errors import RequestError, UsageError
@@ -51,7 +50,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             self._gotten.popitem()[1][0].close()
         if self.unacknowledged:
             jobs, self.unacknowledged = list(self.unacknowledged.values()), {}
-            shared.inbox.requeue_all(jobs, STOPPED)
+            shared.inbox.requeue_all(jobs, "the worker has stopped, or has reconnected")
 
     def new_tag(self) -> str:
         return str(next(self._shared.numbers))
@@ -262,7 +261,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
                 consumer.ack(job)
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
-        why = REQUEUED if requeue else "rejected by the worker, whose log has the reason"
+        why = "requeued by the worker" if requeue else "rejected by the worker, whose log has the reason"
         if (job := self.unacknowledged.pop(delivery_tag, None)) is not None:
             inbox = self._shared.inbox
             if requeue:  # It goes behind the others, as on Redis, because it may have killed its process.

@@ -13,10 +13,7 @@ from oarlock.celery.envelopes import Delivery, Envelope
 from oarlock.errors import RequestError
 from oarlock.sync import NamedQueue
 
-REQUEUED = "requeued by the worker"
-STOPPED = "the worker has stopped, or has reconnected"
 POSTPONED = "postponed, because its worker has died, and this task may have been the cause"
-"""These three are the errors with which a living worker returns a job."""
 
 _PROMPT_ATTEMPTS = 2
 """Workers also die of other causes, so the first repetition is not delayed."""
@@ -33,8 +30,8 @@ def postponement(queue: NamedQueue[Envelope], job: Delivery) -> float:
         stored = queue.job(job.id)
     except RequestError:
         return 0.0  # In an outage, it could not be returned either.
-    if stored is None or stored.error in (REQUEUED, STOPPED, POSTPONED):
-        return 0.0
+    if stored is None or stored._reported >= job.attempt - 1:
+        return 0.0  # The previous worker has lived to report its attempt.
     # Each round takes two attempts: one is postponed, and the next one runs.
     rounds = (job.attempt - _PROMPT_ATTEMPTS - 1) // 2
     longest = min(_FIRST_SECONDS * 2.0 ** min(rounds, 10), _LONGEST_SECONDS)

@@ -41,6 +41,8 @@ class JobInfo(Generic[V_co]):
     worker: str | None
     error: str | None
     _decode: Callable[[], V_co] = field(repr=False, compare=False)
+    _reported: int = field(default=0, repr=False, compare=False)
+    """The latest attempt whose failure a worker has reported, or 0."""
 
     @cached_property
     def item(self) -> V_co:
@@ -66,6 +68,7 @@ def describe(listed: Listed, time: float, decode: Callable[[bytes], V_co]) -> Jo
         worker=history.worker or None,
         error=error_of(listed.state, listed.attempts, history),
         _decode=lambda: decode(listed.item),
+        _reported=history.reported,
     )
 
 
