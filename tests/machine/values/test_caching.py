@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import threading
 
 import pytest
+
+from oarlock.machine.values.stored_types import StoredTypes
+from tests.polling import PATIENCE
 
 FORKING = """
 import os, signal, threading
@@ -43,3 +47,18 @@ assert os.wait()[1] == 0
 def test_a_child_can_build_decoders_although_it_was_forked_while_other_threads_did() -> None:
     """A client works out a method's signature when it first calls the method, in any thread."""
     subprocess.run([sys.executable, "-c", FORKING], check=True, timeout=60)
+
+
+def test_a_handle_can_write_while_another_one_works_out_its_types() -> None:
+    """Otherwise, a child that is forked at that time inherits a held lock, and hangs in its first write."""
+    first, second = StoredTypes(int), StoredTypes(str)
+    other = threading.Thread(target=lambda: second.untagged)
+
+    def encode(classes: object) -> bytes:
+        other.start()
+        other.join(PATIENCE)
+        assert not other.is_alive()
+        return b""
+
+    first._encoded = encode
+    assert first.untagged == b""

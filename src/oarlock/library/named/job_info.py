@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import cached_property
 from typing import Generic, TypeVar
 
 from oarlock.library.named.job_messages import Listed
 from oarlock.library.named.job_queue import History, JobState
+from oarlock.machine.values.caching import cached_property
 
 V_co = TypeVar("V_co", covariant=True)
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from typing import Any
 
 import msgspec
 from msgspec import Raw
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.reader import ENCODED_TAG, tags_in
 from oarlock.machine.values.schema import Schema
