@@ -102,6 +102,8 @@ class MachineAdapter:
         UsageError: `machine` is not a state machine, or its parameters or state cannot be serialized.
     """
 
+    applied_index = 0
+
     def __init__(self, machine: StateMachine | Machine | Backend) -> None:
         self.backend = backend = _backend_of(machine)
         self.machine = backend.declarations
@@ -132,7 +134,6 @@ class MachineAdapter:
         self._version = ClusterVersion()
         self._loans = Loans(lambda: self.extensions.level >= Since.LOANS)
         self._sessions = Sessions()
-        self.applied_index = 0
         self.fingerprints = Fingerprints()
 
     @property
