@@ -56,7 +56,7 @@ class Since:
     EXACT_DETAILS: Final = 3
     """The details of a logged argument find their fields by name, and apply to inherited slots too."""
     VALIDATES_ONCE: Final = 3
-    """An argument is logged as its validators have left it, and members do not run them again."""
+    """An argument is logged as its validators have left it, and stays valid if they reject it later."""
     EXACT_OUTCOMES: Final = 3
     """Snapshots store the exact form of each outcome in a session."""
     FIXED_CONTEXT: Final = 3
