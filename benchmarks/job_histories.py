@@ -21,9 +21,9 @@ import msgspec
 from harness.report import machine, print_table, rounded
 
 from oarlock.library.methods import Methods
-from oarlock.library.named.job_messages import BATCH_MAX
-from oarlock.library.named.job_queue import JobState
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.job_messages import BATCH_MAX
+from oarlock.library.named.state.job_queue import JobState
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import Command, MachineAdapter, encode_call, encode_query
 from oarlock.machine.clock import QueryClock
 

@@ -18,7 +18,7 @@ from typing import Any
 from named_structures import Cluster, serve
 
 import oarlock
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.node.process import run_process
 
 CALL_SECONDS_MAX = 0.25

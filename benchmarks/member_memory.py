@@ -35,8 +35,8 @@ from typing import Any
 from urllib.request import urlopen
 
 import oarlock.sync
-from oarlock.library.named.registry import BYTES_MAX
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.registry import BYTES_MAX
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.ready.member import ReadyMember
 from oarlock.node.process import run_process, supervise
 from oarlock.server.processes import HOST, PortReservation

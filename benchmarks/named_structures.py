@@ -25,7 +25,7 @@ from statistics import median
 from typing import Any
 
 import oarlock
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.ready.member import ReadyMember
 from oarlock.node.process import run_process, supervise
 from oarlock.server.processes import HOST, PortReservation

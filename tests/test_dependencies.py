@@ -34,7 +34,7 @@ from typing_extensions import ReadOnly, TypeAliasType
 
 from oarlock.host.concurrency.termination import is_shutdown
 from oarlock.library.consistency import outside_state
-from oarlock.library.named import unknown_fields
+from oarlock.library.named.client import unknown_fields
 from oarlock.machine.snapshots.contents import is_stateless
 from oarlock.machine.snapshots.copies import count_arguments
 from oarlock.machine.snapshots.uses import Uses, names_in
@@ -272,7 +272,7 @@ def test_the_garbage_collector_reveals_cached_results() -> None:
 def test_reference_counts_forget_only_unused_values(
     has_counts: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """See `library/named/unknown_fields.py`."""
+    """See `library/named/client/unknown_fields.py`."""
     if not has_counts:
         monkeypatch.setattr(unknown_fields, "_references", lambda entry: 1)
     values, held = unknown_fields.PartialValues(), [{"number": number} for number in range(2)]

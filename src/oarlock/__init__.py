@@ -52,13 +52,13 @@ if TYPE_CHECKING:
     from oarlock.library.consistency.replay import replay
     from oarlock.library.events import ClusterChange
     from oarlock.library.members import MemberInfo
-    from oarlock.library.named.channel_handles import NamedChannel
-    from oarlock.library.named.consumer import Consumer, Delivery
-    from oarlock.library.named.handles import NamedCounter, NamedDict, NamedSet
-    from oarlock.library.named.job_info import JobInfo
-    from oarlock.library.named.queue_handles import NamedQueue
-    from oarlock.library.named.step_handles import Step
-    from oarlock.library.named.transaction import Transaction
+    from oarlock.library.named.client.channel_handles import NamedChannel
+    from oarlock.library.named.client.consumer import Consumer, Delivery
+    from oarlock.library.named.client.handles import NamedCounter, NamedDict, NamedSet
+    from oarlock.library.named.client.queue_handles import NamedQueue
+    from oarlock.library.named.client.step_handles import Step
+    from oarlock.library.named.client.transaction import Transaction
+    from oarlock.library.named.state.job_info import JobInfo
     from oarlock.library.recipes.job import Job
     from oarlock.library.recipes.leadership import ReplicaLeadership
     from oarlock.library.recipes.lock import Lock, ReplicaLock
@@ -87,13 +87,13 @@ else:
             ".library.consistency.replay": "replay",
             ".library.events": "ClusterChange",
             ".library.members": "MemberInfo",
-            ".library.named.channel_handles": "NamedChannel",
-            ".library.named.consumer": "Consumer Delivery",
-            ".library.named.handles": "NamedCounter NamedDict NamedSet",
-            ".library.named.job_info": "JobInfo",
-            ".library.named.queue_handles": "NamedQueue",
-            ".library.named.step_handles": "Step",
-            ".library.named.transaction": "Transaction",
+            ".library.named.client.channel_handles": "NamedChannel",
+            ".library.named.client.consumer": "Consumer Delivery",
+            ".library.named.client.handles": "NamedCounter NamedDict NamedSet",
+            ".library.named.state.job_info": "JobInfo",
+            ".library.named.client.queue_handles": "NamedQueue",
+            ".library.named.client.step_handles": "Step",
+            ".library.named.client.transaction": "Transaction",
             ".library.recipes.job": "Job",
             ".library.recipes.leadership": "ReplicaLeadership",
             ".library.recipes.lock": "Lock ReplicaLock",

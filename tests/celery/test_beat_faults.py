@@ -19,8 +19,8 @@ from kombu.exceptions import OperationalError
 import oarlock
 from oarlock import OutcomeUnknown
 from oarlock.celery import Scheduler, beat
-from oarlock.library.named.structures import Structures
-from oarlock.library.named.transaction import TransactionCalls
+from oarlock.library.named.client.transaction import TransactionCalls
+from oarlock.library.named.state.structures import Structures
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import Replica
 from tests.celery.conftest import Shop, kill

@@ -11,8 +11,8 @@ from kombu import Connection, Exchange, Queue, exceptions
 
 from oarlock import OutcomeUnknown, RequestTimeout, Stopped, UsageError
 from oarlock.celery import Transport
-from oarlock.library.named.queue_handles import QueueCalls
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.client.queue_handles import QueueCalls
+from oarlock.library.named.state.structures import Structures
 from oarlock.sync import Consumer
 from tests.celery.conftest import Shop
 from tests.polling import PATIENCE, insist

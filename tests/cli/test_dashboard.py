@@ -18,7 +18,7 @@ from oarlock.batteries import Counter
 from oarlock.cli import run
 from oarlock.cli.dashboard import site
 from oarlock.cli.dashboard.history import SECONDS, History
-from oarlock.library.named.summaries import Summary, Traffic
+from oarlock.library.named.state.summaries import Summary, Traffic
 from oarlock.server.processes import HOST, PortReservation
 from tests.cli.test_replica_commands import fail
 from tests.polling import PATIENCE, insist, until

@@ -23,8 +23,8 @@ import oarlock
 from oarlock.batteries import Counter
 from oarlock.cli import replica_changes, run
 from oarlock.cli.stuck_queues import explain
-from oarlock.library.named.structures import Structures
-from oarlock.library.named.summaries import Traffic
+from oarlock.library.named.state.structures import Structures
+from oarlock.library.named.state.summaries import Traffic
 from oarlock.library.recipes import lock
 from oarlock.library.requests import Requests
 from tests.polling import PATIENCE, insist, until

@@ -19,11 +19,15 @@ from typing import Any
 import msgspec
 
 import oarlock
-from oarlock.library.named.values import Values
 from oarlock.machine import encode_close, encode_in_session, encode_keep_alive, encode_open
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, LOCKS, encode_enable
 from oarlock.machine.declare import level_of
 from tests.corpus.replay import DIRECTORY, SUFFIX, Member, Step, save
+
+try:
+    from oarlock.library.named.client.values import Values
+except ImportError:  # 0.4
+    from oarlock.library.named.values import Values
 
 encode = msgspec.msgpack.encode
 MIB = 1 << 20

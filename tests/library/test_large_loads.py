@@ -16,8 +16,8 @@ from tests.polling import PATIENCE, eventually, until
 
 import oarlock
 from oarlock.library.member import safeguards
-from oarlock.library.named.registry import Registry
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.registry import Registry
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.ready.member import _ReadyReplica
 from oarlock.machine.snapshots import cursor, reader
 from oarlock.runtime import SnapshotPolicy, snapshot_fetcher

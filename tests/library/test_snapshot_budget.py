@@ -18,7 +18,7 @@ from oarlock.batteries import Dict
 from oarlock.library.consistency import replica_check
 from oarlock.library.consistency.checksum_files import ChecksumFiles
 from oarlock.library.member import safeguards, snapshot_budget
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.server.processes import HOST, PortReservation
 

@@ -12,7 +12,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Counter
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.ready.member import ReadyMember
 from oarlock.node import disk_probe
 from oarlock.runtime import status

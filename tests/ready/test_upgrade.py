@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 import oarlock.sync
-from oarlock.library.named.kinds import ITEM_BYTES
+from oarlock.library.named.state.kinds import ITEM_BYTES
 from tests.older_release import RELEASE, RELEASE_0_3, environment_of
 from tests.polling import PATIENCE
 from tests.ready.test_member import ADMIN, CLIENT, MEMBER, Host, host  # noqa: F401

@@ -11,10 +11,10 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Full
-from oarlock.library.named import ordered_keys
-from oarlock.library.named.kinds import ITEM_BYTES, Keyed
-from oarlock.library.named.steps import LoggedStep
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state import ordered_keys
+from oarlock.library.named.state.kinds import ITEM_BYTES, Keyed
+from oarlock.library.named.state.steps import LoggedStep
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.values.calls import decode_call

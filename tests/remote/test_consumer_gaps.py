@@ -6,7 +6,7 @@ import pytest
 
 import oarlock
 from oarlock import sync
-from oarlock.library.named import channels
+from oarlock.library.named.state import channels
 
 pytestmark = pytest.mark.slow
 

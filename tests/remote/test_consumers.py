@@ -16,9 +16,9 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.host.concurrency.relay import relay
-from oarlock.library.named import channels, consumer_commands
-from oarlock.library.named.consumer_lease import ConsumerLease
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.client.consumer_lease import ConsumerLease
+from oarlock.library.named.state import channels, consumer_commands
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
 from tests.polling import PATIENCE, eventually, until
 from tests.remote.test_guides import output_of, programs

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 import oarlock
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import encode_call
 from oarlock.machine.values.calls import decode_call
 from oarlock.storage.files import DiskUsage, RealFiles

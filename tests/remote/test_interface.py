@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote import interface
 from oarlock.library.remote.interface import Interface, interface_checksum
 from oarlock.machine import MachineAdapter

@@ -8,7 +8,7 @@ import pytest
 
 from oarlock import QueueEmpty
 from oarlock.library.member.waits import Waits
-from oarlock.library.named.named_job import NamedSource
+from oarlock.library.named.client.named_job import NamedSource
 from oarlock.library.recipes import job_source
 
 

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from oarlock.batteries import Full, intake
-from oarlock.library.named import channels, job_queue, queue_kind
-from oarlock.library.named.job_messages import Batch, Listed, Messages, Page, Report, Taken
-from oarlock.library.named.job_queue import History
-from oarlock.library.named.kinds import ITEM_BYTES
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state import channels, job_queue, queue_kind
+from oarlock.library.named.state.job_messages import Batch, Listed, Messages, Page, Report, Taken
+from oarlock.library.named.state.job_queue import History
+from oarlock.library.named.state.kinds import ITEM_BYTES
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.built_in import timeline
 from oarlock.machine.clock import QueryClock

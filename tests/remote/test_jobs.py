@@ -15,9 +15,10 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Full
-from oarlock.library.named import job_level, queue_kind
-from oarlock.library.named.job_messages import ERROR_BYTES_MAX
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.client import job_level
+from oarlock.library.named.state import queue_kind
+from oarlock.library.named.state.job_messages import ERROR_BYTES_MAX
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
 from tests.polling import PATIENCE, until
 from tests.remote.test_guides import output_of, programs

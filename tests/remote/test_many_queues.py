@@ -12,9 +12,10 @@ from oarlock.library import long_polls
 from oarlock.library.long_polls import READY_QUEUES, ready_queues_call
 from oarlock.library.member import queue_lists, waits
 from oarlock.library.member.reads import Reads
-from oarlock.library.named import consumer_queues, job_messages, registry
-from oarlock.library.named.consumer_lease import ConsumerLease
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.client import consumer_queues
+from oarlock.library.named.client.consumer_lease import ConsumerLease
+from oarlock.library.named.state import job_messages, registry
+from oarlock.library.named.state.structures import Structures
 from tests.polling import PATIENCE, until
 
 FEW, MANY = 4, 12
@@ -40,7 +41,7 @@ def no_timers(monkeypatch):
 def lower_threshold(monkeypatch):
     """Make a dozen queues count as many, which keeps these tests quick."""
     for module in ("consumer", "consumer_queues"):
-        monkeypatch.setattr(f"oarlock.library.named.{module}.FEW", FEW)
+        monkeypatch.setattr(f"oarlock.library.named.client.{module}.FEW", FEW)
 
 
 @pytest.fixture

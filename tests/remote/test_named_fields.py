@@ -15,8 +15,8 @@ import pytest
 
 import oarlock
 from oarlock import sync
-from oarlock.library.named.structures import Structures
-from oarlock.library.named.values import Values
+from oarlock.library.named.client.values import Values
+from oarlock.library.named.state.structures import Structures
 from tests.polling import PATIENCE
 
 cluster = sync.connect(request_timeout=PATIENCE)

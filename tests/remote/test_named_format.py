@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import inspect
 
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine.declare import commands_of, level_of, queries_of
 from oarlock.machine.levels import LEVEL, RELEASES
 

@@ -11,9 +11,9 @@ import pytest
 
 import oarlock
 from oarlock import sync
-from oarlock.library.named import kinds, ordered_keys
-from oarlock.library.named.ordered_keys import OrderedKeys
-from oarlock.library.named.structures import KEYS_MAX, Structures
+from oarlock.library.named.state import kinds, ordered_keys
+from oarlock.library.named.state.ordered_keys import OrderedKeys
+from oarlock.library.named.state.structures import KEYS_MAX, Structures
 from oarlock.machine import Command, MachineAdapter, encode_call
 from tests.polling import PATIENCE
 from tests.test_docs import ROOT

@@ -11,11 +11,11 @@ import msgspec
 import pytest
 
 import oarlock
-from oarlock.library.named import handles, job_level, step_handles
-from oarlock.library.named.operations import reads_key, rehearsal_of
-from oarlock.library.named.raw_calls import STORING
-from oarlock.library.named.steps import Draft, LoggedStep
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.client import handles, job_level, step_handles
+from oarlock.library.named.client.raw_calls import STORING
+from oarlock.library.named.state.operations import reads_key, rehearsal_of
+from oarlock.library.named.state.steps import Draft, LoggedStep
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.clock import CommandClock

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Full
-from oarlock.library.named import schemas
-from oarlock.library.named.structures import Structures
-from oarlock.library.named.values import Values
+from oarlock.library.named.client.values import Values
+from oarlock.library.named.state import schemas
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import MachineAdapter
 from tests.machine.built_in.test_short_steps import KEYS, Member
 from tests.polling import PATIENCE

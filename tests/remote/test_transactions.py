@@ -18,9 +18,9 @@ import oarlock
 from oarlock import ConditionFailed, sync
 from oarlock.batteries import Full
 from oarlock.library.member import waits
-from oarlock.library.named import registry, steps
-from oarlock.library.named.steps import LoggedStep
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state import registry, steps
+from oarlock.library.named.state.steps import LoggedStep
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import encode_call
 from oarlock.raft.types import EntryKind
 from tests.polling import PATIENCE

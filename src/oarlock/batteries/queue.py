@@ -318,7 +318,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
                 return True
         return False
 
-    # ---- The steps in an item's life, which `oarlock.library.named.job_queue` follows and uses
+    # ---- The steps in an item's life, which `oarlock.library.named.state.job_queue` follows and uses
 
     def __oarlock_time__(self) -> float | None:
         """Return the time for `Entry.moved`."""

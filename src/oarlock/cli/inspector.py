@@ -12,13 +12,13 @@ from typing import Any, TypeVar
 from oarlock.cli.failure import Failure
 from oarlock.cli.replica_client import endpoints_of
 from oarlock.errors import OutcomeUnknown, RequestTimeout, UsageError
-from oarlock.library.named.job_info import describe
-from oarlock.library.named.job_level import has_jobs, require_jobs
-from oarlock.library.named.job_messages import Page
-from oarlock.library.named.job_queue import STAMP, JobState
-from oarlock.library.named.json_values import to_json
-from oarlock.library.named.structures import Structures
-from oarlock.library.named.summaries import Overview, Summary
+from oarlock.library.named.client.job_level import has_jobs, require_jobs
+from oarlock.library.named.client.json_values import to_json
+from oarlock.library.named.state.job_info import describe
+from oarlock.library.named.state.job_messages import Page
+from oarlock.library.named.state.job_queue import STAMP, JobState
+from oarlock.library.named.state.structures import Structures
+from oarlock.library.named.state.summaries import Overview, Summary
 from oarlock.library.remote.client import Cluster, RemoteAccess
 from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.interface import Interface

@@ -20,7 +20,7 @@ from oarlock.host.escaping import one_line
 
 if TYPE_CHECKING:
     from oarlock.cli.inspector import Inspector
-    from oarlock.library.named.summaries import Summary
+    from oarlock.library.named.state.summaries import Summary
 
 _SIZE = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?) ?(?:([kmgt])(i?)b?|b?)", re.IGNORECASE)
 _NUMBER_MAX = 2**63 - 1
@@ -78,7 +78,7 @@ def _check_agreed(agreed: int, now: int, noun: str) -> None:
 def _delete_keys(
     inspector: Inspector, found: Summary, keys: list[str], noun: str, options: dict[str, Any]
 ) -> int:
-    from oarlock.library.named.structures import Structures
+    from oarlock.library.named.state.structures import Structures
 
     lines = [f"This deletes {counted(len(keys), noun)} of {found.name!r}:"]
     values = {key: read_value(inspector, found, key) for key in keys}
@@ -175,7 +175,7 @@ def _limit(words: tuple[str, ...], items: str | None, **options: Any) -> None:
       oarlock replica limit mail none     # remove it
     """
     from oarlock.cli.inspector import inspecting
-    from oarlock.library.named.structures import Structures
+    from oarlock.library.named.state.structures import Structures
 
     if len(words) > 2 or (items is not None and not words):
         raise UsageError("give a SIZE for all structures, or a NAME with a SIZE or with --items")
@@ -206,7 +206,7 @@ def _is_total(inspector: Inspector, word: str) -> bool:
 def _limit_one(
     inspector: Inspector, name: str, budget: str | None, items: str | None, options: dict[str, Any]
 ) -> None:
-    from oarlock.library.named.structures import Structures
+    from oarlock.library.named.state.structures import Structures
 
     found = inspector.existing(name)
     total = None if budget in (None, "none") else _bytes(budget or "")

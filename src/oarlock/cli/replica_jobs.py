@@ -18,8 +18,8 @@ from oarlock.host.escaping import one_line
 
 if TYPE_CHECKING:
     from oarlock.cli.inspector import Inspector
-    from oarlock.library.named.job_queue import JobState
-    from oarlock.library.named.summaries import Summary
+    from oarlock.library.named.state.job_queue import JobState
+    from oarlock.library.named.state.summaries import Summary
 
 STATES: tuple[JobState, ...] = ("dead", "running", "delayed", "waiting")
 _SHOWN_OF_ONE, _SHOWN_OF_EACH = 100, 5

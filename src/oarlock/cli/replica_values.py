@@ -21,7 +21,7 @@ from oarlock.host import decode_text
 
 if TYPE_CHECKING:
     from oarlock.cli.inspector import Inspector
-    from oarlock.library.named.summaries import Summary
+    from oarlock.library.named.state.summaries import Summary
 
 _INPUT_BYTES_MAX = 16 << 20
 """No request can be larger."""
@@ -59,8 +59,8 @@ def _get(name: str, item: str | None, prefix: str, **options: Any) -> None:
 
 def read_value(inspector: Inspector, found: Summary, key: str) -> Any:
     """Return the value of a key as JSON data. Raises `Failure` if a dictionary or a queue lacks it."""
-    from oarlock.library.named.json_values import to_json
-    from oarlock.library.named.structures import Structures
+    from oarlock.library.named.client.json_values import to_json
+    from oarlock.library.named.state.structures import Structures
 
     if found.kind == "queue":
         return inspector.job(found.name, key)
@@ -74,7 +74,7 @@ def read_value(inspector: Inspector, found: Summary, key: str) -> Any:
 
 
 def _pages(inspector: Inspector, kind: str, name: str, prefix: str) -> Iterator[Any]:
-    from oarlock.library.named.structures import Structures
+    from oarlock.library.named.state.structures import Structures
 
     first: str | None = ""
     while first is not None:
@@ -83,7 +83,7 @@ def _pages(inspector: Inspector, kind: str, name: str, prefix: str) -> Iterator[
 
 
 def _scan(inspector: Inspector, found: Summary, prefix: str) -> Iterator[tuple[str, Any]]:
-    from oarlock.library.named.json_values import to_json
+    from oarlock.library.named.client.json_values import to_json
 
     if found.kind == "queue":
         raise UsageError(
@@ -161,9 +161,9 @@ def _set_value(
     inspector: Inspector, name: str, key: str, data: Any, ttl: float | None, force: bool
 ) -> tuple[bool, Any]:
     """Store a dictionary's value. Return whether the key existed, and its previous value."""
-    from oarlock.library.named.json_values import from_json, read_plain, to_json, write_plain
-    from oarlock.library.named.resemblance import types_for
-    from oarlock.library.named.structures import Structures
+    from oarlock.library.named.client.json_values import from_json, read_plain, to_json, write_plain
+    from oarlock.library.named.client.resemblance import types_for
+    from oarlock.library.named.state.structures import Structures
 
     value, previous = from_json(data), inspector.query(Structures.dict_get, name, key)
     stored = [previous, *next(_pages(inspector, "dict", name, "")).values()]

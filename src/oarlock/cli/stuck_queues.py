@@ -10,7 +10,7 @@ from oarlock.cli.wording import counted, duration, size
 from oarlock.monitoring.ready_findings import NEARLY_FULL
 
 if TYPE_CHECKING:
-    from oarlock.library.named.summaries import Summary
+    from oarlock.library.named.state.summaries import Summary
 
 RANKS = {"critical": 0, "warning": 1, "info": 2}
 """The order of the severities, the most urgent first."""

@@ -10,8 +10,8 @@ from oarlock.errors import UsageError
 from oarlock.host.concurrency.background import post
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.member.local import LocalAccess
-from oarlock.library.named import consumer
-from oarlock.library.named.unknown_fields import partial_values
+from oarlock.library.named.client import consumer
+from oarlock.library.named.client.unknown_fields import partial_values
 from oarlock.library.recipes import lease
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.lock import Lock

@@ -1,4 +1,4 @@
-"""The blocking handles of named structures. Most of their calls are in `oarlock.library.named.handles`."""
+"""The blocking handles of named structures. Most calls are in `oarlock.library.named.client.handles`."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from functools import partial
 from typing import Any, Self, TypeVar, overload
 
 from oarlock.library.durations import Duration
-from oarlock.library.named.channel_handles import ChannelCalls
-from oarlock.library.named.consumer import ConsumerCalls, Delivery, Source
-from oarlock.library.named.handles import Blocking, CounterCalls, DictCalls, SetCalls
-from oarlock.library.named.kinds import StructureInfo
-from oarlock.library.named.queue_handles import QueueCalls
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.client.channel_handles import ChannelCalls
+from oarlock.library.named.client.consumer import ConsumerCalls, Delivery, Source
+from oarlock.library.named.client.handles import Blocking, CounterCalls, DictCalls, SetCalls
+from oarlock.library.named.client.queue_handles import QueueCalls
+from oarlock.library.named.state.kinds import StructureInfo
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests as AsyncRequests
 from oarlock.sync.background import drive
 from oarlock.sync.handle import Requests

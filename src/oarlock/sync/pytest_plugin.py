@@ -15,7 +15,7 @@ import pytest
 @pytest.fixture
 def oarlock_machine() -> Any:
     """The class that `oarlock_member` runs. Override this fixture to test with a class of your own."""
-    from oarlock.library.named.structures import Structures
+    from oarlock.library.named.state.structures import Structures
 
     return Structures
 

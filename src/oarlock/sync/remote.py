@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar, overload
 
 from oarlock.errors import RequestError
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote import client as remote
 from oarlock.library.remote.client import Target
 from oarlock.machine import Machine, StateMachine

@@ -1,11 +1,11 @@
-"""The blocking `Transaction`. Its calls are in `oarlock.library.named.transaction`."""
+"""The blocking `Transaction`. Its calls are in `oarlock.library.named.client.transaction`."""
 
 from __future__ import annotations
 
 from types import TracebackType
 from typing import Self
 
-from oarlock.library.named.transaction import TransactionCalls
+from oarlock.library.named.client.transaction import TransactionCalls
 from oarlock.sync.background import drive
 from oarlock.sync.recipes import INSTEAD
 

@@ -11,8 +11,8 @@ import pytest
 from playwright.sync_api import expect
 
 import oarlock.sync
-from oarlock.library.named.registry import NAMES_MAX
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.registry import NAMES_MAX
+from oarlock.library.named.state.structures import Structures
 from oarlock.sync.in_memory import InMemoryMember
 from tests.lab.browser.reader import violations
 from tests.polling import PATIENCE

@@ -18,9 +18,13 @@ import msgspec
 
 from oarlock.batteries import Counter, Dict, Parts, PriorityQueue, Set
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.library.named.structures import Structures
 from oarlock.machine import Command, MachineAdapter, StateMachine, command
 from oarlock.machine.clock import QueryClock
+
+try:
+    from oarlock.library.named.state.structures import Structures
+except ImportError:  # 0.3
+    from oarlock.library.named.structures import Structures
 
 try:
     from oarlock.machine.values.calls import decode_call

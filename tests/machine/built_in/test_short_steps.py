@@ -17,7 +17,7 @@ import pytest
 
 from oarlock.batteries import Counter, Dict, List, Parts, Queue, Set
 from oarlock.library.consistency.extension_checksums import extension_sums
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import Command, MachineAdapter, StateMachine, command
 from oarlock.machine.clock import QueryClock
 

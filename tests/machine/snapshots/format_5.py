@@ -16,8 +16,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from oarlock.batteries import Dict
-from oarlock.library.named.structures import Structures
-from oarlock.library.named.values import Values
+from oarlock.library.named.client.values import Values
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import Command, MachineAdapter, StateMachine, command, encode_call
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, LOCKS, encode_enable
 from oarlock.machine.built_in.sessions import encode_open

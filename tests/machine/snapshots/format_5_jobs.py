@@ -6,7 +6,7 @@ this format.
 
 from __future__ import annotations
 
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from tests.machine.snapshots.format_5 import NAMED, call, write
 
 JOBS = NAMED.with_name("format-5-jobs.snapshot")

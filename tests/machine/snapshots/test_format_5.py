@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from oarlock.library.named.queue_kind import STAMP
-from oarlock.library.named.structures import Structures
-from oarlock.library.named.values import Values
+from oarlock.library.named.client.values import Values
+from oarlock.library.named.state.queue_kind import STAMP
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import Command, MachineAdapter
 from tests.machine.snapshots.format_5 import ADD, EVENT, JOURNAL, NAMED, Event, Journal, call
 

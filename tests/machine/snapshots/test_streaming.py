@@ -19,7 +19,7 @@ import pytest
 from oarlock import IncompatibleCode, StateMachine, StorageError, command
 from oarlock.batteries import Dict, List, Parts, Queue, Set
 from oarlock.host.garbage import free_some
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import MachineAdapter, encode_call
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.sorting import sorted_in_steps

@@ -10,7 +10,7 @@ import pytest
 import oarlock
 from oarlock import StateMachine, UsageError, command, query
 from oarlock.batteries import List, Parts
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call
 from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.server.processes import HOST, PortReservation

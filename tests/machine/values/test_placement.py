@@ -18,7 +18,7 @@ from oarlock import StateMachine, command
 from oarlock.batteries import Dict, List, Parts
 from oarlock.batteries.battery import Stored
 from oarlock.errors import IncompatibleCode
-from oarlock.library.named.values import Values
+from oarlock.library.named.client.values import Values
 from oarlock.machine import encode_call
 from oarlock.machine.values.details import Details
 from oarlock.machine.values.placement import placed

@@ -11,7 +11,7 @@ import pytest
 from oarlock import StateMachine, command
 from oarlock.batteries import Dict
 from oarlock.errors import IncompatibleCode, UsageError
-from oarlock.library.named.values import Values
+from oarlock.library.named.client.values import Values
 from oarlock.machine import CaptureFailed, encode_call
 from oarlock.machine.values.calls import decode_call, encode_decoded
 from oarlock.machine.values.compatibility import may_be_silent

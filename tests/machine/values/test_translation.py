@@ -12,7 +12,7 @@ import pytest
 from typing_extensions import TypedDict
 
 from oarlock.errors import IncompatibleCode, UsageError, WrongVersion
-from oarlock.library.named.values import Values
+from oarlock.library.named.client.values import Values
 from oarlock.machine.values.compatibility import SILENT, ClassSchema, mismatches, names_in, with_names_of
 from oarlock.machine.values.other_versions import numbers_differently
 from oarlock.machine.values.pydantic_models import encode_value

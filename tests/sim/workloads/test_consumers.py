@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from oarlock.library.named.consumer import ConsumerCalls
-from oarlock.library.named.consumer_commands import ConsumerCommands
-from oarlock.library.named.job_queue import JobEntry, JobQueue
+from oarlock.library.named.client.consumer import ConsumerCalls
+from oarlock.library.named.state.consumer_commands import ConsumerCommands
+from oarlock.library.named.state.job_queue import JobEntry, JobQueue
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.recipes.consumers import Consumers

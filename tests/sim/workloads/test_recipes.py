@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.batteries import Locks
-from oarlock.library.named.handles import Named
+from oarlock.library.named.client.handles import Named
 from oarlock.library.recipes.lease import Lease
 from oarlock.library.recipes.lock import Lock
 from oarlock.library.remote.protocol.failover import Failover

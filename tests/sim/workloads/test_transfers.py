@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from oarlock.library.named import steps
-from oarlock.library.named.kinds import DictKind, Keyed, Structure
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state import steps
+from oarlock.library.named.state.kinds import DictKind, Keyed, Structure
+from oarlock.library.named.state.structures import Structures
 from oarlock.sim.plan import Parameters, Plan, draw
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.recipes.transfers import Transfers

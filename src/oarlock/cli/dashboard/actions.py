@@ -9,8 +9,8 @@ import msgspec
 from oarlock.cli.inspector import job_id
 from oarlock.cli.wording import counted
 from oarlock.errors import UsageError
-from oarlock.library.named.job_queue import JobState
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.job_queue import JobState
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.client import Cluster
 from oarlock.machine.built_in.lock_table import LockTable
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
-from oarlock.library.named.summaries import Summary, Traffic
+from oarlock.library.named.state.summaries import Summary, Traffic
 
 SECONDS = 1800
 """How far back the plots reach."""

@@ -19,8 +19,8 @@ from oarlock.cli.inspector import lacks_query
 from oarlock.cli.stuck_queues import RANKS, Reason, explain
 from oarlock.errors import OarlockError, UsageError
 from oarlock.library.methods import Methods
-from oarlock.library.named.structures import Structures
-from oarlock.library.named.summaries import Overview, Summary
+from oarlock.library.named.state.structures import Structures
+from oarlock.library.named.state.summaries import Overview, Summary
 from oarlock.library.remote.messages import Query
 from oarlock.machine import MachineAdapter, encode_query
 from oarlock.machine.built_in.extensions import LOCKS

@@ -30,7 +30,7 @@ from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, OarlockError, UsageError
 from oarlock.lab.export import page_files
 from oarlock.lab.site import Site, _file, is_json_post, say
-from oarlock.library.named.job_queue import JobState
+from oarlock.library.named.state.job_queue import JobState
 from oarlock.library.remote.client import Cluster
 from oarlock.rpc.http2.exchange import Exchange, Handler
 

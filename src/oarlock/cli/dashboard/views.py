@@ -13,10 +13,10 @@ from oarlock.cli.dashboard.history import Sample
 from oarlock.cli.dashboard.reader import Explained, Reader, Reading
 from oarlock.cli.inspector import job_rows
 from oarlock.cli.wording import json_text, shortened
-from oarlock.library.named.job_messages import Page
-from oarlock.library.named.job_queue import JobState
-from oarlock.library.named.structures import Structures
-from oarlock.library.named.summaries import Summary
+from oarlock.library.named.state.job_messages import Page
+from oarlock.library.named.state.job_queue import JobState
+from oarlock.library.named.state.structures import Structures
+from oarlock.library.named.state.summaries import Summary
 
 QUEUES_MAX, SIZES_MAX, HOLDERS_MAX = 30, 12, 30
 """Limits on the rows of the tables. The page's filter finds the others."""

@@ -20,7 +20,7 @@ from oarlock.host.advice import READY_MEMBER, worded_for
 from oarlock.library.config_files import Credentials, MemberFile, data_path
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.ready.files import is_ip
 from oarlock.library.ready.metrics import state_metrics
 from oarlock.library.ready.own_file import OwnFile

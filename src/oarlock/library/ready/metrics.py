@@ -9,9 +9,9 @@ from prometheus_client.metrics_core import Metric
 
 from oarlock.errors import OarlockError
 from oarlock.library.member.local import LocalAccess
-from oarlock.library.named.kinds import StructureInfo
-from oarlock.library.named.registry import NAMES_MAX
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.kinds import StructureInfo
+from oarlock.library.named.state.registry import NAMES_MAX
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.ready.usage import fullest_budgets
 from oarlock.machine.clock import QueryClock
 from oarlock.monitoring.metrics import gauge

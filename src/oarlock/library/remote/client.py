@@ -17,9 +17,9 @@ from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.relay import is_inline
 from oarlock.library.access import Decode
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
-from oarlock.library.named.by_name import ByName
-from oarlock.library.named.raw_calls import ADVICE, STORING, has_structures, stores_garbage
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.client.by_name import ByName
+from oarlock.library.named.client.raw_calls import ADVICE, STORING, has_structures, stores_garbage
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.failures import known_to

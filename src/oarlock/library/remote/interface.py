@@ -15,7 +15,7 @@ import msgspec
 
 from oarlock import __version__
 from oarlock.errors import UsageError
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS, Extensions
 from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.byte_commands import MachineCommands

@@ -14,7 +14,7 @@ from random import Random
 from typing import NamedTuple
 
 from oarlock.errors import LockLost, MessagesMissed, RequestError
-from oarlock.library.named.consumer import Consumer, Delivery
+from oarlock.library.named.client.consumer import Consumer, Delivery
 from oarlock.library.remote.client import Cluster
 
 _KINDS = ("put", "put", "broadcast", "take", "take", "take", "settle", "audit")

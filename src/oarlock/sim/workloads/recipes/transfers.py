@@ -13,7 +13,7 @@ from random import Random
 from typing import NamedTuple
 
 from oarlock.errors import CommandFailed, ConditionFailed, LockLost, RequestError
-from oarlock.library.named.consumer import Delivery
+from oarlock.library.named.client.consumer import Delivery
 from oarlock.library.recipes.job import Job
 from oarlock.library.remote.client import Cluster
 

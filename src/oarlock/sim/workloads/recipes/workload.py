@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from oarlock.library.member.listener import RemoteService
-from oarlock.library.named.structures import Structures
+from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.client import Cluster as NamedClient
 from oarlock.library.remote.client import RemoteAccess, RemoteClient

@@ -1,0 +1,159 @@
+"""`Values`: encodes and validates the values of a named structure, in the client."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import Any
+
+import msgspec
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
+from oarlock.library.named.client.unknown_fields import Loss, partial_values, warn_of
+from oarlock.library.recipes.job import items_in_progress
+from oarlock.machine.values.codec import was_interrupted
+from oarlock.machine.values.compatibility import Mismatch, Untranslatable
+from oarlock.machine.values.details import Details, details_of, with_details
+from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
+from oarlock.machine.values.placement import placed
+from oarlock.machine.values.reader import ENCODED_TAG
+from oarlock.machine.values.rounding import rounding_in
+from oarlock.machine.values.schema import Schema
+from oarlock.machine.values.stored_types import StoredTypes
+from oarlock.machine.values.type_tree import tree_of, with_subclasses
+
+
+class StoredValue(msgspec.Struct, array_like=True):
+    """A value as members store it. A field that is added later needs a default."""
+
+    value: msgspec.Raw
+    types: bytes
+    """The writer's encoded `Types`, if they have fields or enum members that a reader may have changed."""
+    details: Details | None
+
+
+decode_stored = msgpack_decoder(StoredValue).decode
+
+
+class Values:
+    """The values of one type, which are checked like the arguments of a command."""
+
+    def __init__(self, type_: Any) -> None:
+        self._label = type_.__name__ if isinstance(type_, type) else str(type_)
+        try:
+            self._gate = Gate(type_, Boundary.GENERIC_ARGUMENT, f"a value of the type {self._label}")
+        except TypeError as error:
+            raise UsageError(f"the type {self._label} cannot be stored: {error}") from None
+        self._type, self._tree = type_, tree_of(type_)
+        self._types, self._classes = StoredTypes(type_), Schema(type_).classes
+        self._has_floats = any(each.cls is float for each in self._tree.walk())
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether this process has read fields that one of the type's classes lacks."""
+        return bool(partial_values.classes) and not partial_values.classes.isdisjoint(self._classes)
+
+    def original_of(self, value: object, name: str) -> bytes | None:
+        """Return what was stored, if a value has lost fields when it was read, and is unchanged since."""
+        loss = partial_values.loss_of(value)
+        if loss is None or loss.type_ != self._type:
+            return None
+        read, _ = self._decode(loss.encoded, loss.retired)
+        # `==` alone would miss a change of a time zone, or of a field that is not compared.
+        is_same = value == read and self.encode(value, name) == self.encode(read, name)
+        return loss.encoded if is_same else None
+
+    def write(self, value: object, name: str, retired: Collection[str]) -> bytes:
+        """Encode a value to store it. Raises `WrongVersion` if it may have lost fields when it was read."""
+        if not self.is_outdated:
+            return self.encode(value, name)
+        if (original := self.original_of(value, name)) is not None:
+            return original
+        encoded = self.encode(value, name)
+        for loss in partial_values.losses_in(value):
+            _refuse(f"this value for {name!r} was read from one with", loss.fields, retired)
+        # A copy of a job's item cannot be told from a new value, and the item ends with the job.
+        for loss in filter(None, map(partial_values.loss_of, items_in_progress())):
+            if not loss.classes.isdisjoint(self._classes):
+                _refuse(f"this value for {name!r} may come from the current job, with", loss.fields, retired)
+        return encoded
+
+    def check_overwrite(self, stored: bytes | None, key: str, name: str, retired: Collection[str]) -> None:
+        """Raise `WrongVersion` if the value that is stored under a key has fields that the type lacks."""
+        if stored is None or not self._classes:
+            return
+        try:
+            other = decode_stored(stored)
+            translation = self._types.translation(other.value, other.types)
+            raw: bytes | msgspec.Raw = other.value
+            with suppress(Untranslatable):  # Most unknown fields are found without the translation, too.
+                raw, _ = translation.rewrite(raw, None, retired)
+            fields = {each.field for each in translation.dropped(raw)}
+        except DECODE_ERRORS:  # No handle has written this value, so it has no fields.
+            return
+        _refuse(f"the value of {key!r:.100} in {name!r} has", fields, retired)
+
+    def encode(self, value: object, name: str) -> bytes:
+        try:
+            passed = self._gate.pass_(value)
+        except (Rejected, RecursionError) as error:
+            verb = " does not match" if isinstance(error, Mismatched) else ""
+            raise UsageError(f"{name!r} holds {self._label}: the value{verb}: {error}") from None
+        if type(value) in self._gate.atoms:
+            written, details = self._types.untagged, None
+        else:
+            written = self._types.of(passed.encoded)
+            details = passed.details or details_of(value, passed.received)
+        return msgspec.msgpack.encode(StoredValue(msgspec.Raw(passed.encoded), written, details))
+
+    def has_tags(self, encoded: bytes) -> bool:
+        """Whether an encoded value needs feature level 3, because Oarlock 0.3 would ignore its tags."""
+        return ENCODED_TAG in encoded and self._gate.codec.has_tags(decode_stored(encoded).value)
+
+    def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
+        try:
+            value, lost = self._decode(encoded, retired)
+        except Exception as error:  # a validator can raise anything
+            if was_interrupted(partial(self._decode, retired=retired), encoded):
+                raise
+            raise UsageError(f"{name!r} has a value that is no {self._label}: {error}") from error
+        if lost := [each for each in lost if each.field not in retired]:
+            labels = {each.label for each in lost}
+            known = {*self._classes, *(each.cls for each in with_subclasses(self._tree))}
+            classes = {each for each in known if each.__name__ in labels}
+            if not classes or not classes.issubset(self._classes):  # Handles name the base of a subclass.
+                classes.update(self._classes)
+            fields = frozenset(each.field for each in lost)
+            loss = Loss(fields, frozenset(classes), self._type, retired, encoded)
+            partial_values.add(value, loss)
+            warn_of(loss, name)
+        return value
+
+    def _decode(self, encoded: bytes, retired: Collection[str]) -> tuple[Any, list[Mismatch]]:
+        """Return a value, and the fields that it has lost."""
+        stored = decode_stored(encoded)
+        translation = self._types.translation(stored.value, stored.types)
+        raw, details = translation.rewrite(stored.value, stored.details, retired)
+        # Validators are only overruled for what this type has stored. Any handle can write to a structure.
+        codec, is_own = self._gate.codec, stored.types and stored.types == self._types.of(bytes(stored.value))
+        value = codec.load(raw) if is_own else codec.decode(raw)
+        if self._has_floats and (problem := rounding_in(raw, partial(codec.encode, value))):
+            raise Untranslatable(problem)
+        if details is not None:
+            is_exact = bool(is_own) and not (self._tree.has_code or self.has_tags(encoded))
+            value = with_details(value, placed(details, value, raw, is_exact=is_exact), trusted=False)
+        return value, translation.dropped(raw) if self._classes else []
+
+
+def _refuse(subject: str, fields: Collection[str], retired: Collection[str]) -> None:
+    """Raise `WrongVersion` unless all these unknown fields are retired."""
+    if lost := sorted(each for each in fields if each not in retired):
+        raise WrongVersion(
+            f"{subject} fields that this process's classes lack, so the write could erase them: run the "
+            f"newer code, or pass retired={lost} if they are obsolete"
+        )
+
+
+values_of = lru_cache(maxsize=1024)(Values)
