@@ -38,7 +38,7 @@ demo: $(READY) ## Start three members, kill them under load, verify that nothing
 lint: $(READY) ## Lint, complexity, spelling and types.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/python scripts/check_complexity.py src/oarlock/machine src/oarlock/library
+	$(BIN)/python scripts/check_complexity.py src/oarlock/machine src/oarlock/library src/oarlock/ready
 	$(BIN)/codespell *.md benchmarks deploy docs examples scripts src tests
 	$(BIN)/mypy
 

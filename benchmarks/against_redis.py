@@ -149,7 +149,7 @@ class Servers:
 
 
 def has_ready_members(source: Path) -> bool:
-    return (source / "src/oarlock/library/ready/member.py").exists()
+    return any(source.glob("src/oarlock/**/ready/member.py"))
 
 
 def main() -> None:

@@ -37,8 +37,8 @@ from urllib.request import urlopen
 import oarlock.sync
 from oarlock.library.named.state.registry import BYTES_MAX
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.ready.member import ReadyMember
 from oarlock.node.process import run_process, supervise
+from oarlock.ready.member import ReadyMember
 from oarlock.server.processes import HOST, PortReservation
 
 MANIFEST = Path(__file__).parents[1] / "deploy/kubernetes-replica.yaml"

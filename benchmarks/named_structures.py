@@ -26,8 +26,8 @@ from typing import Any
 
 import oarlock
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.ready.member import ReadyMember
 from oarlock.node.process import run_process, supervise
+from oarlock.ready.member import ReadyMember
 from oarlock.server.processes import HOST, PortReservation
 
 TICK = 0.005

@@ -2,7 +2,7 @@
 
 `make lint` runs this script. Unlike ruff's limit, radon's counts conditions and comprehensions, too:
 
-    .venv/bin/python scripts/check_complexity.py src/oarlock/machine src/oarlock/library
+    .venv/bin/python scripts/check_complexity.py src/oarlock/machine src/oarlock/library src/oarlock/ready
 """
 
 from __future__ import annotations

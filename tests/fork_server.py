@@ -33,9 +33,11 @@ if TYPE_CHECKING:
     import pytest
 
 PRELOADED = (
-    *("oarlock.cli.serve", "oarlock.server.serve", "oarlock.server.settings", "oarlock.library.replica"),
-    *("oarlock.cli.maintenance", "oarlock.server.transient_errors", "encodings.idna", "pkgutil", "uvloop"),
-    *("oarlock.cli.kv", "oarlock.cli.inspect", "oarlock.batteries", "oarlock.sync", "email.parser"),
+    *("oarlock.cli.etcd.serve", "oarlock.server.serve", "oarlock.server.settings", "oarlock.library.replica"),
+    *("oarlock.server.transient_errors", "encodings.idna", "pkgutil", "uvloop"),
+    *("oarlock.cli.etcd.kv", "oarlock.cli.etcd.maintenance", "oarlock.cli.tools.inspect"),
+    *("oarlock.cli.serve", "oarlock.cli.kv", "oarlock.cli.maintenance", "oarlock.cli.inspect"),  # until 0.4
+    *("oarlock.batteries", "oarlock.sync", "email.parser"),
 )
 SEGMENT_BYTES = 4 << 20
 """The size of log segments, as on a small disk. Reading 64 MiB would be half the cost of a restart."""

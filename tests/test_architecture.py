@@ -292,7 +292,9 @@ def test_every_module_has_a_docstring() -> None:
 
 def test_the_library_has_no_import_cycle_even_in_its_types() -> None:
     paths = {
-        "oarlock." + label(path)[:-3].replace("/", "."): path for path in (SOURCE / "library").rglob("*.py")
+        "oarlock." + label(path)[:-3].replace("/", "."): path
+        for name in ("library", "ready")
+        for path in (SOURCE / name).rglob("*.py")
     }
     graph = {
         module: {each for _, name in imports(path) for each in (name, name.rpartition(".")[0])} & paths.keys()

@@ -14,8 +14,8 @@ from tests.polling import PATIENCE
 
 MEMBER = re.compile(
     r"""
-    ( oarlock\.(cli|client|lab|monitoring|node|rpc|runtime|server|sim|storage|transport)
-    | oarlock\.library\.(consistency|member|methods|ready|replica|shared)
+    ( oarlock\.(cli|client|lab|monitoring|node|ready|rpc|runtime|server|sim|storage|transport)
+    | oarlock\.library\.(consistency|member|methods|replica|shared)
     | oarlock\.machine\.(backends|dispatcher)
     # The batteries derive from `incremental`, and values use the walk in `contents`.
     | oarlock\.machine\.snapshots\.(?!contents$|incremental$)\w+

@@ -3,6 +3,15 @@
 This package exports the names that most programs need: `Replica`, `StateMachine`, `command`, `query` and the
 exceptions. Names are imported lazily, so that importing only the exceptions is fast.
 
+The subpackages form five groups, with the command line, `cli`, on top:
+
+- The engine: `raft`, `wire`, `machine`, `storage`, `transport`, `runtime`, `node`, `monitoring`, `tls`,
+  `host`.
+- The library: `library`, `batteries`, `sync`, `celery`, `django`. Its client is `library.remote`.
+- The ready member of `oarlock replica serve`: `ready`.
+- The etcd server and its client: `server`, `client`, `rpc`.
+- Verification: `sim`, `linearizability`, `testing`, `lab`.
+
 PYTEST_DONT_REWRITE: without this word, pytest warns if this module was imported before pytest started.
 """
 

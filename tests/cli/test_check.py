@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.cli import check as command
+from oarlock.cli.tools import check as command
 from oarlock.linearizability import MODELS
 from tests.cli.conftest import Oarlock
 

@@ -10,7 +10,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from oarlock.cli.connection import tls_context
+from oarlock.cli.etcd.connection import tls_context
 from oarlock.cli.flags import command
 from oarlock.cli.options import tls_options
 from oarlock.errors import UsageError

@@ -16,9 +16,10 @@ import pytest
 
 from oarlock.batteries import Counter
 from oarlock.cli import run
-from oarlock.cli.dashboard import site
-from oarlock.cli.dashboard.history import SECONDS, History
+from oarlock.cli.replica.dashboard import serve
+from oarlock.cli.tools import lab
 from oarlock.library.named.state.summaries import Summary, Traffic
+from oarlock.ready.dashboard.history import SECONDS, History
 from oarlock.server.processes import HOST, PortReservation
 from tests.cli.test_replica_commands import fail
 from tests.polling import PATIENCE, insist, until
@@ -98,9 +99,9 @@ def test_the_headline_says_why_no_member_answers():
 
 async def test_the_browser_is_started_with_an_address_that_works_only_once(oarlock_member, monkeypatch):
     opened, stop = [], asyncio.Event()
-    monkeypatch.setattr(site, "_has_display", lambda: True)
-    monkeypatch.setattr(site, "until_stopped", stop.wait)
-    monkeypatch.setattr(site.webbrowser, "open", opened.append)  # Every user can read a command line.
+    monkeypatch.setattr(lab, "_has_display", lambda: True)
+    monkeypatch.setattr(lab, "until_stopped", stop.wait)
+    monkeypatch.setattr("webbrowser.open", opened.append)  # Every user can read a command line.
     options = dict.fromkeys(("config", "token_file"), None) | dict.fromkeys(("cacert", "cert", "key"), "")
     options |= {"endpoints": oarlock_member.url, "timeout": PATIENCE}
 
@@ -110,7 +111,7 @@ async def test_the_browser_is_started_with_an_address_that_works_only_once(oarlo
         assert request(response.url, "structures")[0] == 200
         assert request(opened[0], "")[0] == request(opened[0], "structures")[0] == 403
 
-    serving = asyncio.create_task(site.serve([0], True, False, options))
+    serving = asyncio.create_task(serve([0], True, False, options))
     try:
         await until(lambda: opened)
         await asyncio.to_thread(visit)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.cli.demo_lab import Buttons
+from oarlock.cli.etcd.demo_lab import Buttons
 from oarlock.lab.site import Site
 from oarlock.server.processes import ProcessCluster
 from tests.cli.conftest import UNSYNCED

@@ -7,7 +7,7 @@ import dns.message
 import dns.rcode
 import pytest
 
-from oarlock.cli.discovery import discover
+from oarlock.cli.etcd.discovery import discover
 from tests.name_server import Answer, name_server, with_records
 
 

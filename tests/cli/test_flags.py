@@ -8,7 +8,7 @@ from typing import Any
 import click
 import pytest
 
-from oarlock.cli.connection import make_client
+from oarlock.cli.etcd.connection import make_client
 from oarlock.cli.flags import command
 from oarlock.cli.options import client_options
 from tests.cli.conftest import Oarlock

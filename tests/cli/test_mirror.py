@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from oarlock.cli import discovery, mirror
-from oarlock.cli.connection import endpoints_of
+from oarlock.cli.etcd import discovery, mirror
+from oarlock.cli.etcd.connection import endpoints_of
 
 
 def test_the_destination_is_not_looked_up_with_the_domain_of_the_source(

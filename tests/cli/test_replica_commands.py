@@ -21,12 +21,13 @@ from msgspec.structs import replace
 
 import oarlock
 from oarlock.batteries import Counter
-from oarlock.cli import replica_changes, run
-from oarlock.cli.stuck_queues import explain
+from oarlock.cli import run
+from oarlock.cli.replica import changes
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.named.state.summaries import Traffic
 from oarlock.library.recipes import lock
 from oarlock.library.requests import Requests
+from oarlock.ready.stuck_queues import explain
 from tests.polling import PATIENCE, insist, until
 
 
@@ -295,7 +296,7 @@ def test_delete_says_how_much_and_asks(cluster, cli):
 def test_no_more_dead_letters_are_deleted_than_were_agreed(cluster, cli, monkeypatch):
     mail = cluster.queue("mail", int)
     fail(mail, 1)
-    monkeypatch.setattr(replica_changes, "confirm", lambda *_: fail(mail, 2))
+    monkeypatch.setattr(changes, "confirm", lambda *_: fail(mail, 2))
     assert "there are 2 dead letters by now" in cli("delete mail --dead", 1)
     assert mail.size() == 2
 
@@ -309,7 +310,7 @@ def test_nothing_is_deleted_that_has_changed_since_the_question(cluster, cli, mo
         ("mail --all", lambda: mail.put(2)),
         ("texts a", lambda: texts.set("a", "new")),
     ):
-        monkeypatch.setattr(replica_changes, "confirm", lambda *_, change=change: change())
+        monkeypatch.setattr(changes, "confirm", lambda *_, change=change: change())
         assert "nothing was deleted" in cli(f"delete {line}", 1)
     assert (mail.size(), texts.get("a")) == (2, "new")
 

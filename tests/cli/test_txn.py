@@ -11,7 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.cli import run, txn
+from oarlock.cli import run
+from oarlock.cli.etcd import txn
 from oarlock.rpc.etcd_pb import rpc_pb2
 
 Typed = Callable[[bytes], tuple[int, list[rpc_pb2.TxnRequest], str]]

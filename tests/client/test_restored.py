@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from oarlock.cli.etcd.mirror import Mirror, PrefixMapping
 from oarlock.cli.failure import Failure
-from oarlock.cli.mirror import Mirror, PrefixMapping
 from oarlock.client import Client, Compacted
 from tests.polling import eventually
 from tests.server.api.single import SingleMember

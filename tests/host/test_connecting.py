@@ -14,7 +14,7 @@ from oarlock.client.status_pages import fetch_page
 from oarlock.host import connecting
 from oarlock.host.connecting import connect_to_first
 from oarlock.host.lookups import look_up
-from oarlock.library.ready.statuses import gather_statuses
+from oarlock.ready.statuses import gather_statuses
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, ProcessCluster
 from oarlock.transport import parse_peer_url

@@ -20,10 +20,10 @@ from contextlib import suppress
 from pathlib import Path
 
 import oarlock
-from oarlock.cli.doctor import gather
+from oarlock.cli.tools.doctor import gather
 from oarlock.client import Client
-from oarlock.library.ready.statuses import gather_statuses
 from oarlock.monitoring.doctor import diagnose
+from oarlock.ready.statuses import gather_statuses
 from oarlock.runtime.status import Status
 from tests.polling import PATIENCE, comes_true
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from oarlock.cli.etcd.mirror import PAGE_KEYS, Mirror, PrefixMapping, check_disjoint
 from oarlock.cli.failure import Failure
-from oarlock.cli.mirror import PAGE_KEYS, Mirror, PrefixMapping, check_disjoint
 from oarlock.client import Client, GetResponse, txn
 from oarlock.rpc.grpc.channel import MAX_RESPONSE
 from oarlock.server.processes import ProcessCluster

@@ -25,7 +25,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Any
 
-from oarlock.cli.demo_check import agreed_contents
+from oarlock.cli.etcd.demo_check import agreed_contents
 from oarlock.cli.loadgen import parse_endpoint
 from oarlock.cli.loadgen.failover import leader_endpoint
 from oarlock.cli.loadgen.requests import PUT, RANGE

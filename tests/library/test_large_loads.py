@@ -18,8 +18,8 @@ import oarlock
 from oarlock.library.member import safeguards
 from oarlock.library.named.state.registry import Registry
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.ready.member import _ReadyReplica
 from oarlock.machine.snapshots import cursor, reader
+from oarlock.ready.member import _ReadyReplica
 from oarlock.runtime import SnapshotPolicy, snapshot_fetcher
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import entry_cache

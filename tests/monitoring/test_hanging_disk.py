@@ -13,8 +13,8 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.ready.member import ReadyMember
 from oarlock.node import disk_probe
+from oarlock.ready.member import ReadyMember
 from oarlock.runtime import status
 from oarlock.server.processes import HOST, PortReservation, http_get, http_status
 from oarlock.storage.files import RealFile, UnsyncedFile

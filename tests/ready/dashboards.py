@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from oarlock.cli import run
-from oarlock.library.ready.statuses import gather_statuses
+from oarlock.ready.statuses import gather_statuses
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, have_started, insist

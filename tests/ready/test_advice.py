@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
-from oarlock.cli.replica import replica_command
+from oarlock.cli.replica.commands import replica_command
 from oarlock.host.advice import GENERAL, READY_MEMBER, Wording, worded_for, wording
 from oarlock.library.config_files import ClientFile, MemberFile
 from oarlock.raft import Configuration
@@ -18,14 +18,16 @@ from oarlock.wire.handshake import Join
 from tests.test_docs import ROOT, blocks, check_command
 
 SOURCE = ROOT / "src/oarlock"
-PACKAGES = "batteries host library machine monitoring node raft runtime storage tls transport wire"
+PACKAGES = "batteries host library machine monitoring node raft ready runtime storage tls transport wire"
 ELSEWHERE = (
     "node/force_flag.py",
     "host/concurrency/background.py",
     "host/advice.py",
-    "library/ready/tie_breaker.py",
+    "ready/dashboard/",
+    "ready/stuck_queues.py",
+    "ready/tie_breaker.py",
 )
-"""A flag of the server, advice for uWSGI, the wording of each product, and the flags of a tie-breaker."""
+"""A flag of the server, advice for uWSGI, the wording of each product, and the flags of other commands."""
 ALARMS = ("oarlock alarm", "oarlock compaction")
 """Only the key-value store raises alarms."""
 COMMANDS = ("replica ", "inspect", "member recover", "member replace")
@@ -35,8 +37,8 @@ COMMANDS = ("replica ", "inspect", "member recover", "member replace")
 def messages() -> Iterator[str]:
     """Yield the strings in all code that a ready member runs, except docstrings."""
     paths = [path for name in PACKAGES.split() for path in (SOURCE / name).rglob("*.py")]
-    for path in (*paths, SOURCE / "errors.py", SOURCE / "cli/replica_cluster.py"):
-        if path.relative_to(SOURCE).as_posix() in ELSEWHERE:
+    for path in (*paths, SOURCE / "errors.py", SOURCE / "cli/replica/cluster.py"):
+        if path.relative_to(SOURCE).as_posix().startswith(ELSEWHERE):
             continue
         nodes = list(ast.walk(ast.parse(path.read_text())))
         skipped = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}

@@ -14,9 +14,9 @@ import pytest
 from oarlock.cli import run
 from oarlock.errors import UsageError
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
-from oarlock.library.ready import files
-from oarlock.library.ready.files import change_endpoints, parse_hosts
 from oarlock.library.remote.settings import find_endpoints
+from oarlock.ready import files
+from oarlock.ready.files import change_endpoints, parse_hosts
 from oarlock.tls.authority import expiry
 
 RENEW = ["replica", "renew", "cluster", "--force"]

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from oarlock.library.backups import write_backup
 from oarlock.library.config_files import MemberFile, read_file
 from oarlock.library.members import new_member
-from oarlock.library.ready.files import origin_of
-from oarlock.library.ready.peers import update_peers
 from oarlock.raft import Configuration, Member
 from oarlock.raft.types import Snapshot
+from oarlock.ready.files import origin_of
+from oarlock.ready.peers import update_peers
 from tests.ready.test_operating import PORT, Site, single, site, values, write
 
 __all__ = ["single", "site"]

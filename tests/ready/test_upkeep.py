@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from oarlock.cli import run
 from oarlock.library.config_files import MemberFile, read_file
 from oarlock.library.members import new_member
-from oarlock.library.ready import files, member
-from oarlock.library.ready.own_file import OwnFile
-from oarlock.library.ready.peers import peer_changes
-from oarlock.library.ready.upkeep import Upkeep
 from oarlock.monitoring.doctor import diagnose
 from oarlock.raft import Member
+from oarlock.ready import files, member
+from oarlock.ready.own_file import OwnFile
+from oarlock.ready.peers import peer_changes
+from oarlock.ready.upkeep import Upkeep
 from oarlock.runtime.status import QueueStatus, ReadyStatus, UsageStatus
 from tests.runtime.test_doctor import leader, texts, well
 

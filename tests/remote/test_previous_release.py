@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import oarlock
-from oarlock.library.ready.files import create, parse_hosts
+from oarlock.ready.files import create, parse_hosts
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.transport.handshake import TOO_OLD
 from tests.older_release import RELEASE, RELEASE_0_3, environment_of

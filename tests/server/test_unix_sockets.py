@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.cli.doctor import gather
+from oarlock.cli.tools.doctor import gather
 from oarlock.client import Client
 from oarlock.errors import UsageError
 from oarlock.server.settings import load_settings

@@ -1,7 +1,8 @@
 """The command line: `oarlock serve`, `put`, `get`, `watch`, `member`, `doctor` and others.
 
-`_COMMANDS` lists all commands. A command's module is imported only when the command runs, which keeps
-`oarlock --help` fast. Errors are reported in one line on standard error.
+`_COMMANDS` lists all commands, which are in the packages `replica`, `etcd` and `tools`. A command's module is
+imported only when the command runs, which keeps `oarlock --help` fast. Errors are reported in one line on
+standard error.
 
 Exit codes: 0 success, 1 the request failed, 2 usage error. Commands that also exist in etcdctl use etcdctl's
 exit codes instead: see `oarlock.cli.failure`.
@@ -31,37 +32,37 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 _COMMANDS = {
-    "alarm": ("oarlock.cli.maintenance", "List and clear alarms."),
-    "auth": ("oarlock.cli.auth", "Enable or disable authentication."),
-    "bench": ("oarlock.cli.bench", "Measure the throughput and latency of a cluster."),
-    "check": ("oarlock.cli.check", "Check a history's linearizability, or a cluster's speed."),
-    "compaction": ("oarlock.cli.kv", "Compact the history before a revision."),
-    "completion": ("oarlock.cli.completion", "Print a shell completion script."),
-    "defrag": ("oarlock.cli.maintenance", "Release unused disk space."),
-    "del": ("oarlock.cli.kv", "Delete a key or a range of keys."),
-    "demo": ("oarlock.cli.demo", "Try out a cluster of three members on this machine."),
-    "doctor": ("oarlock.cli.doctor", "Diagnose why a cluster has no leader, or is stuck."),
-    "elect": ("oarlock.cli.lock", "Participate in an election, or observe its leader."),
-    "endpoint": ("oarlock.cli.endpoint", "Show the status, health or data hash of each server."),
-    "get": ("oarlock.cli.kv", "Read a key or a range of keys."),
-    "hashkv": ("oarlock.cli.maintenance", "Show the hash of the data in a snapshot file."),
-    "inspect": ("oarlock.cli.inspect", "Show what a data directory or a backup contains."),
-    "lab": ("oarlock.cli.lab", "Watch Raft run in the browser, and break it."),
-    "lease": ("oarlock.cli.lease", "Grant, renew and revoke leases."),
-    "lock": ("oarlock.cli.lock", "Hold a lock while a command runs."),
-    "make-mirror": ("oarlock.cli.mirror", "Copy all keys and changes to another cluster."),
-    "member": ("oarlock.cli.member", "List, add, remove and change the members of a cluster."),
-    "move-leader": ("oarlock.cli.leader", "Transfer leadership to another member."),
-    "put": ("oarlock.cli.kv", "Write a key."),
-    "replica": ("oarlock.cli.replica", "List all commands for members, data, jobs and backups."),
-    "role": ("oarlock.cli.role", "Manage roles and their permissions."),
-    "serve": ("oarlock.cli.serve", "Run one member of a cluster; accepts etcd's flags."),
-    "sim": ("oarlock.cli.sim", "Run the simulator, replay a run, shrink a failure."),
-    "snapshot": ("oarlock.cli.maintenance", "Save a snapshot, and restore a cluster from it."),
-    "txn": ("oarlock.cli.txn", "Run several operations atomically, if comparisons hold."),
-    "user": ("oarlock.cli.user", "Manage users and their roles."),
-    "version": ("oarlock.cli.version", "Print version information."),
-    "watch": ("oarlock.cli.watch", "Print changes to keys, or run a command for each."),
+    "alarm": ("oarlock.cli.etcd.maintenance", "List and clear alarms."),
+    "auth": ("oarlock.cli.etcd.auth", "Enable or disable authentication."),
+    "bench": ("oarlock.cli.etcd.bench", "Measure the throughput and latency of a cluster."),
+    "check": ("oarlock.cli.tools.check", "Check a history's linearizability, or a cluster's speed."),
+    "compaction": ("oarlock.cli.etcd.kv", "Compact the history before a revision."),
+    "completion": ("oarlock.cli.tools.completion", "Print a shell completion script."),
+    "defrag": ("oarlock.cli.etcd.maintenance", "Release unused disk space."),
+    "del": ("oarlock.cli.etcd.kv", "Delete a key or a range of keys."),
+    "demo": ("oarlock.cli.etcd.demo", "Try out a cluster of three members on this machine."),
+    "doctor": ("oarlock.cli.tools.doctor", "Diagnose why a cluster has no leader, or is stuck."),
+    "elect": ("oarlock.cli.etcd.lock", "Participate in an election, or observe its leader."),
+    "endpoint": ("oarlock.cli.etcd.endpoint", "Show the status, health or data hash of each server."),
+    "get": ("oarlock.cli.etcd.kv", "Read a key or a range of keys."),
+    "hashkv": ("oarlock.cli.etcd.maintenance", "Show the hash of the data in a snapshot file."),
+    "inspect": ("oarlock.cli.tools.inspect", "Show what a data directory or a backup contains."),
+    "lab": ("oarlock.cli.tools.lab", "Watch Raft run in the browser, and break it."),
+    "lease": ("oarlock.cli.etcd.lease", "Grant, renew and revoke leases."),
+    "lock": ("oarlock.cli.etcd.lock", "Hold a lock while a command runs."),
+    "make-mirror": ("oarlock.cli.etcd.mirror", "Copy all keys and changes to another cluster."),
+    "member": ("oarlock.cli.etcd.member", "List, add, remove and change the members of a cluster."),
+    "move-leader": ("oarlock.cli.etcd.leader", "Transfer leadership to another member."),
+    "put": ("oarlock.cli.etcd.kv", "Write a key."),
+    "replica": ("oarlock.cli.replica.commands", "List all commands for members, data, jobs and backups."),
+    "role": ("oarlock.cli.etcd.role", "Manage roles and their permissions."),
+    "serve": ("oarlock.cli.etcd.serve", "Run one member of a cluster; accepts etcd's flags."),
+    "sim": ("oarlock.cli.tools.sim", "Run the simulator, replay a run, shrink a failure."),
+    "snapshot": ("oarlock.cli.etcd.maintenance", "Save a snapshot, and restore a cluster from it."),
+    "txn": ("oarlock.cli.etcd.txn", "Run several operations atomically, if comparisons hold."),
+    "user": ("oarlock.cli.etcd.user", "Manage users and their roles."),
+    "version": ("oarlock.cli.tools.version", "Print version information."),
+    "watch": ("oarlock.cli.etcd.watch", "Print changes to keys, or run a command for each."),
 }
 """Maps each command name to the module that implements it, and to its `--help` summary."""
 _REPLICA_COMMANDS = {

@@ -88,7 +88,7 @@ def test_the_lab_opens_a_browser_plays_and_ends_with_ctrl_c(monkeypatch):
 
     monkeypatch.setattr(webbrowser, "open", lambda url: threading.Thread(target=browse, args=[url]).start())
     if sys.platform == "linux":
-        monkeypatch.setattr("oarlock.cli.lab.sys", type("sys", (), {"platform": "darwin"}))
+        monkeypatch.setattr("oarlock.cli.tools.lab.sys", type("sys", (), {"platform": "darwin"}))
     assert run(["lab", "--port=0"]) in (0, 130)
     assert len(pages) == 4
     assert json.loads(pages[2])["events"]

@@ -1,0 +1,1 @@
+"""The commands that run the etcd server, and those that call it as etcdctl does."""

@@ -1,0 +1,338 @@
+"""`oarlock replica`: calls, backs up, restores and upgrades a member that runs as an `oarlock.Replica`."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from functools import partial
+from itertools import count, islice, takewhile
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oarlock.cli.failure import Failure
+from oarlock.cli.flags import Command, group
+from oarlock.cli.options import json_option
+from oarlock.cli.output import table
+from oarlock.cli.replica import changes, dashboard, jobs, values
+from oarlock.cli.replica.client import as_json, client_options, endpoints_of
+from oarlock.cli.replica.cluster import COMMANDS, DIRECTORY, FILE, timeout_option, with_cluster
+from oarlock.cli.replica.tie_breaker import tie_breaker_command
+from oarlock.errors import CommandFailed, OarlockError, StorageError, UsageError
+from oarlock.host.escaping import printable_json
+
+if TYPE_CHECKING:
+    from oarlock.library.remote.client import RemoteAccess
+
+_CONNECT_SECONDS = 30.0
+_HEADINGS = {"size": "items", "budget": "budget (bytes)", "oldest": "oldest (seconds)"}
+"""The headings of the columns whose names in JSON do not tell their units."""
+_EXISTING = click.Path(exists=True, file_okay=False, path_type=Path)
+_data_dir = click.argument("data_dir", type=_EXISTING)
+_timeout = timeout_option(3600)
+
+
+@group("replica")
+def replica_command() -> None:
+    """Run and operate the library's members: ready ones, or Replicas in your own program.
+
+    \b
+      oarlock replica serve        # one member, for this machine
+      oarlock replica init cluster a=10.0.0.1 b=10.0.0.2 c=10.0.0.3
+      oarlock replica serve --config cluster/a.toml
+
+    A command with a DATA_DIR must run on the member's machine, as a user who may write to that directory.
+    """
+
+
+for _each in (*COMMANDS, *values.COMMANDS, *jobs.COMMANDS, *changes.COMMANDS):
+    replica_command.add_command(_each)
+replica_command.add_command(dashboard.dashboard_command)
+replica_command.add_command(tie_breaker_command)
+replica_command.sections = {
+    "Start a cluster": ("serve", "init", "tie-breaker"),
+    "See what is going on": ("status", "dashboard", "list", "jobs", "locks"),
+    "Read and change the data": ("get", "set", "call", "delete", "retry", "unlock", "limit"),
+    "Change and maintain the members": ("add", "remove", "renew", "upgrade"),
+    "Back up and restore": ("backup", "restore", "snapshot"),
+}
+
+
+class _CallCommand(Command):
+    """Takes words such as -1 and -x7h as arguments, where click would look for short options in them."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        options: list[str] = []
+        arguments: list[str] = []
+        for word in (words := iter(args)):
+            if word == "--":
+                arguments += words
+            elif word in ctx.help_option_names:
+                options.append(word)
+            elif word.startswith("--"):
+                value = [] if "=" in word else list(islice(words, 1))
+                if not value and "=" not in word:
+                    return super().parse_args(ctx, [word])  # reports the mistake
+                options += [word, *value]
+            else:
+                arguments.append(word)
+        if "-h" in options and len(arguments) > 1:
+            ctx.fail("-h is ambiguous here: write --help, or put -- before the arguments")
+        return super().parse_args(ctx, [*options, "--", *arguments])
+
+
+@replica_command.command("call", cls=_CallCommand)
+@click.argument("method")
+@click.argument("arguments", nargs=-1)
+@client_options
+def _call(method: str, arguments: tuple[str, ...], **options: Any) -> None:
+    """Call a command or query, and print the result as JSON.
+
+    METHOD is a method name such as "add", or a dotted name such as "stock.set" for a nested state machine.
+    Each argument is JSON, or NAME=JSON. Plain text that is not JSON counts as a string, and so does a number
+    where only a string fits. Options end at --. A command runs exactly once, even across a failover.
+
+    \b
+      oarlock replica call stock.set oar 5 ttl=60 --endpoints http://127.0.0.1:7101
+
+    The methods of named structures take and return their values in base64. `get` and `set` use JSON.
+    """
+    args, kwargs = [], {}
+    for argument in arguments:
+        if named := re.fullmatch(r"([^\W\d]\w*)=(.*)", argument, re.DOTALL):
+            kwargs[named[1]] = as_json(named[2])
+        else:
+            args.append(as_json(argument))
+    click.echo(_call_with_json(method, args, kwargs, options))
+
+
+def _call_with_json(method: str, args: list[bytes], kwargs: dict[str, bytes], options: dict[str, Any]) -> str:
+    async def call(access: RemoteAccess) -> str:
+        try:
+            return await access.call_with_json(method, args, kwargs)
+        except OarlockError:
+            raise
+        except Exception as error:  # raised by a query
+            raise CommandFailed(f"{type(error).__name__}: {error}") from None
+
+    return printable_json(with_cluster(endpoints_of(options), options["timeout"], call))
+
+
+@replica_command.command("list")
+@client_options
+@json_option
+def _list(**options: Any) -> None:
+    """List the named structures, with each queue's backlog.
+
+    OLDEST is the age of the oldest waiting item. `oarlock replica jobs NAME` says
+    why a queue is stuck.
+    """
+    _show("structures", "name kind size bytes budget waiting in_progress dead_letters oldest", options)
+
+
+@replica_command.command("locks", short_help="List who holds which lock, and who is next.")
+@client_options
+@json_option
+def _locks(**options: Any) -> None:
+    """List who holds which lock, as HOST/PID/ID: up to 10,000 holders."""
+    _show("oarlock/locks.held", "name owner token waiters next_waiter", options)
+
+
+def _show(query: str, columns: str, options: dict[str, Any]) -> None:
+    def cell(value: object) -> str:
+        return "" if value is None else f"{value:.1f}" if isinstance(value, float) else str(value)
+
+    text = _call_with_json(query, [], {}, options)
+    if options["write_out"] != "json":
+        rows = [[cell(row.get(column)) for column in columns.split()] for row in json.loads(text)]
+        heading = [_HEADINGS.get(column, column.replace("_", " ")) for column in columns.split()]
+        text = table(heading, sorted(rows)).rstrip()
+    click.echo(text)
+
+
+@replica_command.command("snapshot", short_help="Make a running member write a snapshot.")
+@_data_dir
+@_timeout
+def _snapshot(data_dir: Path, timeout: float) -> None:
+    """Make the member that is running in DATA_DIR write a snapshot."""
+    from oarlock.library.member.admin_requests import send_request
+
+    click.echo(f"The member has a snapshot up to index {send_request(data_dir, 'snapshot', timeout)}.")
+
+
+@replica_command.command("backup", short_help="Write the state of a cluster to a file.")
+@click.argument("data_dir", nargs=-1, type=_EXISTING, metavar="[DATA_DIR]")
+@click.argument("file", type=FILE)
+@click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
+@_timeout
+def _backup(data_dir: tuple[Path, ...], file: Path, config: Path | None, timeout: float) -> None:
+    """Write the state of a cluster, or of the member in DATA_DIR, to FILE.
+
+    If the member is running, the backup includes every command acknowledged so far. If the member was stopped
+    cleanly, the backup includes every command that the member had applied.
+    """
+    from oarlock.library.backups import check_target
+    from oarlock.library.remote.settings import find_endpoints
+
+    if len(data_dir) + bool(config) > 1 or not (data_dir or config or os.environ.get("OARLOCK_CLUSTER")):
+        raise UsageError("give either one DATA_DIR or --config admin.toml, and the FILE to write")
+    check_target(file)
+    if data_dir:
+        index = _copy_backup(data_dir[0], file, timeout)
+    else:
+        fetch = partial(_fetch_backup, file, timeout)
+        index = with_cluster(find_endpoints(config), min(timeout, _CONNECT_SECONDS), fetch)
+    click.echo(f"{file} has the state up to index {index}.")
+
+
+async def _fetch_backup(file: Path, timeout: float, access: RemoteAccess) -> int:
+    import asyncio
+
+    from oarlock.decoders import msgpack_decoder
+    from oarlock.library.backups import write_backup
+    from oarlock.library.remote.messages import GetStatus, ReadBackup
+    from oarlock.raft.types import Snapshot
+
+    async def read(piece: int) -> bytes:
+        seconds = min(timeout, _CONNECT_SECONDS) if piece else timeout
+        return await access.ask(partial(ReadBackup, piece), seconds, repeat=True)
+
+    snapshot = msgpack_decoder(Snapshot).decode(await read(0))
+    pieces = (asyncio.run_coroutine_threadsafe(read(piece), access.loop()).result() for piece in count(1))
+    await asyncio.to_thread(write_backup, file, snapshot, takewhile(bool, pieces))
+    status = json.loads(await access.ask(GetStatus, timeout, repeat=True))
+    for text in status["machine"]["warnings"]:
+        click.echo(f"Warning: {text}", err=True)
+    return snapshot.index
+
+
+def _copy_backup(data_dir: Path, file: Path, timeout: float) -> int:
+    from oarlock.library.backups import read_backup, write_backup
+    from oarlock.library.consistency.replay import newest_snapshot, read_log
+    from oarlock.library.member.admin_requests import is_running, send_request
+
+    if is_running(data_dir):
+        send_request(data_dir, "snapshot", timeout)
+        _warn_of(data_dir, "omissions", timeout)
+    else:
+        log = read_log(data_dir)
+        if not log.snapshot_index or any(log.commands(after=log.snapshot_index)):
+            raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
+    snapshot, chunks = read_backup(newest_snapshot(data_dir))
+    write_backup(file, snapshot, chunks)
+    return snapshot.index
+
+
+@replica_command.command("restore", short_help="Create a member's data directory from a backup.")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("data_dir", type=DIRECTORY, required=False)
+@click.option("--config", type=FILE, help="The member's file, with defaults for DATA_DIR and all options.")
+@click.option("--name", help="The name of this member.")
+@click.option("--initial-cluster", help="All members, as a=http://host:port,b=…")
+@click.option("--token", help="The cluster token that the program uses. [oarlock]")
+def _restore(
+    file: Path,
+    data_dir: Path | None,
+    config: Path | None,
+    name: str | None,
+    initial_cluster: str | None,
+    token: str | None,
+) -> None:
+    """Create DATA_DIR for one member of a new cluster, from the backup FILE."""
+    from oarlock.library.backups import read_backup
+    from oarlock.library.config_files import MemberFile, data_path, read_file
+    from oarlock.library.restore import restore
+    from oarlock.ready.revocations import check_hosts
+
+    if config is not None:
+        own = read_file(config, MemberFile)
+        data_dir, name = data_dir or data_path(own.data_dir, config.parent), name or own.name
+        if not initial_cluster:
+            check_hosts(config, own, read_backup(file)[0].configuration)
+        initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
+    if data_dir is None or name is None or initial_cluster is None:
+        raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
+    token = "oarlock" if token is None else token
+    index = restore(file, data_dir, name=name, initial_cluster=initial_cluster, token=token)
+    click.echo(f"{data_dir} has the state up to index {index}. Restore the others, then start them all.")
+
+
+@replica_command.command(
+    "upgrade", short_help="Enable the features of this release, once all members run it."
+)
+@click.argument("data_dir", required=False, type=_EXISTING)
+@click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
+def _upgrade(data_dir: Path | None, config: Path | None) -> None:
+    """Enable the features of this release of Oarlock, if all members run it.
+
+    This also switches the cluster to the state machine version that the member runs. Neither can be undone.
+    """
+    from oarlock.library.member.admin_requests import send_request
+    from oarlock.library.remote.settings import find_endpoints
+
+    if (data_dir and config) or not (data_dir or config or os.environ.get("OARLOCK_CLUSTER")):
+        raise UsageError("give either DATA_DIR or --config admin.toml")
+    if data_dir is None:
+        return with_cluster(find_endpoints(config), _CONNECT_SECONDS, _upgrade_cluster)
+    click.echo(f"The cluster is at version {send_request(data_dir, 'upgrade', 60.0)}.")
+    _warn_of(data_dir, "level", 60.0)
+
+
+async def _upgrade_cluster(access: RemoteAccess) -> None:
+    from oarlock.library.remote.messages import GetStatus
+    from oarlock.machine.levels import LEVEL, RELEASES
+
+    click.echo(f"The cluster is at version {await access.upgrade(_CONNECT_SECONDS)}.")
+    status = json.loads(await access.ask(GetStatus, _CONNECT_SECONDS, repeat=True))
+    features = f"features of Oarlock {RELEASES[LEVEL]}"
+    if status["machine"].get("level", 0) < LEVEL:
+        raise Failure(
+            f"the {features} are not enabled, because a member is down or runs an earlier release: "
+            "`oarlock replica status` shows the members"
+        )
+    click.echo(f"The {features} are enabled.")
+
+
+def _warn_of(data_dir: Path, request: str, timeout: float) -> None:
+    """Ask the member a question, and print its objection, if any."""
+    from oarlock.library.member.admin_requests import send_request
+
+    try:
+        send_request(data_dir, request, timeout)
+    except OarlockError as error:
+        if error.code != "unsupported_request":  # The member runs an earlier release.
+            click.echo(f"Warning: {error}", err=True)
+
+
+def show_backup(file: Path) -> bool:
+    """Describe a backup of a `Replica` for `oarlock inspect`. Return False for any other kind of file."""
+    from oarlock.library.backups import read_backup
+
+    try:
+        snapshot, chunks = read_backup(file)
+    except StorageError:
+        return False
+    size = sum(map(len, chunks))
+    click.echo(
+        f"{file}: a snapshot, or a backup of a Replica, with {size} bytes up to index {snapshot.index}"
+    )
+    return True
+
+
+def show_commands(data_dir: Path, first: int | None, limit: int) -> None:
+    """List the commands in the Raft log of a `Replica`, for `oarlock inspect`.
+
+    The list starts at index `first`, or shows the latest commands if `first` is None.
+    """
+    from oarlock.library.consistency.replay import is_call, listing, read_log
+
+    log = read_log(data_dir)
+    if not any(map(is_call, islice(log.commands(), 1))):
+        return  # the log has no commands, or belongs to a server
+    commands = list(log.commands(after=(first or 1) - 1))
+    shown = commands[max(len(commands) - limit, 0) :] if first is None else commands[:limit]
+    click.echo(f"Its snapshot ends at index {log.snapshot_index}. {len(shown)} of {len(commands)} commands:")
+    for line in listing(log, shown):
+        click.echo(f"  {line}")

@@ -1,0 +1,116 @@
+"""`oarlock inspect`: shows what a data directory or a backup contains, without changing it."""
+
+from __future__ import annotations
+
+import mmap
+import struct
+from itertools import islice
+from pathlib import Path
+from typing import cast
+
+import click
+
+from oarlock.cli.flags import command
+from oarlock.cli.quoting import quoted
+
+_revision = struct.Struct(">QxQ")
+_READ_BYTES = 4096
+_NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
+"""The metadata keys in a backup whose values are 64-bit numbers."""
+
+
+@command("inspect")
+@click.argument("path", type=click.Path(exists=True, path_type=Path))
+@click.option("--bucket", help="Print this bucket of a backup, such as key, lease, authUsers or meta.")
+@click.option(
+    "--limit",
+    type=click.IntRange(0),
+    default=100,
+    show_default=True,
+    help="Maximum number of entries to print.",
+)
+@click.option(
+    "--from", "first", type=click.IntRange(1), help="List a Replica's commands from this index, not the tail."
+)
+def inspect_command(path: Path, bucket: str | None, limit: int, first: int | None) -> None:
+    """Show what PATH contains, without changing it.
+
+    PATH is the data directory of a stopped member, or an Oarlock or etcd backup. If PATH is the data
+    directory of an application's Replica, the commands in its Raft log are listed.
+    """
+    from oarlock.cli.replica.commands import show_backup, show_commands
+
+    etcd = path / "member" / "snap" / "db"
+    if path.is_dir() and not etcd.exists():
+        _show_member(path)
+        return show_commands(path, first, limit)
+    file = etcd if path.is_dir() else path
+    if show_backup(file):
+        return None
+    from oarlock.server.kv.bbolt import Database
+
+    with file.open("rb") as opened:
+        is_database = Database.recognizes(opened.read(_READ_BYTES))
+    if not is_database:
+        return _show_old_backup(file)
+    with file.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        database = Database(cast(bytes, data))
+        names = [name.decode(errors="replace") for name in database.buckets()]
+        if bucket is None:
+            click.echo(f"{file}: an etcd database. Buckets (see --bucket):")
+            for name in names:
+                click.echo(f"  {name}: {sum(1 for _ in database.items(name.encode()))} entries")
+        elif bucket not in names:
+            raise click.UsageError(f"{file} has no bucket {bucket!r}, only {', '.join(names)}")
+        else:
+            damaged = 0
+            for key, value in islice(database.items(bucket.encode()), limit):
+                line, is_intact = _entry(bucket, key, value)
+                click.echo(line)
+                damaged += not is_intact
+            if damaged:
+                raise click.ClickException(f"{file} is damaged: {damaged} of these records cannot be decoded")
+
+
+def _entry(bucket: str, key: bytes, value: bytes) -> tuple[str, bool]:
+    """Return a one-line description of a bucket entry, and whether the entry is intact."""
+    if bucket == "key" and len(key) >= _revision.size:
+        from google.protobuf.message import DecodeError
+
+        from oarlock.rpc.etcd_pb import kv_pb2
+
+        main, sub = _revision.unpack_from(key)
+        try:
+            pair = kv_pb2.KeyValue.FromString(value)
+        except DecodeError:
+            return f"{main}.{sub} damaged: {quoted(value)}", False
+        if len(key) > _revision.size:
+            return f"{main}.{sub} delete {quoted(pair.key)}", True
+        lease = f", lease {pair.lease:x}" if pair.lease else ""
+        written = f"{quoted(pair.key)} {quoted(pair.value)}"
+        return f"{main}.{sub} put {written} (version {pair.version}{lease})", True
+    if key in _NUMBERS and len(value) == 8:
+        return f"{quoted(key)} {int.from_bytes(value)}", True
+    return f"{quoted(key)} {quoted(value)}", True
+
+
+def _show_member(path: Path) -> None:
+    from oarlock.cli.etcd.member import describe
+    from oarlock.node.force_new_cluster import recover
+    from oarlock.node.quarantine import quarantines
+    from oarlock.runtime.status import moment
+    from oarlock.storage import RealFiles
+
+    for place, record in quarantines(RealFiles(), path).items():
+        click.echo(f"In quarantine since {moment(record.since)}: {place}, because {record.reason}")
+    member = recover(path, dry_run=True)
+    describe(member)
+    if member.given_up:
+        click.echo(f"The member does not use this data: {member.given_up}")
+
+
+def _show_old_backup(file: Path) -> None:
+    from oarlock.cli.etcd.maintenance import temporary_store
+
+    with temporary_store(file) as store:  # compat-data: 0.1
+        click.echo(f"{file}: a backup of Oarlock 0.1 up to revision {store.revision}")

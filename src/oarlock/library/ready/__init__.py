@@ -1,1 +1,0 @@
-"""The ready member of `oarlock replica serve`: its files, its process and its metrics."""

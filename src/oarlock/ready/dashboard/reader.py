@@ -1,0 +1,169 @@
+"""`Reader`: follows the structures and locks of a cluster, by reading them from one member.
+
+Without a quorum, it reads the state of the member that has applied the most, and says that this may be old.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import islice
+from typing import Any, NamedTuple, TypeVar
+
+from oarlock.errors import OarlockError, UsageError
+from oarlock.library.methods import Methods
+from oarlock.library.named.state.structures import Structures
+from oarlock.library.named.state.summaries import Overview, Summary
+from oarlock.library.remote.messages import Query
+from oarlock.machine import MachineAdapter, encode_query
+from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.built_in.lock_table import Holder, LockTable
+from oarlock.ready.dashboard.history import History
+from oarlock.ready.dashboard.links import Link, Links, Unreachable
+from oarlock.ready.inspection import lacks_query
+from oarlock.ready.stuck_queues import RANKS, Reason, explain
+
+R = TypeVar("R")
+
+PERIOD = 2.0
+"""Seconds between two readings."""
+HISTORIES_MAX = 200
+"""Limit on the queues that are plotted, each of which takes about 250 kB."""
+_REST_FACTOR = 3
+"""After a long reading, the reader rests proportionally, so that the member mostly serves the application."""
+_RETRY_SECONDS = 0.2
+_STALENESS = 1.0
+"""With a quorum, a result may be this old. The pages of one reading then share one read index."""
+
+
+class Explained(NamedTuple):
+    summary: Summary
+    reasons: list[Reason]
+
+    @property
+    def needs_attention(self) -> bool:
+        return bool(self.reasons) and self.reasons[0].severity != "info"
+
+
+class Reading(NamedTuple):
+    """The structures and locks, as one member has had them."""
+
+    time: float
+    source: str
+    """The member's URL."""
+    is_current: bool
+    """Whether the member had a quorum."""
+    structures: dict[str, Explained]
+    """Those with the most urgent reasons are first, and unused ones last."""
+    totals: Overview | None
+    """None if the members run a class of their own."""
+    holders: list[Holder]
+
+
+class Reader:
+    """Reads the state every few seconds while `run` runs.
+
+    Attributes:
+        latest: The latest reading, if any has succeeded.
+        problem: Why the latest attempt has failed, or "".
+    """
+
+    def __init__(self, links: Links, timeout: float) -> None:
+        self.links = links
+        self.latest: Reading | None = None
+        self.problem = ""
+        self.histories: dict[str, History] = {}
+        self._timeout = timeout
+        self._methods = Methods(MachineAdapter(Structures()))
+        self._link: Link | None = None
+        self._opened: dict[str, None] = {}
+        """The queues that were opened on the page, the latest one last."""
+        self._hurry = asyncio.Event()
+
+    async def run(self) -> None:
+        """Read until cancelled."""
+        while True:
+            began = time.monotonic()
+            self._hurry.clear()
+            self.links.update()
+            try:
+                self.latest, self.problem = await self._read(), ""
+            except OarlockError as error:
+                self.problem = str(error)
+            await asyncio.sleep(min(_REST_FACTOR * (time.monotonic() - began), 10 * PERIOD))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PERIOD if self.latest else _RETRY_SECONDS):
+                    await self._hurry.wait()
+
+    def hurry(self) -> None:
+        """Read again soon, because an action has changed something."""
+        self._hurry.set()
+
+    def note_opened(self, queue: str) -> None:
+        """Keep the history of a queue that somebody looks at, however many others there are."""
+        self._opened.pop(queue, None)
+        self._opened[queue] = None
+        if len(self._opened) > HISTORIES_MAX // 10:
+            del self._opened[next(iter(self._opened))]
+
+    def choose(self) -> Link:
+        """Return the member to read from. It stays the same if possible. Raises `Unreachable`."""
+        answering = [each for each in self.links.by_url.values() if each.heartbeat is not None]
+        if not answering:
+            raise Unreachable("no member answers")
+        if self._link is None or self._link not in answering or not self._link.is_serving:
+            self._link = max(
+                answering, key=lambda each: (each.is_serving, each.heartbeat and each.heartbeat.index)
+            )
+        return self._link
+
+    async def query(self, link: Link, is_current: bool, method: Callable[..., R], *arguments: Any) -> R:
+        """Run a query of `Structures` or `LockTable` on a member. Unless `is_current`, it needs no quorum."""
+        prefix = LOCKS if method is LockTable.held else ""
+        call = encode_query(self._methods.machines[prefix], method, arguments, {}, prefix=prefix)
+        response = await link.ask(Query(call, _STALENESS if is_current else math.inf, self._timeout))
+        result: R = self._methods.decoder(prefix + method.__name__)(response.value)
+        return result
+
+    async def _read(self) -> Reading:
+        link = self.choose()
+        is_current, channel, now = link.is_serving, link.channel, time.time()
+        holders = await self.query(link, is_current, LockTable.held)
+        totals, found = None, list[Explained]()
+        while (page := await self._page(link, is_current, "" if totals is None else totals.next)) is not None:
+            totals = page
+            found += (Explained(each, explain(each)) for each in page.structures)
+        found.sort(key=_urgency)
+        structures = {each.summary.name: each for each in found}
+        if is_current:
+            self._record(now, structures, channel)
+        return Reading(now, str(link.address), is_current, structures, totals, holders)
+
+    async def _page(self, link: Link, is_current: bool, first: str | None) -> Overview | None:
+        if first is None:
+            return None
+        try:
+            return await self.query(link, is_current, Structures.overview, first)
+        except UsageError as error:
+            if not lacks_query(error):
+                raise
+        return None
+
+    def _record(self, now: float, structures: dict[str, Explained], source: object) -> None:
+        queues = {name: each.summary for name, each in structures.items() if each.summary.kind == "queue"}
+        # The queues that have a history keep it while there is room, so that a plot has no holes.
+        names = [*self._opened, *islice(queues, HISTORIES_MAX // 2), *self.histories, *queues]
+        kept = islice(filter(queues.__contains__, dict.fromkeys(names)), HISTORIES_MAX)
+        self.histories = {name: self.histories.get(name) or History() for name in kept}
+        for name, history in self.histories.items():
+            history.add(now, queues[name], source)
+
+
+def _urgency(found: Explained) -> tuple[int, bool, str]:
+    """Order structures by what changes rarely, so that the page's rows keep their places."""
+    rank = RANKS[found.reasons[0].severity if found.reasons else "info"]
+    traffic = found.summary.traffic
+    return rank, not (found.summary.size or (traffic and traffic.added)), found.summary.name
