@@ -12,12 +12,12 @@ from oarlock.errors import OarlockError
 from oarlock.machine import StateMachine, command, query
 from oarlock.machine.clock import running_extensions
 from oarlock.machine.levels import Since
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.calls import spec_of
 from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.generics import GenericMachine
 from oarlock.machine.values.items import items_of
 from oarlock.machine.values.loans import Holder, current_loans
-from oarlock.machine.values.round_trip import ATOMS
 
 T = TypeVar("T")
 

@@ -12,8 +12,8 @@ from oarlock.machine.built_in.deadlines import plain, shallow_copy, unexpired, w
 from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState
 from oarlock.machine.topics import topic
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.loans import current_loans
-from oarlock.machine.values.round_trip import ATOMS
 
 K = TypeVar("K")
 V = TypeVar("V")

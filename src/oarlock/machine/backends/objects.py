@@ -29,9 +29,9 @@ from oarlock.machine.snapshots.state_sums import (
     parse_key,
 )
 from oarlock.machine.snapshots.writer import StateWriter
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.graph import caches_of
-from oarlock.machine.values.round_trip import ATOMS
 
 T = TypeVar("T")
 

@@ -25,8 +25,8 @@ from oarlock.machine.snapshots.contents import (
     walk,
 )
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.graph import MAP, OBJECT, SEQUENCE, attributes, is_resource, layout
-from oarlock.machine.values.round_trip import ATOMS
 
 Path = tuple[Any, ...]
 """The names of the attributes, the keys and the positions that lead from a state machine to an object."""

@@ -17,8 +17,8 @@ from types import (
 from typing import Any
 
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.graph import LEAF, MAP, OBJECT, attributes, is_resource, layout
-from oarlock.machine.values.round_trip import ATOMS
 
 METHODS = (MethodType, BuiltinFunctionType, MethodWrapperType)
 _STATELESS = ("_thread.lock", "_thread.RLock", "logging.Logger", "logging.LoggerAdapter")

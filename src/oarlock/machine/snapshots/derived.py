@@ -19,11 +19,11 @@ from oarlock.machine.snapshots.contents import Program, all_attributes, is_self_
 from oarlock.machine.snapshots.copies import count_arguments
 from oarlock.machine.snapshots.initial import InitialState
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, mutable_ids
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.graph import Comparison, Difference, attributes, caches_of, holds
 from oarlock.machine.values.pydantic_models import fields_of
-from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.schema import Schema
 from oarlock.machine.versions import declared_by
 

@@ -6,7 +6,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from oarlock.machine.values.round_trip import ATOMS
+from oarlock.machine.values.atoms import ATOMS
 
 
 class FrozenState(NamedTuple):

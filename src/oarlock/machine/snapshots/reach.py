@@ -13,9 +13,9 @@ from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.snapshots.contents import Program, is_machine, items_of, package_of
 from oarlock.machine.snapshots.uses import CONSTRUCTORS, Uses, codes_in, names_in
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.graph import OBJECT, layout
 from oarlock.machine.values.pydantic_models import is_model
-from oarlock.machine.values.round_trip import ATOMS
 
 _NO_COMMANDS = frozenset({"__init_subclass__", "__class_getitem__", "snapshot", "restore", *CONSTRUCTORS})
 """The methods of a state machine that only run in a command if it calls them by name."""

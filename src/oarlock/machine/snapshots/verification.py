@@ -14,9 +14,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from oarlock.machine.snapshots.incremental import own_attributes
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.graph import RETURNS, Comparison, Difference, attributes, caches_of
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.unordered_checksum import unordered
 
 

@@ -15,11 +15,11 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.graph import LEAF, OBJECT, Comparison, Difference, attributes, layout
 from oarlock.machine.values.pydantic_models import encode_value, is_model
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.records import Style, style_of
-from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.tags import SEQUENCES, Tagger, alternative_for, is_encodable
 from oarlock.machine.values.type_tree import Kind, Tree, tree_of
 

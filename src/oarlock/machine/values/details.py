@@ -20,8 +20,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.graph import LEAF, MAP, OBJECT, SEQUENCE, attributes, has_identity, layout
-from oarlock.machine.values.round_trip import ATOMS
 
 _MAPS: dict[str, Any] = {"Counter": Counter, "OrderedDict": OrderedDict}
 _FACTORIES: dict[str, Any] = {

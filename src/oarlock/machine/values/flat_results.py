@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from operator import itemgetter
 from typing import Any
 
-from oarlock.machine.values.round_trip import ATOMS
+from oarlock.machine.values.atoms import ATOMS
 
 _LONG = 1000
 """Shorter collections take the round trip, which also rejects what a remote client could not receive."""

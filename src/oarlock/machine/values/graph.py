@@ -27,8 +27,8 @@ from zlib import crc32
 import msgspec
 
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, is_incremental, own_attributes
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.pydantic_models import is_model
-from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.versions import declared_by
 
 LEAF, SEQUENCE, SET, MAP, OBJECT = "leaf", "sequence", "set", "map", "object"

@@ -15,10 +15,10 @@ from typing import Any, Protocol, TypeVar
 
 from oarlock.machine.clock import running_extensions
 from oarlock.machine.levels import Since
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.details import completed
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.round_trip import ATOMS
 
 T = TypeVar("T")
 

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import inspect as types
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.pydantic_models import encode_value, fields_of, is_model
 from oarlock.machine.values.type_info import info_of
 from oarlock.machine.values.type_tree import tree_of
@@ -24,8 +25,6 @@ Comparison = Callable[[Any, Any], str]
 The function returns a message that describes the difference and its fix, or "" if there is none.
 """
 
-ATOMS = frozenset({int, str, bytes, float, bool, type(None)})
-"""Immutable types that MessagePack can represent."""
 _TIMESTAMPS = (b"\xd6\xff", b"\xd7\xff", b"\xc7\x0c\xff")
 """The prefixes of encoded timezone-aware datetimes."""
 

@@ -16,9 +16,9 @@ import msgspec
 from msgspec import inspect as types
 from msgspec.structs import replace
 
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.compatibility import Local, Node, Problem, Types, checksum, mismatches
 from oarlock.machine.values.pydantic_models import encode_value, is_model, is_serialized
-from oarlock.machine.values.round_trip import ATOMS
 from oarlock.machine.values.type_info import info_of
 from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
 from oarlock.machine.values.wrapped_defaults import is_wrapped, plain_default

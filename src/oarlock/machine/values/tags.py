@@ -20,9 +20,10 @@ from uuid import UUID
 
 import msgspec
 
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.pydantic_models import encode_value, fields_of, from_fields
 from oarlock.machine.values.records import Style
-from oarlock.machine.values.round_trip import ATOMS, is_plain
+from oarlock.machine.values.round_trip import is_plain
 from oarlock.machine.values.type_tree import Kind, Tree
 
 TAG = "oarlock/class"

@@ -14,8 +14,8 @@ from typing import Any
 from msgspec import NODEFAULT
 
 from oarlock.machine.snapshots.contents import walk
+from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.graph import attributes
-from oarlock.machine.values.round_trip import ATOMS
 
 
 def is_wrapped(default: Any) -> bool:
