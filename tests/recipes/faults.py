@@ -1,6 +1,6 @@
 """Kills, pauses and cuts off real members and remote clients that use the recipes, and checks their history.
 
-    python -m tests.remote.faults --clients 20 --rounds 50
+    python -m tests.recipes.faults --clients 20 --rounds 50
 
 All traffic passes through proxies in this process, which can hold it back. Each client connects from its own
 loopback address, and appends each update of an operation to its own file.
@@ -142,7 +142,7 @@ class Run:
             options |= {"file": str(self.directory / f"{self.starts}.jsonl"), "final": name == "0"}
             arguments = ["client", f"c{name}.{self.starts}", {**options, "think": self.think}]
         self.processes[name] = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "tests.remote.faults", "--as", msgspec.json.encode(arguments)),
+            *(sys.executable, "-m", "tests.recipes.faults", "--as", msgspec.json.encode(arguments)),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             cwd=Path(__file__).parents[2],

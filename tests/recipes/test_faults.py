@@ -1,4 +1,4 @@
-"""Short simulations of the recipes, a small `tests.remote.faults`, and tests of their checks."""
+"""Short simulations of the recipes, a small `tests.recipes.faults`, and tests of their checks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
 from oarlock.sim.workloads.recipes.history import Operation, problems
-from tests.remote import faults
+from tests.recipes import faults
 from tests.revealing_seeds import FindSeed
 
 

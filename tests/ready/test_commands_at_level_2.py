@@ -8,7 +8,7 @@ import threading
 import pytest
 
 import oarlock
-from tests.cli.test_dashboard import request
+from tests.cli.replica.test_dashboard import request
 from tests.older_release import RELEASE_0_3, environment_of
 from tests.polling import PATIENCE, insist
 from tests.ready.dashboards import dashboard

@@ -151,7 +151,7 @@ def test_the_option_offers_every_model() -> None:
     assert sorted(MODELS) == sorted(command.MODELS)
 
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs" / "guide" / "check-a-history.md"
+GUIDE = Path(__file__).resolve().parents[3] / "docs" / "guide" / "check-a-history.md"
 
 
 def test_the_guide_shows_what_the_command_prints(

@@ -19,10 +19,10 @@ import oarlock
 from oarlock.ready.files import create, parse_hosts
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.transport.handshake import TOO_OLD
+from tests.member import depot
 from tests.older_release import RELEASE, RELEASE_0_3, environment_of
 from tests.polling import PATIENCE, comes_true, eventually, until
 from tests.ready.test_member import edit
-from tests.remote import depot
 
 MEMBERS, CLIENTS = ("a", "b", "c"), ("old client", "new client")
 NEW: dict[str, str] = {}
@@ -39,7 +39,7 @@ class Refund(Event):
 
 
 class Cluster:
-    """The processes of `tests.remote.depot`. A subclass knows their arguments."""
+    """The processes of `tests.member.depot`. A subclass knows their arguments."""
 
     def __init__(self, directory: Path, ports: PortReservation) -> None:
         self.directory, self.running = directory, {}

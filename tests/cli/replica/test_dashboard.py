@@ -21,7 +21,7 @@ from oarlock.cli.tools import lab
 from oarlock.library.named.state.summaries import Summary, Traffic
 from oarlock.ready.dashboard.history import SECONDS, History
 from oarlock.server.processes import HOST, PortReservation
-from tests.cli.test_replica_commands import fail
+from tests.cli.replica.test_commands import fail
 from tests.polling import PATIENCE, insist, until
 from tests.ready.dashboards import dashboard
 

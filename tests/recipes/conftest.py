@@ -1,0 +1,3 @@
+"""The fixture `members`."""
+
+from tests.remote.conftest import members as members
