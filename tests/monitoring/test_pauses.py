@@ -12,6 +12,7 @@ from contextlib import closing
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
 import oarlock
@@ -20,10 +21,12 @@ from oarlock.host.clock import monotonic
 from oarlock.host.pauses import Cause, activity, cause_of_pause
 from oarlock.monitoring import pause_findings
 from oarlock.monitoring.doctor import diagnose
+from oarlock.runtime.status import ReadyStatus, UsageStatus
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import until
 
 PAUSE_SECONDS = 0.3
+USAGE = UsageStatus(bytes=0, bytes_max=1, structures=0, structures_max=1)
 
 
 class Sleeper(oarlock.StateMachine):
@@ -120,6 +123,8 @@ async def test_doctor_and_the_metrics_name_the_cause_of_a_pause(monkeypatch: pyt
             await until(
                 lambda: "The cause was the application's own" in str(diagnose({"a": replica.status()}))
             )
+            ready = replace(replica.status(), ready=ReadyStatus(usage=USAGE))
+            assert "overloaded machine" in str(list(pause_findings.pause_findings(ready, "a")))
             registry = CollectorRegistry()
             registry.register(replica.collector())
             name = "oarlock_pause_duration_seconds_count"

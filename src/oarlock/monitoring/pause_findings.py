@@ -26,16 +26,24 @@ _CAUSES = {
     ),
 }
 """The description of each cause, and the advice."""
+_CAUSES_WITHOUT_A_CLASS = _CAUSES | {
+    "application": (
+        "probably an overloaded machine",
+        "check the machine for other busy processes, for swapping and for a limit on its processor time",
+    )
+}
+"""A member with the named structures runs no code of an application."""
 
 
 def pause_findings(status: Status, name: str) -> Iterator[Finding]:
     """Yield a finding for each cause that has recently paused a member."""
     recent = [pause for pause in status.measured.recent_pauses if pause.age < RECENT_SECONDS]
+    causes = _CAUSES_WITHOUT_A_CLASS if status.ready and status.ready.usage else _CAUSES
     for cause in dict.fromkeys(pause.cause for pause in recent):
         pauses = [pause for pause in recent if pause.cause == cause]
         longest = max(pause.seconds for pause in pauses)
         times = f"{len(pauses)} times for up to" if len(pauses) > 1 else "for"
-        description, advice = _CAUSES.get(cause, (cause, ""))  # A later release may know more causes.
+        description, advice = causes.get(cause, (cause, ""))  # A later release may know more causes.
         yield warning(
             f"{name} was paused {times} {longest:.1f} s, last {pauses[-1].age:.0f} s ago, with an election "
             f"timeout of {status.election_timeout:g} s. The cause was {description}",
