@@ -24,6 +24,7 @@ from tests.sim.planting import quiet
 
 PLAN = Plan(seed=1, parameters=Parameters(workload="recipes", clients=1, safety_seconds=0.5))
 RESTORE, FORCE = ("restore_all",), ("force_new_cluster",)
+WITH_TTL = "self.name, *((*args[:2], {}) if command.__name__ == 'dict_set' else args))"
 
 BUGS = {
     "clock forgotten at a stop": (
@@ -129,9 +130,10 @@ def test_tokens_of_a_queue_that_fall_are_caught(
     ("function", "old", "new", "symptom"),
     [
         (Requests.stale, "in_seconds(max_staleness)", "100.0", "stale read"),
-        (Named._submit, "*args)", "*((*args[:2], 0.01) if method == 'set' else args))", "expired early"),
-        (Named._submit, "*args)", "*((*args[:2], None) if method == 'set' else args))", "the last reads"),
+        (Named._submit, "self.name, *args)", WITH_TTL.format(0.01), "expired early"),
+        (Named._submit, "self.name, *args)", WITH_TTL.format(None), "the last reads"),
     ],
+    ids=["staleness too long", "TTL too short", "TTL dropped"],
 )
 def test_wrong_bounds_and_ttls_are_caught(
     function: Callable[..., object], old: str, new: str, symptom: str, find_seed: FindSeed
