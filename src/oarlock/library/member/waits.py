@@ -563,10 +563,8 @@ class Waits:
     def _count_items(self, group: _Group) -> None:
         result = self._reads.read(group.query.run, clock := QueryClock(self._machine.time))
         group.has_items = not (isinstance(result, bytes) and _available(result) == 0)
-        if (
-            group.waiters and group.has_items
-        ):  # Their wake-up may depend on the deadline that is replaced here.
-            self._mark(group)
+        if group.waiters and group.has_items:
+            self._mark(group)  # Their wake-up may depend on the deadline that is replaced here.
         self._set_validity(group, clock.valid_until)
 
     def _observe_queue(self, name: str) -> _Group:
