@@ -14,7 +14,7 @@ from tests.settings import scaled, seed_or
 from tests.sim.planting import quiet
 
 WORKLOADS = ("kv", "sessions", "etcd")
-SEEDS = scaled(2, nightly=20)
+SEEDS = scaled(3, nightly=20)
 """Number of seeds for each workload."""
 FIRST_SEED = 1_002_958
 """Chosen so that a few plans include every kind of fault and every accident."""
