@@ -18,7 +18,7 @@ from tests.machine.values.samples import kind
 from tests.polling import PATIENCE
 from tests.settings import scaled, seed_or
 
-SEEDS = range(seed_or(0), seed_or(0) + scaled(60, nightly=3000))
+SEEDS = range(seed_or(0), seed_or(0) + scaled(120, nightly=3000))
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")]
 
