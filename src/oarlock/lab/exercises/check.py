@@ -179,7 +179,8 @@ class _Search:
                 return self._failure(self._shrunk(scenario, violation) if shrink else scenario, runs)
             if violation is None:
                 runs, sample = runs + 1, sample or run_of(attempt.trial, attempt.trial.commands)
-            self._judge(attempt.departures)
+            self._has_departed |= any(EXERCISES[each.name].has_one_answer for each in attempt.departures)
+            self._failed = self._failed or self._unsafe_among(attempt.departures)
         return self._failed or Verdict(self._name, "passed", runs, run=sample)
 
     def _scenarios(self) -> Iterator[Scenario]:
@@ -189,14 +190,12 @@ class _Search:
                 return
             yield scenarios.random_scenario(self._name, number)
 
-    def _judge(self, departures: Sequence[_Asked]) -> None:
-        """Look for an unsafe result in a run, whose inputs can be larger than the small ones."""
+    def _unsafe_among(self, departures: Sequence[_Asked]) -> Verdict | None:
+        """Return the verdict on the first unsafe result in a run, which may have larger inputs."""
         for asked in departures:
-            self._has_departed |= EXERCISES[asked.name].has_one_answer
-            if self._failed is None and (flaw := asked.flaw()):
-                self._failed = Verdict(
-                    self._name, "failed", line=self._learner.line_of(asked.name), flaw=flaw
-                )
+            if flaw := asked.flaw():
+                return Verdict(self._name, "failed", line=self._learner.line_of(asked.name), flaw=flaw)
+        return None
 
     def _play(self, scenario: Scenario, departures_max: float = math.inf) -> _Attempt:
         self._tick()

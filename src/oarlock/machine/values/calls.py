@@ -171,7 +171,7 @@ class MethodSignature:
             and all(map(operator.contains, self._exact, map(type, args)))
         ):
             try:
-                return encode_value((name, args) + self._plain_tail)  # noqa: RUF005 (It is quicker.)
+                return encode_value((name, args, *self._plain_tail))
             except ENCODE_ERRORS:
                 pass  # The gate raises a better error.
         return self._encode_checked(name, self._positional(args, kwargs))

@@ -87,9 +87,8 @@ class Conversation:
                 message = self._decode(each.payload)
                 messages.append((each.group, message))
                 if each.group == 0:
-                    self.schema_checksum = getattr(message, "interface", 0) or getattr(
-                        message, "schema", self.schema_checksum
-                    )
+                    schema = getattr(message, "schema", self.schema_checksum)
+                    self.schema_checksum = getattr(message, "interface", 0) or schema
                 elif self._pending_bytes >= LARGE_BYTES:  # The requests behind it have only just arrived.
                     self._transfer_at = now
         except (WireError, *DECODE_ERRORS) as error:
