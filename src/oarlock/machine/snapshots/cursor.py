@@ -10,7 +10,12 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.machine.values.encoded import header
 
 SLICE_BYTES = 128 << 10
-"""A value is *large* if it has more bytes than this. Decoding that many takes a few milliseconds."""
+"""A value is *large* if it has more bytes than this. No slice has more."""
+_SLICE_SHARE = 4
+"""A slice aims at this fraction of the limit, which takes a few milliseconds to decode even as small records.
+
+The event loop may have to wait for one slice after each of its system calls, until it has the GIL again.
+"""
 _ARRAY_HEADERS = {**dict.fromkeys(range(0x90, 0xA0), 1), 0xDC: 3, 0xDD: 5}
 _MAP_HEADERS = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 """The first bytes of maps, each with the size of its header."""
@@ -123,7 +128,8 @@ class Cursor:
                 continue
             yield values, None if size is None else self._read(size)
             count -= values
-            groups = 1 if size is None else max(min(4 * groups, groups * SLICE_BYTES * 3 // 4 // size), 1)
+            fitting = 0 if size is None else groups * SLICE_BYTES // _SLICE_SHARE // size
+            groups = max(min(4 * groups, fitting), 1)
 
     def pieces(self) -> Iterator[bytes | memoryview]:
         """Read the next value, and yield its encoding in pieces."""
