@@ -51,6 +51,10 @@ _FULL_DISK_DIVISOR = 4
 _PERMIT_RETRY_TIMEOUTS = 2.0
 """Election timeouts to wait before the member asks the leader again for permission to write a
 snapshot."""
+_CHECK_BYTES = 16 << 10
+"""How far the log may grow between two checks of its space. A check visits every segment."""
+_ENTRY_BYTES = 512
+"""An upper estimate of what an entry adds to the log besides its data."""
 
 
 def is_due(policy: SnapshotPolicy, entries: int, log_bytes: int, previous_size: int) -> bool:
@@ -88,6 +92,8 @@ class SnapshotWriter:
         """Number of entries applied since `newest`."""
         self._bytes = 0
         """Size of the entries applied since `newest`."""
+        self._bytes_until_check = 0
+        """How far the log may still grow before `applied` checks its space."""
         self._delay = 0.0
         """Current backoff after consecutive failures, in seconds."""
         self._failed = False
@@ -173,7 +179,16 @@ class SnapshotWriter:
             return
         self._entries += entries
         self._bytes += size
-        if self._timer is None and self._writing is None:
+        self._bytes_until_check -= size + entries * _ENTRY_BYTES
+        if self._timer is not None or self._writing is not None:
+            return
+        previous_size = 0 if self.newest is None else self.newest.size
+        if (
+            self._bytes_until_check < 0
+            or self.log_storage.blocked
+            or is_due(self.policy, self._entries, self._bytes, previous_size)
+        ):
+            self._bytes_until_check = _CHECK_BYTES
             self._request_if_due()
 
     def _request_if_due(self) -> None:
@@ -223,6 +238,7 @@ class SnapshotWriter:
             return
         _log.error("%s; will write a new snapshot once another command is applied", error)
         self.raft.snapshots.found_damaged(index)
+        self._bytes_until_check = 0
         if self._timer is None and self._writing is None:
             self._request_if_due()
         self.host.wake()
