@@ -39,6 +39,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable
+from functools import lru_cache
 from zlib import adler32, crc32
 
 import msgspec
@@ -80,6 +81,8 @@ _CONTAINERS = frozenset((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 """The first bytes of MessagePack's arrays and maps."""
 _DECODED_BYTES_MAX = 128
 """Larger containers get a weaker checksum, which needs no decoding."""
+_content_checksum = lru_cache(maxsize=256)(unordered)
+"""Most small containers recur, such as a consumer's list of queues, or an empty one."""
 _REFUSAL = "too many results wait to be acknowledged by clients: the command was not executed"
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -123,7 +126,7 @@ def checksum_of(call: Call) -> int:
         if data[0] not in _CONTAINERS:
             total = crc32(data, total)
         else:  # the low half of Adler-32 is the sum of the bytes
-            content = unordered(data) if len(data) <= _DECODED_BYTES_MAX else adler32(data) & 0xFFFF
+            content = _content_checksum(data) if len(data) <= _DECODED_BYTES_MAX else adler32(data) & 0xFFFF
             total = crc32(b"%d %d" % (len(data), content), total)
     return total or 1
 
