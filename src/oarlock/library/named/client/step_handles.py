@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from operator import eq
 from typing import Any, Generic, Protocol, TypeVar, TypeVarTuple
+
+import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
@@ -78,8 +79,7 @@ class HeldJob(Protocol):
         """Note that the acknowledgement has failed because the job is no longer held."""
 
 
-@dataclass
-class Pending:
+class Pending(msgspec.Struct):
     """A step that has not been sent yet."""
 
     step: Step[Any]
@@ -102,8 +102,7 @@ class Pending:
             raise UnreadableResult(f"the transaction was applied, but {error}", encoded) from None
 
 
-@dataclass
-class Plan:
+class Plan(msgspec.Struct):
     """The steps that a transaction has collected.
 
     Attributes:
@@ -115,8 +114,8 @@ class Plan:
     is_open: bool = False
     writes: bool = False
     level: int = Since.TRANSACTIONS
-    steps: list[Pending] = field(default_factory=list)
-    checks: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
+    steps: list[Pending] = []
+    checks: list[Callable[[], Awaitable[None]]] = []
 
     def add(
         self, text: str, method: Any, *args: Any, convert: Callable[[Any], Any] | None = None
