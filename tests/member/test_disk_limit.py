@@ -48,7 +48,7 @@ async def start(members):
     """Return a member that knows its disk, that member's `DiskLimit`, and a client."""
     member = await members.start(kind=Structures)
     limit = member._access.frontend.disk_limit
-    await until(lambda: limit._limit < math.inf)
+    await until(lambda: limit.limit < math.inf)
     return member, limit, members.connect(kind=Structures)
 
 
@@ -60,7 +60,7 @@ async def test_deleting_makes_room_although_the_old_snapshot_has_taken_it(member
         await backlog.put(os.urandom(MIB // 2))
     await member.snapshot()
     disk.foreign = 9 * MIB // 2
-    await until(lambda: limit._limit < 1.5 * MIB)
+    await until(lambda: limit.limit < 1.5 * MIB)
     await client.delete("backlog")
 
     async def put():
@@ -110,6 +110,6 @@ async def test_unread_messages_cannot_take_the_room_for_a_snapshot(members, disk
         assert await broadcast(control, MIB) == 0  # Nobody subscribes, so nothing is stored.
     await client.queue("backlog", bytes).put(bytes(MIB))
     disk.foreign = disk.total
-    await until(lambda: limit._limit < MIB)
+    await until(lambda: limit.limit < MIB)
     async with await client.consumer(control):
         assert await broadcast(control, 1000) == 1

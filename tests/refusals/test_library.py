@@ -285,7 +285,7 @@ async def disk_space(cluster: Cluster) -> Provoke:
     for each in cluster.members.running.values():
         limit = each._access.frontend.disk_limit
         cluster.patch.setattr(limit, "_update", lambda: None)
-        limit._limit = 1
+        limit.limit = 1
     return lambda: refused(
         cluster.remote.submit(Structures.queue_add, "jobs", large()), oarlock.OutOfSpace, "free disk space"
     )

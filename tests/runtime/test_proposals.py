@@ -233,7 +233,7 @@ async def test_in_any_schedule_each_command_is_applied_at_most_once_and_its_call
         if seconds:
             await asyncio.sleep(seconds)
         world.check()
-        assert len(world.proposals) == world.count - len(world.answers)
+        assert world.proposals.count == world.count - len(world.answers)
     if stop_early:
         world.proposals.close()
     else:
@@ -243,7 +243,7 @@ async def test_in_any_schedule_each_command_is_applied_at_most_once_and_its_call
     world.settle()
     world.check()
     assert len(world.answers) == world.count, "somebody was never answered"
-    assert len(world.proposals) == 0
+    assert world.proposals.count == 0
     assert world.proposals.size == 0
 
 
@@ -396,7 +396,7 @@ async def test_a_command_for_one_term_is_not_logged_in_a_later_one(sent: bool) -
     world.settle()
     assert world.applied_data() == []
     assert [type(answer) for answer in answers] == [NotLeader]
-    assert not len(world.proposals)
+    assert world.proposals.count == 0
 
 
 async def test_a_refusal_for_an_earlier_process_is_ignored() -> None:

@@ -106,8 +106,8 @@ def running_extensions() -> Any:
 
 def running_epoch() -> int:
     """Return the epoch of the running command. Lower fencing tokens were issued before a restore."""
-    extensions = running_extensions()
-    return 0 if extensions is None else int(extensions.epoch.number)
+    clock = _current.get()
+    return 0 if clock is None or clock.extensions is None else int(clock.extensions.epoch.number)
 
 
 @contextmanager

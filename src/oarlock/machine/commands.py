@@ -158,16 +158,12 @@ class CommandTable:
             raise UsageError(f"only a member can propose {call.name}")
         if self.declared.retired:
             self.check_retired(call.name, version)
-        name, _, spec = self.find(call.name)
+        name, _, spec = self.by_name.get(call.name) or self.find(call.name)
         # Each level of nesting takes a byte, so a short command needs no closer look.
         is_deep = len(data) > DEPTH_MAX and any(map(is_too_deep, call.arguments))
         if is_deep or (call.details and are_too_deep(call.details)):
             raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
-        arguments = spec.arguments_of(call)
-        if spec.has_tags(call):
-            self._check_tags(call, spec)
-        if call.details:
-            self._check_details(call, spec)
+        arguments = None if spec.is_plain_call(call) else self._checked_arguments(call, spec)
         if self.extensions.level < LEVEL:
             self._check_level(name)
         if call.defaults is not None:
@@ -178,8 +174,16 @@ class CommandTable:
                 f"{version}",
                 needed,
             )
-        adopted = spec.adopt(call, arguments, self.extensions.level)
+        adopted = call if arguments is None else spec.adopt(call, arguments, self.extensions.level)
         return data if adopted is call else self._encode_adopted(adopted, call, spec)
+
+    def _checked_arguments(self, call: Call, spec: MethodSignature) -> list[Any]:
+        arguments = spec.arguments_of(call)
+        if spec.has_tags(call):
+            self._check_tags(call, spec)
+        if call.details:
+            self._check_details(call, spec)
+        return arguments
 
     def _check_level(self, name: str) -> None:  # compat-level: 2
         level = self.extensions.level

@@ -96,6 +96,7 @@ class MachineAdapter:
         replaced_at: The index of the latest snapshot that replaced the state, or 0.
         added: The names of the parts and fields that this snapshot lacked, until all members agree on them.
         changed_at: The index of the latest change, by a command or by a snapshot.
+        cluster_version: Holds `version`, and is what `oarlock.machine_version` reads.
         fingerprints: The checksums of the results of recent commands.
 
     Raises:
@@ -106,6 +107,7 @@ class MachineAdapter:
 
     def __init__(self, machine: StateMachine | Machine | Backend) -> None:
         self.backend = backend = _backend_of(machine)
+        self._bytes_backend = backend if isinstance(backend, BytesBackend) else None
         self.machine = backend.declarations
         parts = parts_by_path(self.machine)
         self.parts: Sequence[Any] = list(parts.values())
@@ -131,7 +133,7 @@ class MachineAdapter:
             and not target.spec.has_wrapped_defaults
         }
         """The commands that `_apply_all` may call directly, with the decoders of their arguments."""
-        self._version = ClusterVersion()
+        self.cluster_version = ClusterVersion()
         self._loans = Loans(lambda: self.extensions.level >= Since.LOANS)
         self._sessions = Sessions()
         self.fingerprints = Fingerprints()
@@ -139,7 +141,7 @@ class MachineAdapter:
     @property
     def version(self) -> int:
         """The state machine version that the cluster uses as of `applied_index`."""
-        return self._version.number
+        return self.cluster_version.number
 
     @property
     def code_version(self) -> int:
@@ -147,7 +149,9 @@ class MachineAdapter:
         return self._declared.version
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        return self.backend.apply(self._dispatch, commands, applied_index)
+        if self._bytes_backend is not None:
+            return self._bytes_backend.apply(self._dispatch, commands, applied_index)
+        return self._dispatch(commands, applied_index)
 
     def _dispatch(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         results: list[Any] = []
@@ -168,7 +172,7 @@ class MachineAdapter:
 
     def _apply_batch(self, commands: Sequence[Command], results: list[Any]) -> None:
         self.inside = True
-        before, lending = current_version.set(self._version), current_loans.set(self._loans)
+        before, lending = current_version.set(self.cluster_version), current_loans.set(self._loans)
         try:
             with self._clock:
                 self._clock.milliseconds = self._sessions.now
@@ -188,7 +192,7 @@ class MachineAdapter:
         return cast("T", self.context.ask(self._with_version, query))
 
     def _with_version(self, function: Callable[[], T]) -> T:
-        before = current_version.set(self._version)
+        before = current_version.set(self.cluster_version)
         try:
             return function()
         finally:
@@ -363,7 +367,7 @@ class MachineAdapter:
 
     def install(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         """Replace the state. Raises `StorageError`, which is fatal, if `restore` fails."""
-        self._version.number = prepared.version
+        self.cluster_version.number = prepared.version
         self._as_machine(lambda: self.backend.install(prepared, applied_index, used=bool(self.applied_index)))
         self._replace(prepared, applied_index)
 
@@ -378,7 +382,7 @@ class MachineAdapter:
 
     def reset(self) -> None:
         """Reset to the initial state, for a member that restarts with an empty log."""
-        self._version.number = 1
+        self.cluster_version.number = 1
         self._as_machine(self.backend.reset)
         self._replace(DecodedSnapshot(Sessions(), None), 0)
         self.last_run.clear()
@@ -478,7 +482,7 @@ class MachineAdapter:
             name, method, spec = self.commands.by_name.get(call.name) or self.commands.find(call.name)
             arguments = spec.logged_arguments(call, self.extensions.level)
             if call.defaults is not None and call.shape != spec.shape:
-                self.commands.check_fields(call, spec, self._version.number)
+                self.commands.check_fields(call, spec, self.cluster_version.number)
         except MemoryError:
             raise
         except Exception as error:  # model validators can raise anything
@@ -553,7 +557,7 @@ class MachineAdapter:
             self.extensions.enable()
         due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
         for version, method in sorted(due, key=lambda each: each[0]):
-            self._version.number = version  # An upgrade sees its own version in `machine_version()`.
+            self.cluster_version.number = version  # An upgrade sees its own version in `machine_version()`.
             try:
                 self._loans.direct = False
                 method()
@@ -563,7 +567,7 @@ class MachineAdapter:
                     f"the upgrade {method.__qualname__} failed at index {command.index}: "
                     f"{type(error).__name__}: {error}. Fix it, and the member will run it again"
                 ) from error
-        self._version.number = max(self.version, wanted)
+        self.cluster_version.number = max(self.version, wanted)
         if self.on_change is not None:
             self.on_change("", ())
         self.fingerprints.add(command.index, SWITCH, self.version)
@@ -626,13 +630,15 @@ class MachineAdapter:
             self._sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, called))
             raise
         # Every member keeps the exact result, because a retry may reach any of them.
-        exact = spec.results.encode_for(call.shape, result, encoded)
-        outcome = Outcome(VALUE, encoded, b"" if exact is encoded else exact, called)
-        self._sessions.leave(id_, serial, outcome)
-        return None if command.request is None else self._result_of(call, command, outcome)
+        is_atom = type(result) in spec.immutable_results
+        exact = encoded if is_atom else spec.results.encode_for(call.shape, result, encoded)
+        self._sessions.leave(id_, serial, Outcome(VALUE, encoded, b"" if exact is encoded else exact, called))
+        if command.request is None:
+            return None
+        return exact if command.request is call else spec.results.decode(exact)
 
     def _result_of(self, call: Call, command: Command, outcome: Outcome) -> Any:
-        """Return or raise the outcome of a command in a session, if it has a caller on this member."""
+        """Return or raise the cached outcome of a command, if its retry has a caller on this member."""
         if command.request is None:
             return None
         if outcome.kind != VALUE:

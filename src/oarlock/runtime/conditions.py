@@ -15,17 +15,11 @@ from oarlock.runtime.deadlines import report
 
 
 class ConditionWaiters:
-    """The callers that wait until the core reaches a certain state.
-
-    The object is falsy while there are no waiters.
-    """
+    """The callers that wait until the core reaches a certain state."""
 
     def __init__(self) -> None:
-        self._waiting: dict[asyncio.Future[None], Callable[[], bool]] = {}
+        self.waiting: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self._closed = False
-
-    def __bool__(self) -> bool:
-        return bool(self._waiting)
 
     async def until(self, condition: Callable[[], bool], seconds: float | None) -> None:
         """Wait until `condition` holds, for at most `seconds`, or indefinitely if `seconds` is None.
@@ -39,15 +33,15 @@ class ConditionWaiters:
         if condition():
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting[future] = condition
+        self.waiting[future] = condition
         try:
             await wait_for(future, None if seconds is None else max(seconds, 0.0))
         finally:
-            self._waiting.pop(future, None)
+            self.waiting.pop(future, None)
 
     def check(self) -> None:
         """Wake the callers whose condition holds, because the core may have changed."""
-        for future, condition in list(self._waiting.items()):
+        for future, condition in list(self.waiting.items()):
             try:
                 if not future.done() and condition():
                     future.set_result(None)
@@ -56,6 +50,6 @@ class ConditionWaiters:
 
     def close(self) -> None:
         self._closed = True
-        for future in list(self._waiting):
+        for future in list(self.waiting):
             if not future.done():
                 future.set_exception(Stopped("the replica is stopping"))

@@ -62,15 +62,15 @@ class Gathering:
             self._committed(now)
         if not proposals.queued or now >= self.deadline:
             return False
-        if len(proposals) >= SMALL_BATCH or proposals.size >= _BYTES_MAX:
+        if proposals.count >= SMALL_BATCH or proposals.size >= _BYTES_MAX:
             return False
         if proposals.awaited:
             # Until the previous batch is applied, its commands still count as pending.
-            return raft.applied_index < self._last_index or len(proposals) < proposals.awaited
-        return raft.log.commit_index < raft.log.last_index and len(proposals) >= _CALLERS_MIN
+            return raft.applied_index < self._last_index or proposals.count < proposals.awaited
+        return raft.log.commit_index < raft.log.last_index and proposals.count >= _CALLERS_MIN
 
     def _committed(self, now: float) -> None:
-        pending = len(self._proposals)
+        pending = self._proposals.count
         if pending == self._pending_at_commit and _CALLERS_MIN <= pending < SMALL_BATCH:
             self._proposals.awaited = pending
             self.deadline = now + min(_COMMITS_MAX * (now - self._sent_at), _SECONDS_MAX)

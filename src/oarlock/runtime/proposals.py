@@ -121,6 +121,8 @@ class Proposals:
         bytes_max: maximum total size of pending proposals.
         batch_bytes_max: maximum size of the commands that are sent to the leader in one message.
         grace: returns for how many seconds a proposal that was sent may currently outlast its timeout.
+        on_overdue: gets the request of each proposal that times out after it was sent, and the term in which
+            it was sent. It is called before the proposal's callback.
     """
 
     def __init__(
@@ -132,14 +134,17 @@ class Proposals:
         bytes_max: int,
         batch_bytes_max: int,
         grace: Callable[[], float] = lambda: 0.0,
+        on_overdue: Callable[[Any, Term], None] = lambda request, term: None,
     ) -> None:
         self._grace = grace
+        self._on_overdue = on_overdue
         self._origin = origin
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._batch_bytes_max = batch_bytes_max
         self._number = 0
-        self._count = 0
+        self.count = 0
+        """The number of pending proposals."""
         self.size = 0
         """The total size of the pending proposals in bytes."""
         self.awaited = 0
@@ -166,9 +171,6 @@ class Proposals:
         down, so nothing is sent until the next term."""
         self._expiry = DeadlineTimer(self._expire)
 
-    def __len__(self) -> int:
-        return self._count
-
     def add(
         self, data: bytes, on_done: OnDone, request: Any, timeout: float, now: float, only_in: Term = ANY
     ) -> None:
@@ -184,16 +186,17 @@ class Proposals:
             Busy: too many proposals are pending. Nothing was queued.
             UsageError: the command is too large.
         """
-        self._seal()
+        if self._open is not None:
+            self._seal()
         size = len(data) + TAG_BYTES
         if size > self._batch_bytes_max:
             limit = self._batch_bytes_max - _TAG.size
             raise UsageError(f"the command has {len(data)} bytes; the limit is {limit}")
-        if self._count >= self._count_max or self.size + size > self._bytes_max:
-            raise Busy(f"{self._count} commands with {self.size} bytes are already pending: retry later")
+        if self.count >= self._count_max or self.size + size > self._bytes_max:
+            raise Busy(f"{self.count} commands with {self.size} bytes are already pending: retry later")
         self._open_capacity = min(self._batch_bytes_max, self._bytes_max - self.size) - size
         self._number += 1
-        self._count += 1
+        self.count += 1
         self.size += size
         deadline = now + timeout
         tag = _TAG.pack(self._origin, self._number)
@@ -213,15 +216,15 @@ class Proposals:
         if bundle is None or timeout != bundle.timeout or only_in != bundle.only_in:
             return False
         # The last awaited proposal has to wake the ready loop, which the caller only does after an `add`.
-        if self._count + 1 == self.awaited:
+        if self.count + 1 == self.awaited:
             return False
         command = _TAG.pack(self._origin, self._number + 1) + data
         size = len(command)
-        if size > self._open_capacity or self._count >= self._count_max:
+        if size > self._open_capacity or self.count >= self._count_max:
             return False
         self._open_capacity -= size
         self._number += 1
-        self._count += 1
+        self.count += 1
         self.size += size
         bundle.commands.append(command)
         bundle.callers.append(on_done)
@@ -400,6 +403,8 @@ class Proposals:
             elif sent and now < bundle.deadline + grace:
                 earliest = min(earliest, now + _GRACE_CHECK_SECONDS)
             else:
+                for request in bundle.requests if sent else ():
+                    self._on_overdue(request, bundle.sent_in)
                 self._fail(tag, partial(RequestTimeout, bundle.timeout, outcome_unknown=sent))
         # Without a leader, `send` does not remove them.
         self.queued = deque(tag for tag in self.queued if tag in self._waiting)
@@ -413,7 +418,7 @@ class Proposals:
     def _finish(self, tag: bytes, outcomes: Sequence[Any]) -> None:
         """Remove a group of proposals, and give each of its callers a result or an exception."""
         bundle = self._waiting.pop(tag)
-        self._count -= len(bundle.commands)
+        self.count -= len(bundle.commands)
         self.size -= sum(map(len, bundle.commands))
         fatal = None
         for on_done, outcome in zip(bundle.callers, outcomes, strict=True):

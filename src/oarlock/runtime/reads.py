@@ -40,7 +40,8 @@ class Reads:
         self._context = first_context
         self._count_max = count_max
         self._retry_after = retry_after
-        self._count = 0
+        self.count = 0
+        """The number of pending reads."""
         self.queued: list[_Read] = []
         """The reads for which no read index has been requested yet."""
         self._requested: dict[int, tuple[float, list[_Read]]] = {}
@@ -55,18 +56,15 @@ class Reads:
         """Number of reads that timed out."""
         self._expiry = DeadlineTimer(self._expire)
 
-    def __len__(self) -> int:
-        return self._count
-
     def add(self, on_ready: OnReady, timeout: float, now: float) -> None:
         """Queue a read. `on_ready` is called once: with None when the read may proceed, or with an error.
 
         Raises:
             Busy: too many reads are pending.
         """
-        if self._count >= self._count_max:
-            raise Busy(f"{self._count} reads are already pending: retry later")
-        self._count += 1
+        if self.count >= self._count_max:
+            raise Busy(f"{self.count} reads are already pending: retry later")
+        self.count += 1
         deadline = now + timeout
         self.queued.append(_Read(on_ready, timeout, deadline))
         if deadline < self._expiry.due:
@@ -150,7 +148,7 @@ class Reads:
 
     def _finish(self, waiter: _Read, error: BaseException | None) -> None:
         if not waiter.done:
-            self._count -= 1
+            self.count -= 1
             waiter.done = True
             try:
                 waiter.on_ready(error)

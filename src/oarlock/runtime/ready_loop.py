@@ -166,7 +166,8 @@ class ReadyLoop:
                 self._gathering.sent(now)
             if self.reads.queued:
                 self.reads.ask(self.raft, now)
-            self.raft.apply_policy.unwatched = not (self.proposals or self.reads or self.is_watched())
+            has_callers = self.proposals.count or self.reads.count
+            self.raft.apply_policy.unwatched = not (has_callers or self.is_watched())
             ready = self.raft.ready()
             if ready is not None:
                 self._process(ready)
@@ -175,7 +176,7 @@ class ReadyLoop:
             if self.raft.leader_id != self.observations.leader:
                 self.observations.led_by(self.raft.leader_id)
                 self._elections.log_change()
-            if self.conditions:
+            if self.conditions.waiting:
                 self.conditions.check()
             if not self._scheduled:
                 self._set_timer(self._gathering.deadline if is_gathering else math.inf)

@@ -80,6 +80,7 @@ class Runtime:
         startup: for each startup step of this member, a function that returns whether it is finished.
         is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
             entries in larger batches.
+        on_overdue: called with the `request` and the term of a command that was sent, but has timed out.
         has_requests: whether this member was given a client's command since its start.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
     """
@@ -116,6 +117,7 @@ class Runtime:
             Step.PROMOTION: lambda: not self._changes.awaits_promotion(),
         }
         self.is_watched: Callable[[], bool] = lambda: True
+        self.on_overdue: Callable[[Any, Term], None] = lambda request, term: None
         self.has_requests = self.snapshot_at_close = False
         self._paused, self._paused_until = "", 0.0
         self._loop = loop = asyncio.get_running_loop()
@@ -160,6 +162,7 @@ class Runtime:
             bytes_max=self.limits.proposal_bytes_max,
             batch_bytes_max=self.limits.batch_bytes_max,
             grace=lambda: backlog_seconds if self.has_backlog else 0.0,
+            on_overdue=lambda request, term: self.on_overdue(request, term),
         )
         self._reads = Reads(
             random.getrandbits(48), count_max=self.limits.reads_max, retry_after=config.election_timeout
@@ -776,7 +779,7 @@ class Runtime:
     @property
     def pending(self) -> int:
         """The number of this member's proposals that have no result yet."""
-        return len(self._proposals)
+        return self._proposals.count
 
     @property
     def pending_bytes(self) -> int:

@@ -56,6 +56,7 @@ class ReplayCheck:
     Attributes:
         last: The index of the last recorded result or state, at which `reached` gives the verdict.
         stops: The indexes at which `reached` has to be called.
+        reshaped: The commands whose calls `check_meaning` has to see, because their parameters have changed.
         problem: What is wrong with a replay that was accepted nevertheless, or "".
     """
 
@@ -83,7 +84,7 @@ class ReplayCheck:
         """Whether a clean stop of the previous code would not have written a snapshot."""
         ours, theirs = adapter.schema.parameters, recorded.code.parameters if recorded.code else {}
         adapter.commands.other_versions.learn(ours, theirs)
-        self._reshaped = {
+        self.reshaped = {
             name: (ours[name], each, checksum(each))
             for name, each in theirs.items()
             if name in ours and may_be_silent(ours[name], each)
@@ -97,10 +98,10 @@ class ReplayCheck:
 
     def check_meaning(self, commands: Sequence[Command]) -> None:
         """Refuse the calls of the previous code that this code would decode differently."""
-        for command in commands if self._reshaped else ():
+        for command in commands:
             try:
                 call = decode_call(command.data)
-                ours, theirs, shape = self._reshaped[call.name]
+                ours, theirs, shape = self.reshaped[call.name]
             except (KeyError, *DECODE_ERRORS):
                 continue
             if command.index <= self.last or (call.shape == shape and not call.original):

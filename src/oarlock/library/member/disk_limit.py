@@ -52,6 +52,10 @@ class DiskLimit:
 
     Args:
         capacity: See `SnapshotWriter.disk_capacity`.
+
+    Attributes:
+        limit: The largest state that is admitted, in bytes. It is infinite if the disks have plenty of room,
+            and commands then need no `check`.
     """
 
     def __init__(self, runtime: Runtime, machine: MachineAdapter, capacity: Callable[[int], float]) -> None:
@@ -62,29 +66,22 @@ class DiskLimit:
         self._clock = asyncio.get_running_loop().time
         self._reports: dict[NodeId, tuple[float, float]] = {}
         """The capacity of each member that has reported one, and when the report ends."""
-        self._limit = math.inf
+        self.limit = math.inf
         self._was_full = False
         subscribe(runtime, Capacity, lambda sender, report: self._note(sender, report.bytes))
-
-    @property
-    def limit(self) -> float:
-        """The largest state that is admitted, in bytes; infinite if the disks have plenty of room."""
-        return self._limit
 
     def check(self, call: Call, size: int) -> None:
         """Raise `OutOfSpace` if a valid command of this size would grow the state beyond the limit.
 
         Raises `Busy` if it would join a batch that the short log of a small disk could not take.
         """
-        if self._limit == math.inf:
-            return
         adapter, pending_bytes = self._adapter, self._runtime.pending_bytes
-        batch_bytes = max(self._limit / 8, _BATCH_BYTES)
+        batch_bytes = max(self.limit / 8, _BATCH_BYTES)
         # Small commands, such as renewals, neither wait for large ones nor make them wait.
         if pending_bytes > batch_bytes / 2 and (self._runtime.pending + 1) * size > batch_bytes:
             raise Busy("the members' disks are small, and other large commands are waiting: try again")
         used, _ = self._machine.__oarlock_size__()
-        room = self._limit - used - pending_bytes  # Each pending command may turn out to grow the state.
+        room = self.limit - used - pending_bytes  # Each pending command may turn out to grow the state.
         if size <= room:
             return
         if adapter.has_outcome(call.session, call.serial):  # A retry only fetches the outcome.
@@ -94,7 +91,7 @@ class DiskLimit:
         if growth > max(room, 0):
             error = OutOfSpace(
                 f"the structures have {used:,} bytes, and the members' disks have room for "
-                f"{int(self._limit):,}, so this write was refused: remove items, or free disk space"
+                f"{int(self.limit):,}, so this write was refused: remove items, or free disk space"
             )
             error._lasting = True
             raise error
@@ -104,9 +101,9 @@ class DiskLimit:
         # The reports go on until the last small one has ended, which may be from before a restart.
         runtime, report_until = self._runtime, self._clock() + _REPORT_SECONDS
         while hasattr(self._machine, "__oarlock_size__"):
-            used, own_limit = self._machine.__oarlock_size__()
+            used, _ = self._machine.__oarlock_size__()
             capacity = self._capacity(used)
-            if capacity < 2 * max(own_limit, used):  # A larger one cannot matter soon.
+            if self._may_matter(capacity):
                 report_until = self._clock() + _REPORT_SECONDS
             if capacity < math.inf and self._clock() < report_until:
                 self._note(runtime.node_id, capacity)
@@ -115,6 +112,10 @@ class DiskLimit:
                 self._update()
             self._warn(used, capacity)
             await asyncio.sleep(_POLL_SECONDS)
+
+    def _may_matter(self, capacity: float) -> bool:
+        """Return whether the state could soon reach a capacity."""
+        return bool(capacity < 2 * max(self._machine.__oarlock_size__()))
 
     def _note(self, member: NodeId, capacity: float) -> None:
         if hasattr(self._machine, "__oarlock_size__"):
@@ -129,7 +130,8 @@ class DiskLimit:
         reachable = [each for each in voters if each == runtime.node_id or runtime.is_connected(each)]
         capacities = sorted((self._reports.get(each, (math.inf,))[0] for each in reachable), reverse=True)
         quorum = len(voters) // 2 + 1
-        self._limit = capacities[quorum - 1] if len(capacities) >= quorum else math.inf
+        is_limited = len(capacities) >= quorum and self._may_matter(capacities[quorum - 1])
+        self.limit = capacities[quorum - 1] if is_limited else math.inf
 
     def _warn(self, used: int, capacity: float) -> None:
         is_full = used > 0.95 * capacity or (self._was_full and used > 0.9 * capacity)

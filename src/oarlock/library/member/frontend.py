@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress
@@ -19,7 +20,6 @@ from oarlock.library.member.features import Features
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
 from oarlock.library.member.replies import Reply, outcome_of
-from oarlock.library.member.retries import Retries
 from oarlock.library.member.waits import Waits
 from oarlock.library.remote.interface import interface_checksum
 from oarlock.machine import MachineAdapter
@@ -61,7 +61,6 @@ class Frontend:
         self.reads = Reads(runtime, machine, trusted)
         self.waits = Waits(self.reads)
         self.proposer = Proposer(runtime, machine, self.waits)
-        self._retries = Retries(runtime, machine, self.proposer)
         self.features = features
         self.disk_limit = DiskLimit(runtime, machine, runtime.disk_capacity)
         self._rollout = rollout
@@ -162,13 +161,14 @@ class Frontend:
             except WrongVersion:
                 pass  # The cluster may be about to switch.
             else:
-                return self._retries.start(admitted, entry, timeout, reply)
+                return self.proposer.start(admitted, entry, timeout, reply)
         reply.finish_with(partial(self._send_when_admitted, call, data, timeout))
 
     def _admit(self, call: Call, data: bytes) -> tuple[Call, bytes]:
         """Check a command against this member's class, and return its log entry, decoded and encoded."""
-        entry = self.machine.commands.admit_decoded(call, data, self.machine.version)
-        self.disk_limit.check(call, len(data))
+        entry = self.machine.commands.admit_decoded(call, data, self.machine.cluster_version.number)
+        if self.disk_limit.limit < math.inf:
+            self.disk_limit.check(call, len(data))
         if not call.shape and call.defaults == {}:
             self._note_older_caller(call)
         return call if entry is data else decode_call(entry), entry
@@ -198,7 +198,7 @@ class Frontend:
                     if call.name in peers.unsure or self._probing:
                         await self._probe_in_turn(peers, call, entry, timeout)
                         timeout = max(deadline - self._loop.time(), 0.001)
-                return await outcome_of(self._retries.start, call, entry, timeout)
+                return await outcome_of(self.proposer.start, call, entry, timeout)
             timeout = max(deadline - self._loop.time(), 0.001)
 
     async def _probe_in_turn(self, peers: PeerCode, call: Call, entry: bytes, timeout: float) -> None:

@@ -7,12 +7,12 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
+from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, Busy, RequestError, RequestTimeout, UsageError
 from oarlock.host import keep_from_children
 from oarlock.host.concurrency.cleanups import shielded
@@ -23,7 +23,6 @@ from oarlock.library.config_files import Credentials
 from oarlock.library.consistency.replay import newest_snapshot
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.frontend import Frontend
-from oarlock.library.member.replies import Reply
 from oarlock.library.member.service import Connection, Service
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.library.remote.failures import Failure
@@ -32,13 +31,13 @@ from oarlock.library.remote.messages import (
     OLDEST_VERSION,
     REQUEST_BYTES_MAX,
     VERSION,
+    Connect,
     Heartbeat,
-    decode_connect,
     encode,
     frame,
 )
 from oarlock.library.security import ServeSettings, secret_of
-from oarlock.machine.built_in.sessions import OPEN, SESSIONS_MAX
+from oarlock.machine.built_in.sessions import SESSIONS_MAX
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import Call
 from oarlock.node.history import logged_id
@@ -64,6 +63,7 @@ _COMPLAINT_SECONDS = 60.0
 """Rejected clients retry for ever, so rejections are logged at most once in this period."""
 _URL_MAX = 300
 _BACKLOG = 1024
+_decode_connect = msgpack_decoder(Connect).decode
 
 
 class Serving(msgspec.Struct, frozen=True, tag="serving"):
@@ -177,7 +177,7 @@ class RemoteService(Service):
 
     def accept(self, connection: Connection, greeting: bytes) -> None:
         try:
-            hello = decode_connect(greeting)
+            hello = _decode_connect(greeting)
         except DECODE_ERRORS:
             raise UsageError("this port is for clients from oarlock.connect, not for members") from None
         connection.is_before_0_4 = hello.optional is msgspec.UNSET
@@ -274,13 +274,7 @@ class RemoteService(Service):
         self._backups[connection] = piece + 1, chunks
         return data
 
-    def submit(self, connection: Connection, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
-        if call.name == OPEN:
-            reply.finish_with(partial(self._open_session, connection, call, data, timeout))
-        else:
-            self.frontend.start(call, data, timeout, reply)
-
-    async def _open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
+    async def open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
         sessions = self.frontend.machine.session_count + self._opening
         if connection.optional and sessions >= OPTIONAL_SESSIONS_BELOW:
             raise Busy(

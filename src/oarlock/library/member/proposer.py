@@ -22,7 +22,8 @@ import msgspec
 
 from oarlock.errors import Busy, RequestError, RequestTimeout, Stopped
 from oarlock.library.long_polls import ZERO
-from oarlock.library.member.replies import Reply
+from oarlock.library.member.replies import Reply, outcome_of
+from oarlock.library.member.retries import Retries
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter, encode_query
 from oarlock.machine.built_in.extensions import LOCKS
@@ -50,6 +51,7 @@ class Proposer:
     def __init__(self, runtime: Runtime, machine: MachineAdapter, waits: Waits) -> None:
         self._runtime = runtime
         self._waits = waits
+        self._retries = Retries(runtime, machine)
         self._table = machine.extensions.locks
         self._decode_acquire = machine.commands.find(_ACQUIRE).spec.arguments_of
         self._loop = asyncio.get_running_loop()
@@ -66,6 +68,8 @@ class Proposer:
 
     def start(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
         """Replicate a command, given decoded and encoded. Raises `Busy`."""
+        if (call.session, call.serial) in self._retries.overdue:
+            return reply.finish_with(partial(self._retry, call, command, timeout))
         if call.name == _ACQUIRE:
             return self._acquire(command, call, timeout, reply)
         if call.name == KEEP_ALIVE:
@@ -73,6 +77,12 @@ class Proposer:
         else:
             delay = _PUT_SECONDS if self._waits.anticipate(call) else 0.0
         self.propose(command, reply.finish, call, timeout, delay and min(delay, _SHARE * timeout))
+
+    async def _retry(self, call: Call, command: bytes, timeout: float) -> bytes:
+        deadline = self._loop.time() + timeout
+        if (result := await self._retries.await_first_attempt(call, timeout)) is not None:
+            return result
+        return await outcome_of(self.start, call, command, max(deadline - self._loop.time(), 0.001))
 
     def _acquire(self, command: bytes, call: Call, timeout: float, reply: Reply) -> None:
         """Replicate `LockTable.acquire`. If the lock is granted shortly afterwards, reply with the token."""

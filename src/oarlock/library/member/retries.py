@@ -9,14 +9,8 @@ is answered from the session's cached outcome.
 from __future__ import annotations
 
 import asyncio
-from functools import partial
-from typing import Any
-
-import msgspec
 
 from oarlock.errors import RequestTimeout, Stopped
-from oarlock.library.member.proposer import Proposer
-from oarlock.library.member.replies import Continuation, Reply, outcome_of
 from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import Call
 from oarlock.raft import Term
@@ -24,40 +18,28 @@ from oarlock.runtime import Runtime
 
 
 class Retries:
-    """Proposes the commands of one member's clients, except for retries that would only add to a backlog."""
+    """Knows which commands of one member's clients may only be waiting for a slow link.
 
-    def __init__(self, runtime: Runtime, machine: MachineAdapter, proposer: Proposer) -> None:
+    Attributes:
+        overdue: The term of each command that has timed out during a backlog, by session and serial number.
+    """
+
+    def __init__(self, runtime: Runtime, machine: MachineAdapter) -> None:
         self._runtime = runtime
         self._machine = machine
-        self._proposer = proposer
-        self._overdue: dict[tuple[int, int], Term] = {}
-        """The term of each command that has timed out during a backlog, by session and serial number."""
+        self.overdue: dict[tuple[int, int], Term] = {}
+        runtime.on_overdue = self._note_overdue
 
-    def start(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
-        """Replicate a command, given decoded and encoded. Raises `Busy`."""
-        if self._overdue and (call.session, call.serial) in self._overdue:
-            reply.finish_with(partial(self._retry, call, command, timeout))
-        else:
-            self._proposer.start(call, command, timeout, _Attempt(self, call, self._runtime.term, reply))
+    def _note_overdue(self, call: object, term: Term) -> None:
+        if isinstance(call, Call) and call.serial and self._runtime.has_backlog:
+            self.overdue[call.session, call.serial] = term
+            if len(self.overdue) > self._runtime.limits.proposals_max:  # clients that give up leave theirs
+                del self.overdue[next(iter(self.overdue))]
 
-    async def _retry(self, call: Call, command: bytes, timeout: float) -> bytes:
-        deadline = asyncio.get_running_loop().time() + timeout
-        if (result := await self._await_first_attempt(call, timeout)) is not None:
-            return result
-        timeout = max(deadline - asyncio.get_running_loop().time(), 0.001)
-        return await outcome_of(self.start, call, command, timeout)
-
-    def note_timeout(self, call: Call, term: Term) -> None:
-        """Remember a command that was sent in a term, if it may only be waiting for a slow link."""
-        if call.serial and self._runtime.has_backlog:
-            self._overdue[call.session, call.serial] = term
-            if len(self._overdue) > self._runtime.limits.proposals_max:  # clients that give up leave theirs
-                del self._overdue[next(iter(self._overdue))]
-
-    async def _await_first_attempt(self, call: Call, timeout: float) -> bytes | None:
+    async def await_first_attempt(self, call: Call, timeout: float) -> bytes | None:
         """Return the result of the first attempt, or None if it may be lost. It is then no longer overdue."""
         runtime, key = self._runtime, (call.session, call.serial)
-        term = self._overdue.get(key)  # Another retry may have removed it meanwhile.
+        term = self.overdue.get(key)  # Another retry may have removed it meanwhile.
         known = self._machine.has_outcome
 
         def is_decided() -> bool:
@@ -70,23 +52,6 @@ class Retries:
             raise RequestTimeout(timeout, outcome_unknown=True) from None
         except Stopped as error:
             raise Stopped(str(error), outcome_unknown=True) from None
-        self._overdue.pop(key, None)
+        self.overdue.pop(key, None)
         runtime.check_state()
         return self._machine.cached_result(call)
-
-
-class _Attempt(msgspec.Struct):
-    """A `Reply` that passes the outcome on, and tells `Retries` about a timeout."""
-
-    retries: Retries
-    call: Call
-    term: Term
-    reply: Reply
-
-    def finish(self, result: Any, error: BaseException | None) -> None:
-        if isinstance(error, RequestTimeout) and error.outcome_unknown:
-            self.retries.note_timeout(self.call, self.term)
-        self.reply.finish(result, error)
-
-    def finish_with(self, continuation: Continuation) -> None:
-        self.reply.finish_with(continuation)

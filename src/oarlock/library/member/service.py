@@ -21,6 +21,7 @@ from typing import Any, cast
 import msgspec
 from msgspec.structs import replace
 
+from oarlock.decoders import msgpack_decoder
 from oarlock.errors import (
     DECODE_ERRORS,
     Busy,
@@ -37,7 +38,7 @@ from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Access
 from oarlock.library.long_polls import too_many_waits
 from oarlock.library.member.frontend import Frontend
-from oarlock.library.member.replies import Continuation, Reply, outcome_of
+from oarlock.library.member.replies import Continuation
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
@@ -62,10 +63,10 @@ from oarlock.library.remote.messages import (
     Wait,
     WaitForLeader,
     WriteSnapshot,
-    decode_request,
     encode,
     frame,
 )
+from oarlock.machine.built_in.sessions import OPEN
 from oarlock.machine.commands import decode_command
 from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.machine.values.calls import Call
@@ -85,6 +86,7 @@ _TIMEOUT_MAX = 24 * 60 * 60.0
 _FAREWELL_SECONDS = 1.0
 """How long a rejected client may take to read the reason."""
 
+_requests: msgspec.msgpack.Decoder[Request | Cancel] = msgpack_decoder(Request | Cancel)  # type: ignore[arg-type]
 _OtherRequest = WaitForLeader | NextChange | Wait | EncodeCall | GetSchema | ReportRequest | AdminRequest
 
 
@@ -94,6 +96,8 @@ class Service(ABC):
     Attributes:
         connections: The connections whose handshake was accepted.
         greeting_bytes_max, frame_bytes_max: The limits on a client's first frame, and on later ones.
+        should_respond: If set, it is called before each response, with the error if the request has failed.
+            It returns False to drop the response, so that the client retries.
     """
 
     greeting_bytes_max: int
@@ -102,6 +106,7 @@ class Service(ABC):
     def __init__(self, frontend: Frontend) -> None:
         self.frontend = frontend
         self.connections: dict[Connection, None] = {}
+        self.should_respond: Callable[[BaseException | None], bool] | None = None
 
     def protocol(self) -> Connection:
         """Create the asyncio protocol for a new connection."""
@@ -117,16 +122,13 @@ class Service(ABC):
     def closed(self, connection: Connection) -> None:
         self.connections.pop(connection, None)
 
-    def should_respond(self, error: BaseException | None) -> bool:
-        """Called before each response. Return False to drop the response, so that the client retries."""
-        return True
-
     def knows_epoch(self, connection: Connection) -> bool:
         """Whether the indexes that a client has seen are certainly those of the current epoch."""
         return True
 
-    def submit(self, connection: Connection, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
-        self.frontend.start(call, data, timeout, reply)
+    async def open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
+        """Replicate the command that opens a session. Raises `Busy` if the client may not have another."""
+        return await self.frontend.send(call, data, timeout)
 
     def check_backup(self) -> None:  # noqa: B027
         """Raise `UsageError` unless clients are allowed to choose the path of a backup file."""
@@ -195,6 +197,7 @@ class Connection(asyncio.Protocol):
         self.is_before_0_4 = False  # compat-client: 0.3
         self.transport: asyncio.Transport
         self._service = service
+        self._should_respond = service.should_respond
         self._machine = service.frontend.machine
         self._reads = service.frontend.reads
         self._queries = service.frontend.waits.queries
@@ -300,7 +303,7 @@ class Connection(asyncio.Protocol):
     def _start(self, number: int, data: bytes) -> None:
         request: Request | Cancel | OarlockError
         try:
-            request = decode_request(data)
+            request = _requests.decode(data)
         except (TypeError, *DECODE_ERRORS) as error:
             request = UsageError(f"the member does not understand the request, and may be older: {error}")
         if isinstance(request, Cancel):
@@ -399,12 +402,12 @@ class Connection(asyncio.Protocol):
     def _send_result(self, pending: _Pending, outcome: bytes | Result) -> None:
         result = outcome if isinstance(outcome, Result) else Result(outcome, self._machine.applied_index)
         response = _frame_of(pending, result)
-        if self._service.should_respond(None):
+        if self._should_respond is None or self._should_respond(None):
             self._send(pending, response)
 
     async def _send_failure(self, pending: _Pending, failure: Failure, error: BaseException) -> None:
         await self._drain()
-        if self._service.should_respond(error):
+        if self._should_respond is None or self._should_respond(error):
             failure = replace(failure, index=self._machine.applied_index)
             self._send(pending, self._failure_frame(pending.number, failure))
 
@@ -453,14 +456,15 @@ class Connection(asyncio.Protocol):
     # ---- Commands
 
     def _start_command(self, pending: _Pending, request: Submit, timeout: float) -> None:
-        if self._unstarted or self._turns or self._machine.applied_index < request.after:
-            self.continue_in_task(pending, partial(self._submit_in_turn, request, timeout))
-        else:
-            self._service.submit(self, decode_command(request.call), request.call, timeout, pending)
-
-    async def _submit_in_turn(self, request: Submit, timeout: float) -> bytes:
-        """Submit a command once this member has caught up, and after all that have arrived before it."""
         call = decode_command(request.call)
+        must_wait = self._unstarted or self._turns or self._machine.applied_index < request.after
+        if must_wait or call.name == OPEN:
+            self.continue_in_task(pending, partial(self._submit_in_turn, call, request, timeout))
+        else:
+            self._service.frontend.start(call, request.call, timeout, pending)
+
+    async def _submit_in_turn(self, call: Call, request: Submit, timeout: float) -> bytes:
+        """Submit a command once this member has caught up, and after all that have arrived before it."""
         if self._turns or self._machine.applied_index < request.after:
             deadline = self._loop.time() + timeout
             self._turns.append(turn := asyncio.Event())
@@ -476,7 +480,9 @@ class Connection(asyncio.Protocol):
                 if self._turns:
                     self._turns[0].set()
             timeout = max(deadline - self._loop.time(), 0.001)
-        return await outcome_of(self._service.submit, self, call, request.call, timeout)
+        if call.name == OPEN:
+            return await self._service.open_session(self, call, request.call, timeout)
+        return await self._service.frontend.send(call, request.call, timeout)
 
     async def _catch_up(self, after: int, timeout: float) -> None:
         """Wait until this member has applied an index. Raises `UsageError` if the cluster has lost it."""

@@ -41,6 +41,7 @@ class SharedService(Service):
 
     def __init__(self, access: LocalAccess, greeting: Hello) -> None:
         super().__init__(access.frontend)
+        self.should_respond = self._before_response
         self._access = access
         self._greeting = greeting
         self._codes: dict[Connection, int] = {}
@@ -97,7 +98,7 @@ class SharedService(Service):
     def knows_epoch(self, connection: Connection) -> bool:
         return connection not in self._early
 
-    def should_respond(self, error: BaseException | None) -> bool:
+    def _before_response(self, error: BaseException | None) -> bool:
         if isinstance(error, Stopped) and self._exiting and not self._access.removed.done():
             return False
         self._current_update()  # before the response, so that a worker sees a change that it has made

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 from oarlock.machine.built_in.extensions import Extensions
@@ -17,8 +17,6 @@ from oarlock.machine.snapshots.state_sums import Checkable, StateSums
 from oarlock.machine.values.compatibility import Types
 
 T = TypeVar("T")
-Dispatch = Callable[[Sequence[Command], int], list[Any]]
-"""Applies entries, like `Machine.apply`. An index of 0 leaves the applied index as it is."""
 
 
 class Backend(ABC):
@@ -68,10 +66,6 @@ class Backend(ABC):
     @abstractmethod
     def has_sums(self) -> bool:
         """Whether checksums of the state can be computed as a snapshot would restore it."""
-
-    def apply(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        """Pass entries to the dispatcher, in groups that suit this backend."""
-        return dispatch(commands, applied_index)
 
     def read(self, query: Callable[[], T]) -> T:
         """Run a query."""

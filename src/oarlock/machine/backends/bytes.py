@@ -18,7 +18,7 @@ from typing import Any, cast
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
-from oarlock.machine.backends.base import Backend, Dispatch
+from oarlock.machine.backends.base import Backend
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.byte_commands import MachineCommands
@@ -38,6 +38,8 @@ from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, KnownSums, StateSums
 from oarlock.machine.values.calls import decode_call
 
+Dispatch = Callable[[Sequence[Command], int], list[Any]]
+"""Applies entries, like `Machine.apply`. An index of 0 leaves the applied index as it is."""
 _MAGIC, _EXTENDED_MAGIC = b"\xc1\x01", b"\xc1\x02"
 """The snapshot prefix: a byte that MessagePack never uses, followed by the format number.
 
@@ -166,6 +168,7 @@ class BytesBackend(Backend):
         self._busy = False
 
     def apply(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        """Pass entries to the dispatcher, in the groups in which the `Machine` gets them."""
         return run_steps(self._steps(dispatch, commands, applied_index))
 
     def _steps(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> Steps:

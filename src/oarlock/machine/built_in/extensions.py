@@ -153,6 +153,8 @@ class Extensions(StateMachine):
         The arguments are the key, or are empty if too many keys of a collection have expired to name them.
         """
         for prefix, deadlines in self.deadlines.items():
+            if deadlines.earliest > now:
+                continue
             if (keys := deadlines.expire(now, self.cleanup)) is None:
                 self.cleanup.add_sweep(deadlines, deadlines.sweep)
                 yield prefix, ()

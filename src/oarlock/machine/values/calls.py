@@ -268,6 +268,10 @@ class MethodSignature:
             return arguments
         return self._with_details(arguments, call, as_0_3=level < Since.EXACT_DETAILS)  # compat-data: 0.3
 
+    def is_plain_call(self, call: Call) -> bool:
+        """Whether a call is valid and has no records, so that it means the same to every member's class."""
+        return self._is_nameless and call.defaults is None and self._plain_arguments(call) is not None
+
     def _plain_arguments(self, call: Call) -> list[Any] | None:
         """Decode a call that needs only `decoders`. Return None for any other call, or an invalid one."""
         if (

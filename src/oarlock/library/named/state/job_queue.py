@@ -161,7 +161,7 @@ class JobQueue(PriorityQueue[bytes]):
 
     def add(self, item: bytes, priority: int, delay: float, key: str) -> int:
         """Append an item, and return its ID. The caller has checked the key and the capacity."""
-        due, history = due_after(delay), None
+        due, history = due_after(delay) if delay else 0.0, None
         if self.has_histories:
             # A new queue begins above the tokens and IDs of the deleted ones.
             self._last_id = max(self._last_id or self._last_token, running_epoch())
