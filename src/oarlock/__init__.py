@@ -119,7 +119,7 @@ else:
         },
     )
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 __all__ = [
     "Busy",
