@@ -104,7 +104,7 @@ async def test_a_member_that_lags_catches_up_with_any_kind_of_entry(members, con
     client = await connect(follower)
     assert client.greeting.index < seen
     numbers = client.send(*requests_after(seen))
-    await until(lambda: len(members.running[follower]._access.started()._reads) >= len(numbers))
+    await until(lambda: members.running[follower]._access.started()._reads.count >= len(numbers))
     release()
     for number in numbers:
         response = await client.receive(number)

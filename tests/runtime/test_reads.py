@@ -144,7 +144,7 @@ async def test_in_any_schedule_each_read_is_answered_once_and_none_is_stale(
     await world.settle()
     assert not world.stale
     assert all(len(answers) == 1 for answers in world.answers)
-    assert world.reads._count == 0
+    assert world.reads.count == 0
     if not stop_early:
         assert not world.reads.queued
         assert not world.reads._requested

@@ -12,7 +12,7 @@ from oarlock.machine.values.encoded import header
 SLICE_BYTES = 128 << 10
 """A value is *large* if it has more bytes than this. No slice has more."""
 _SLICE_SHARE = 4
-"""A slice aims at this fraction of the limit, which takes a few milliseconds to decode even as small records.
+"""A slice aims at the limit divided by this, which takes a few milliseconds to decode even as small records.
 
 The event loop may have to wait for one slice after each of its system calls, until it has the GIL again.
 """
