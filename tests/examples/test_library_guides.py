@@ -6,21 +6,27 @@ import ast
 import asyncio
 import contextlib
 import re
+import shutil
 import subprocess
 import sys
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import partial
+from itertools import product
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import pytest
 
 import oarlock
+import oarlock.sync
+from oarlock.batteries import Dict
 from oarlock.machine import at_version
 from oarlock.server.processes import HOST, PortReservation
-from tests.polling import PATIENCE, until
+from oarlock.sim import StormFailed, storm
+from tests.deployments import banks
+from tests.polling import PATIENCE, insist, until
 from tests.test_docs import ROOT, blocks
 
 SECRET = "the secret of the guides' examples"
@@ -185,3 +191,116 @@ async def test_the_shop_for_a_large_state_restarts_from_its_snapshot(reader: Rea
         await replica.snapshot()
     async with reader.member(restarted := shop()):
         assert restarted.articles == {1: oar}
+
+
+async def test_the_bank_skips_the_entry_that_has_stopped_it(
+    reader: Reader, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Growing(banks.Bank):
+        @oarlock.command
+        def grow(self) -> None:
+            self.grow()
+
+    async with reader.member(Growing()) as replica:
+        await replica.submit(Growing.deposit, "ann", 100)
+        with pytest.raises(oarlock.Stopped):
+            await replica.submit(Growing.grow)
+    marker = re.findall(r'skip=\["(.*?)"\]', caplog.text)[0]
+    _, skip = examples("guide/library/deploy")
+    # The example omits the body of the class, so it inherits one.
+    skip = skip.replace("1234:0a1b2c3d", marker).replace("oarlock.StateMachine", "Growing")
+    await reader.run(skip, Growing=Growing)
+    async with reader.member(reader.names["Bank"]()) as replica:
+        assert await replica.submit(Growing.deposit, "ann", 1) == 101
+
+
+def short_storm(machine: Any, seeds: Iterable[int] = (1,), **options: Any) -> None:
+    storm(machine, seeds=seeds, members=3, seconds=1.0, fresh_processes=False, **options)
+
+
+async def test_a_storm_calls_the_bank_with_the_chosen_arguments(reader: Reader) -> None:
+    class Bank(oarlock.StateMachine):
+        @oarlock.command
+        def open(self, who: str) -> None:
+            calls.add(("open",))
+
+        @oarlock.command
+        def transfer(self, giver: str, taker: str, amount: int) -> None:
+            calls.add((giver, taker, amount))
+
+    calls: set[tuple[Any, ...]] = set()
+    storms: list[Callable[[], None]] = []
+    await reader.run(
+        examples("guide/library/test-your-state-machine")[1],
+        Bank=Bank,
+        storm=lambda machine, **options: storms.append(partial(short_storm, machine, **options)),
+    )
+    with_commands, with_operations = storms
+    await asyncio.to_thread(with_commands)
+    assert {("open",)} < calls <= {("open",), *product("abc", "abc", [5])}
+    calls.clear()
+    await asyncio.to_thread(with_operations)
+    assert set() < calls <= set(product("a", "bc", range(1, 10)))
+
+
+def test_a_storm_passes_a_declared_change_and_fails_an_undeclared_one() -> None:
+    class Doubling(banks.Accounts):
+        @oarlock.command
+        def deposit(self, who: str, amount: int) -> int:
+            return self._add(who, 2 * amount)
+
+    deployment = examples("guide/library/test-your-state-machine")[2]
+    names = {"storm": short_storm, "BankV1": banks.Bank}
+    exec(deployment, {**names, "BankV2": banks.Limited2})
+    with pytest.raises(StormFailed, match="deposit"):
+        # Not every short run finds the change. The storm ends at the first that does.
+        exec(deployment, {**names, "BankV2": Doubling, "storm": partial(short_storm, seeds=range(40))})
+
+
+async def test_a_replay_names_the_command_whose_result_has_changed(reader: Reader) -> None:
+    page = ROOT / "docs/guide/library/test-your-state-machine.md"
+    replay, shown = blocks(page, "python")[3], blocks(page, "text")[1]
+    async with reader.member(banks.Bank()) as replica:
+        await replica.submit(banks.Bank.deposit, "ann", 70)
+    await asyncio.to_thread(shutil.copytree, "a", "copy-of-data")
+    await reader.run(replay, BankV2=banks.Limited2)
+    with pytest.raises(oarlock.IncompatibleCode) as raised:
+        await reader.run(replay, BankV2=banks.Limited)
+    assert re.sub(r"index \d+", "index 4", f"IncompatibleCode: {raised.value}\n") == shown
+
+
+async def test_a_member_for_users_of_pysyncobj_adds_itself_and_hears_of_the_leader(
+    reader: Reader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def on_state_changed(is_leader: bool, leader: str | None) -> None:
+        if leader is not None:
+            votes = reader.names["votes"]
+            insist(has_been_promoted)
+            heard.append((is_leader, leader, votes.submit(reader.names["Votes"].add, "ann", 1)))
+            raise EOFError  # The example would otherwise run for ever.
+
+    def has_been_promoted() -> None:
+        assert {member.name for member in reader.names["votes"].members if member.voter} == {"a", "d"}
+
+    heard: list[tuple[bool, str, int]] = []
+    _, program, *_, fourth, _ = examples("guide/library/from-pysyncobj")
+    await reader.run(program.partition("with Replica(")[0])
+    patient = partial(oarlock.sync.Replica, request_timeout=PATIENCE, election_timeout=30)
+    reader.names.update(Replica=patient, on_state_changed=on_state_changed)
+    monkeypatch.setenv("SECRET", SECRET)
+    async with reader.member(reader.names["Votes"]()) as first:
+        await first.submit(reader.names["Votes"].add, "ann", 2)
+        with pytest.raises(EOFError):
+            await asyncio.to_thread(exec, reader.with_free_ports(fourth), reader.names)
+    assert heard == [(False, "a", 3)]
+
+
+def test_the_prices_are_copied_from_pysyncobj(reader: Reader) -> None:
+    # PySyncObj is no dependency of the tests. Its `rawData` returns a plain dictionary.
+    old_prices, prices = SimpleNamespace(rawData=lambda: {"oar": 5, "sail": 70}), Dict[str, int]()
+    with oarlock.sync.Replica(
+        prices, name="a", data_dir="a", initial_cluster=reader.names["peers"], request_timeout=PATIENCE
+    ) as replica:
+        names = {"replica": replica, "prices": prices, "old_prices": old_prices}
+        exec(examples("guide/library/from-pysyncobj")[-1], names)
+        assert [replica.query(prices.get, item) for item in ("oar", "sail")] == [5, 70]
