@@ -18,8 +18,7 @@ LIBRARY = "examples/test_library_guides.py"
 OPERATIONS = "test_operations_guides.py"
 REMOTE = "remote/test_guides.py"
 TUTORIAL = "examples/test_tutorial.py"
-OTHER_LIBRARY = None
-"""A program for another library, which a page shows for comparison. No test runs it."""
+OTHER_LIBRARY = "examples/test_other_libraries.py"
 
 RUN_BY = {
     "README.md": [TUTORIAL, DOCS, DOCS],
@@ -68,5 +67,5 @@ def test_every_program_of_a_guide_is_assigned_to_a_test() -> None:
             found[page.relative_to(ROOT).as_posix()] = count
     assert found == {page: len(files) for page, files in RUN_BY.items()}
     for files in RUN_BY.values():
-        for file in filter(None, files):
+        for file in files:
             assert (ROOT / "tests" / file).is_file()
