@@ -106,6 +106,16 @@ def test_files_that_a_tool_has_written_again_work_and_can_be_changed(layout: str
     assert [each.port for each in find_endpoints("cluster/client.toml").all] == [7101, 7101, 1]
 
 
+def test_init_tells_to_copy_only_the_files_of_other_hosts(capsys: pytest.CaptureFixture[str]) -> None:
+    capsys.readouterr()
+    assert run(["replica", "init", "other", "a=127.0.0.1", "b=localhost", "c=::1"]) == 0
+    assert capsys.readouterr().out.splitlines()[:3] == [
+        f"Start {name} with: oarlock replica serve --config other/{name}.toml" for name in "abc"
+    ]
+    assert run(["replica", "init", "far", "a=a.test"]) == 0
+    assert capsys.readouterr().out.startswith("Copy far/a.toml to a.test, and run there: ")
+
+
 def test_the_authority_of_another_cluster_renews_nothing() -> None:
     assert run(["replica", "init", "other", "a=127.0.0.1"]) == 0
     shutil.copy("other/authority.pem", "cluster")

@@ -93,7 +93,10 @@ def _init(directory: Path, hosts: tuple[str, ...], days: int) -> None:
 
 
 def _explain_start(path: Path, host: str) -> None:
-    click.echo(f"Copy {path} to {host}, and run there: oarlock replica serve --config {path}")
+    from oarlock.host.addresses import is_loopback
+
+    how = f"Start {path.stem} with" if is_loopback(host) else f"Copy {path} to {host}, and run there"
+    click.echo(f"{how}: oarlock replica serve --config {path}")
 
 
 @command("serve", short_help="Run a member with locks and queues, or with your class.")
