@@ -273,8 +273,8 @@ async def test_a_member_sends_nothing_to_a_listener_with_another_secret(team: Te
     [
         (NEW, OLD, "it has another secret"),
         ([NEW, OLD], OLD, "it does not accept this member's secret"),
-        (None, OLD, "it has no secret, but the other member has one"),
-        (OLD, None, "it has no secret, but the other member has one"),
+        (None, OLD, "only one of the two members has a secret"),
+        (OLD, None, "only one of the two members has a secret"),
     ],
 )
 async def test_a_join_with_the_wrong_secret_says_so_on_both_sides(
@@ -301,6 +301,40 @@ async def test_a_join_with_the_wrong_secret_says_so_on_both_sides(
 async def test_initial_members_with_different_secrets_say_so_in_their_status(team: Team) -> None:
     async with team.make("a", secret=OLD) as a, team.make("b", secret=NEW) as b, team.make("c") as c:
         await until(lambda: all(repr(each.status().peers).count("same secret") == 2 for each in (a, b, c)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("ours", "theirs"), [(NEW, OLD), (None, OLD), (OLD, None)])
+async def test_the_timeouts_of_an_initial_member_name_the_peer_with_another_secret(
+    team: Team, ours: str | None, theirs: str | None
+) -> None:
+    async with team.make("a", secret=theirs), team.make("b", secret=ours) as b:
+        await until(lambda: "same secret" in repr(b.status().peers))
+        hasty = b.within(0.05)
+        for call in (
+            lambda: hasty.submit(Counter.add, 1),
+            lambda: hasty.query(Counter.read),
+            lambda: b.wait_for_leader(0.05),
+        ):
+            with pytest.raises(
+                oarlock.RequestTimeout, match=f"a at {team.peers['a']}: [^;]*same secret"
+            ) as raised:
+                await call()
+            for unwanted in ("has not started", "unsafe", "it has no secret", OLD, NEW):
+                assert unwanted not in str(raised.value)
+
+
+@pytest.mark.slow
+async def test_a_join_with_the_wrong_secret_does_not_blame_an_address_that_is_down(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oarlock.node.replacement.RETRY_SECONDS", 0.0)
+    addresses = [team.peers["a"], team.peers["c"]]
+    async with alone(team, secret=OLD):
+        joining = team.make("b", initial_cluster=None, join=addresses, peer_url=team.peers["b"], secret=NEW)
+        with pytest.raises(oarlock.UsageError, match=f"{addresses[0]}: it has another secret") as raised:
+            await joining.start()
+    assert "that is running" not in str(raised.value)
 
 
 # ---- Other arguments

@@ -12,6 +12,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from pydantic import SecretBytes, SecretStr
 from rich.pretty import pretty_repr
 
 from oarlock.errors import UsageError
@@ -55,6 +56,9 @@ def test_a_secret_is_the_same_however_it_was_saved(saved: Any) -> None:
         ({SECRET}, "not set"),
         ([None], "not NoneType"),
         (Path(SECRET), "read_text"),
+        (SecretStr(SECRET), r"not SecretStr: pass its \.get_secret_value\(\)$"),
+        ([SecretBytes(SECRET.encode())], r"secret\[0\] .* not SecretBytes: pass its \.get_secret_value"),
+        (1234, "not int: pass the text of the secret$"),
         (os.path.abspath(__file__), "path of a file"),
         (os.path.relpath(__file__), "path of a file"),
     ],

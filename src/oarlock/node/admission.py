@@ -39,6 +39,7 @@ from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
 from oarlock.storage import Incarnations
+from oarlock.tls.secret import reports_mismatch
 from oarlock.transport.handshake import TOO_OLD, HandshakePolicy
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Landmark, RejectionCode
 
@@ -538,6 +539,13 @@ class Admission(HandshakePolicy):
         if not missing:
             return ""
         needed = _needed(len(self._configuration().voters), needs_all=self._needs_all)
+        waiting = (
+            "this member has no data yet, and participates once the other initial members confirm that it "
+            f"never had any: the first start needs {needed} initial members. It waits for "
+            f"{', '.join(missing)}"
+        )
+        if reports_mismatch(waiting):
+            return waiting  # None of the advice below helps while the secrets differ.
         elsewhere = (
             "If you have corrected its list of initial members, start it with an empty data directory, "
             "because it keeps the list of its first start. If its cluster runs elsewhere, stop it, run "
@@ -549,9 +557,7 @@ class Admission(HandshakePolicy):
                 "start them. If its cluster runs elsewhere, start it with "
             )
         return (
-            "this member has no data yet, and participates once the other initial members confirm that it "
-            f"never had any: the first start needs {needed} initial members. It waits for "
-            f"{', '.join(missing)}. {elsewhere}{wording().join_setting}. If those members cannot be "
+            f"{waiting}. {elsewhere}{wording().join_setting}. If those members cannot be "
             f"started, use {wording().skip_bootstrap_setting}: if it ever had data, that can lose "
             "acknowledged writes"
         )

@@ -21,6 +21,7 @@ from oarlock.node.self_adding import Callers, has_added_itself
 from oarlock.raft.types import Change, Configuration, Member
 from oarlock.runtime import Runtime
 from oarlock.runtime.replacement import add_replacement, predecessors
+from oarlock.tls.secret import reports_mismatch
 from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, is_unknown, member_for
 from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 
@@ -72,7 +73,11 @@ async def retry_join(
             elif refused_since is not None and clock() - refused_since > limit:
                 raise
             elif not refused and clock() - began > RETRY_SECONDS:
-                raise UsageError(f"{error}. Give the peer URL of a member that is running") from error
+                # A member that has another secret is running, and the error already names the way out.
+                advice = (
+                    "" if reports_mismatch(str(error)) else ". Give the peer URL of a member that is running"
+                )
+                raise UsageError(f"{error}{advice}") from error
         await asyncio.sleep(_PAUSE_SECONDS)
 
 

@@ -26,9 +26,11 @@ SECRETS_MAX = 4
 """A rotation needs two secrets, and each one delays the start by a key derivation."""
 HOW_TO_CREATE = "create one with `openssl rand -hex 32`"
 
-NO_SECRET = "it has no secret, but the other member has one: give all members the same secret"
-ANOTHER_SECRET = "it has another secret, or none: give all members the same secret"
-DISTRUSTS_US = "it does not accept this member's secret: give all members the same secret"
+_WAY_OUT = "give all members the same secret"
+NO_SECRET = f"only one of the two members has a secret: {_WAY_OUT}"
+"""Both ends of the connection report this text, so it must be true for either."""
+ANOTHER_SECRET = f"it has another secret, or none: {_WAY_OUT}"
+DISTRUSTS_US = f"it does not accept this member's secret: {_WAY_OUT}"
 _MISMATCHES = {
     "CERTIFICATE_VERIFY_FAILED": ANOTHER_SECRET,
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": NO_SECRET,
@@ -123,9 +125,23 @@ class SecretContext(MandatoryTls):
     sslobject_class = _SecretConnection
 
 
+def reports_mismatch(text: str) -> bool:
+    """Return whether an error text includes a handshake that failed because the secrets differ."""
+    return _WAY_OUT in text
+
+
 def _raise_if_mismatch(error: ssl.SSLError) -> None:
     if why := _MISMATCHES.get(getattr(error, "reason", "")):
         raise SecretMismatch(why) from error
+
+
+def _how_to_pass(secret: object) -> str:
+    """Return what to pass instead of an object that is no string."""
+    if hasattr(type(secret), "get_secret_value"):  # Pydantic's `SecretStr` and `SecretBytes`
+        return "pass its .get_secret_value()"
+    if isinstance(secret, os.PathLike):
+        return "to use a file, pass Path(…).read_text()"
+    return "pass the text of the secret"
 
 
 def _normalized(secret: object, name: str) -> bytes:
@@ -137,8 +153,8 @@ def _normalized(secret: object, name: str) -> bytes:
             secret = "\0"  # refused below, because the cause of this error would carry the secret
     if not isinstance(secret, str):
         raise UsageError(
-            f"{name} must be a string or a list of strings, not {type(secret).__name__}: to use a file, "
-            "pass Path(…).read_text()"
+            f"{name} must be a string or a list of strings, not {type(secret).__name__}: "
+            f"{_how_to_pass(secret)}"
         )
     text = unicodedata.normalize("NFC", secret.removeprefix("\ufeff").strip())
     if "\n" in text:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from oarlock.errors import RequestTimeout, WrongVersion
+from oarlock.library.connections import secret_mismatch
 from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code
@@ -173,7 +174,8 @@ class PeerCode:
             async with asyncio.timeout(timeout):
                 await self._runtime.until(lambda: self.known)
         except TimeoutError:
-            raise RequestTimeout(timeout, False, "a majority of the members has not started") from None
+            why = secret_mismatch(self._runtime.status()) or "a majority of the members has not started"
+            raise RequestTimeout(timeout, False, why) from None
 
     def check(self, call: Call) -> None:
         """Raise `WrongVersion` if a running member, or the majority, could not apply a call."""

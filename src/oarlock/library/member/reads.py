@@ -18,11 +18,12 @@ from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, UsageError
 from oarlock.host.clock import suspended
 from oarlock.host.timeouts import wait_for
 from oarlock.library.changes import StateChange, change_since
+from oarlock.library.connections import disconnected_peers, secret_mismatch
 from oarlock.library.methods import Methods
 from oarlock.library.remote.messages import ROLLED_BACK
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.machine.clock import QueryClock
-from oarlock.runtime import Runtime, Status
+from oarlock.runtime import Runtime
 from oarlock.runtime.reads import OnReady
 
 T = TypeVar("T")
@@ -110,6 +111,10 @@ class Reads:
             if not self.holding:
                 raise
             await self._retry_barrier(timeout)
+        except RequestTimeout as error:
+            if why := secret_mismatch(self.runtime.status()):
+                raise RequestTimeout(error.seconds, False, why) from None
+            raise
         self._suspended = seconds
         if not self._trusted.is_set():
             with suppress(TimeoutError):
@@ -224,12 +229,3 @@ class Reads:
             if change.commands or change.replaced:
                 return change
             after = change.index  # only the built-in locks have changed
-
-
-def disconnected_peers(status: Status) -> str:
-    """Describe in one line which peers are disconnected, and why; "" if all are connected."""
-    return "; ".join(
-        f"{peer.name or peer.id} at {connection.address}: {connection.last_error or 'no connection yet'}"
-        for peer in status.peers
-        if (connection := peer.connection) and not connection.connected
-    )
