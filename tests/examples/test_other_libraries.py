@@ -22,7 +22,14 @@ from tests.test_docs import ROOT, blocks
 pytestmark = pytest.mark.peers
 
 GUIDE = ROOT / "docs/guide"
-ETCD3 = ["grpcio==1.86.1", "protobuf==3.20.3", "six==1.17.0", "tenacity==9.2.1", "typing-extensions==4.16.0"]
+ETCD3 = [
+    "etcd3==0.12.0",
+    "grpcio==1.86.1",
+    "protobuf==3.20.3",
+    "six==1.17.0",
+    "tenacity==9.2.1",
+    "typing-extensions==4.16.0",
+]
 ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
 
 
