@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oarlock.runtime import Status
+from oarlock.runtime import Runtime, Status
 from oarlock.tls.secret import reports_mismatch
 
 
@@ -15,7 +15,9 @@ def disconnected_peers(status: Status) -> str:
     )
 
 
-def secret_mismatch(status: Status) -> str:
+def secret_mismatch(runtime: Runtime) -> str:
     """Return `disconnected_peers` if the secret of one of them differs from this member's, or else ""."""
-    peers = disconnected_peers(status)
-    return peers if reports_mismatch(peers) else ""
+    # A status is too expensive for each of the requests that time out together in an outage.
+    if not any(map(reports_mismatch, runtime.connection_errors())):
+        return ""
+    return disconnected_peers(runtime.status())

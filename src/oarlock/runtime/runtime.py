@@ -771,6 +771,11 @@ class Runtime:
         status = self._transport.peer_status().get(member)
         return status is not None and status.connected
 
+    def connection_errors(self) -> list[str]:
+        """Return the latest error of each connection that is down."""
+        connections = self._transport.peer_status().values()
+        return [each.last_error for each in connections if each.last_error and not each.connected]
+
     @property
     def others(self) -> list[NodeId]:
         """The other members, including learners."""

@@ -174,7 +174,7 @@ class PeerCode:
             async with asyncio.timeout(timeout):
                 await self._runtime.until(lambda: self.known)
         except TimeoutError:
-            why = secret_mismatch(self._runtime.status()) or "a majority of the members has not started"
+            why = secret_mismatch(self._runtime) or "a majority of the members has not started"
             raise RequestTimeout(timeout, False, why) from None
 
     def check(self, call: Call) -> None:

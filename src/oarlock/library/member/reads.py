@@ -112,7 +112,7 @@ class Reads:
                 raise
             await self._retry_barrier(timeout)
         except RequestTimeout as error:
-            if why := secret_mismatch(self.runtime.status()):
+            if why := secret_mismatch(self.runtime):
                 raise RequestTimeout(error.seconds, False, why) from None
             raise
         self._suspended = seconds
