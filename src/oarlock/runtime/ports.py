@@ -216,6 +216,9 @@ class PeerStatus(Protocol):
     @property
     def connected(self) -> bool: ...
 
+    @property
+    def last_error(self) -> str: ...
+
 
 class Transport(Protocol):
     """Carries messages and snapshots between this process and the other members of its Raft groups.
