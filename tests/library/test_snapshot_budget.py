@@ -118,10 +118,10 @@ def test_a_trickle_of_checksums_is_synced_rarely_and_a_page_at_once(
         files.add_results(1, bytes(SUM_BYTES))
         files.tidy(0)
         monkeypatch.setattr(os, "fsync", synced.append)
-        for index in range(2, 32):
+        for index in range(2, 152):
             files.add_results(index, bytes(SUM_BYTES))
             files.tidy(0)
-        assert len(synced) == 2
-        files.add_results(32, bytes(4096))
+        assert len(synced) == 1
+        files.add_results(152, bytes(4096))
         files.tidy(0)
-        assert len(synced) == 3
+        assert len(synced) == 2

@@ -1,7 +1,7 @@
 """`ChecksumFiles`: stores the checksums of what a member has applied, so that a replay can be checked.
 
 The directory contains files of about a megabyte, each named after the first log index that the file may
-contain. A record is written before its commands are acknowledged, but fsync runs only every few seconds.
+contain. A record is written before its commands are acknowledged, but fsync runs only in the background.
 Records therefore survive a process crash, but a power failure can lose the latest records. A command without
 a stored checksum is not verified on replay.
 """
@@ -30,8 +30,11 @@ _log = logging.getLogger("oarlock.library")
 
 DIRECTORY = "checksums"
 _FILE_BYTES = 1 << 20
-_SYNC_BYTES, _SYNC_CALLS = 4096, 15
-"""Less than a page is only synced by every so many calls of `tidy`, because a sync writes several pages."""
+_SYNC_BYTES, _SYNC_CALLS = 4096, 150
+"""Less than a page is only synced by every so many calls of `tidy`, because a sync writes several pages.
+
+Linux writes it back within about half a minute anyway.
+"""
 _NAME = re.compile(r"[0-9a-f]{16}\.sums")
 _HEADER = struct.Struct("<BQI")
 """A record's header: kind, index and data size. The data follows, then a CRC-32 of header and data."""
