@@ -18,6 +18,7 @@ from __future__ import annotations
 import argparse
 import json
 import math
+import mmap
 import subprocess
 import sys
 import tempfile
@@ -40,7 +41,6 @@ TITLES = (
     *("longest collection", "slowest call", "running memory", "peak memory"),
 )
 SAMPLE_SECONDS = 0.25
-"""Reading the PSS of a large process takes some ten milliseconds."""
 SECONDS_MAX = 1200
 
 
@@ -53,6 +53,19 @@ def pss_of(pid: int) -> int:
         for children in Path(f"/proc/{pid}/task").glob("*/children"):
             total += sum(pss_of(int(each)) for each in children.read_text().split())
     return total
+
+
+def memory_of(pid: int) -> int:
+    """Return `pss_of` a process that has a child, and otherwise its resident size, which is slightly larger.
+
+    Reading the PSS locks the process's address space for tens of milliseconds. A thread that maps memory
+    meanwhile waits with the GIL, so the measurement itself would pause a member that is loading a state.
+    """
+    with suppress(OSError):
+        if any(each.read_text() for each in Path(f"/proc/{pid}/task").glob("*/children")):
+            return pss_of(pid)
+        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * mmap.PAGESIZE
+    return 0
 
 
 class Member:
@@ -173,7 +186,7 @@ class Cluster:
         while not is_last:
             is_last = done.wait(SAMPLE_SECONDS)
             for member in self.running():
-                member.peak_memory = max(member.peak_memory, pss_of(member.process.pid))
+                member.peak_memory = max(member.peak_memory, memory_of(member.process.pid))
 
 
 def run(python: str, system: str, records: int, kind: str, phases: list[str]) -> Iterator[list[str]]:
