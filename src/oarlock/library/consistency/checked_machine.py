@@ -26,13 +26,16 @@ from oarlock.library.consistency.replay_check import ReplayCheck
 from oarlock.library.large_captures import LargeCapture, LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
+from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.fingerprints import REMEMBERED
 from oarlock.machine.ports import Steps, TakesLong, UnreadableSnapshot, run_steps
 from oarlock.machine.snapshots.census import Stepwise
+from oarlock.machine.snapshots.cursor import Chunks
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 from oarlock.machine.snapshots.writer import OMISSION_ADVICE
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
+from oarlock.runtime.pacing import with_rests
 from oarlock.storage.datadir import DataDir, unusable
 
 _log = logging.getLogger("oarlock.library")
@@ -226,6 +229,10 @@ class CheckedMachine:
             raise
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
+        is_running = self.captures is not None
+        if is_running and isinstance(chunks, Chunks) and isinstance(self.adapter.backend, ObjectBackend):
+            again = chunks.again
+            chunks = Chunks(lambda: with_rests(again()))
         try:
             return self.adapter.prepare(chunks)
         except NewerVersion:
