@@ -12,8 +12,10 @@ module. So no import is postponed to a moment when it could block an event loop,
 
 from __future__ import annotations
 
+import gc
 import sys
 from importlib import import_module
+from types import ModuleType
 
 
 def export_lazily(package: str, names_by_module: dict[str, str]) -> None:
@@ -29,7 +31,7 @@ def export_lazily(package: str, names_by_module: dict[str, str]) -> None:
 
     def load(name: str) -> object:
         if name in modules:
-            namespace[name] = getattr(import_module(modules[name], package), name)
+            namespace[name] = getattr(_import_without_collections(modules[name], package), name)
             return namespace[name]
         missing = AttributeError(f"module {package!r} has no attribute {name!r}")
         if name.startswith("_") or not name.isidentifier():
@@ -42,3 +44,17 @@ def export_lazily(package: str, names_by_module: dict[str, str]) -> None:
 
     namespace["__getattr__"] = load
     namespace["__dir__"] = lambda: sorted(namespace["__all__"])
+
+
+def _import_without_collections(module: str, package: str) -> ModuleType:
+    """Import a module while the garbage collector is paused, which saves a client a twentieth of its start.
+
+    Classes and functions are no garbage, but creating them would trigger some eighty collections.
+    """
+    collects = gc.isenabled()
+    gc.disable()
+    try:
+        return import_module(module, package)
+    finally:
+        if collects:
+            gc.enable()

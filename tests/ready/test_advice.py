@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 import yaml
+from msgspec.structs import astuple
 
 from oarlock.cli.replica.commands import replica_command
 from oarlock.host.advice import GENERAL, READY_MEMBER, Wording, worded_for, wording
@@ -81,8 +82,10 @@ def test_advice_for_the_server_is_detected(text: str) -> None:
 
 def test_each_part_of_the_wording_is_used_and_differs_for_a_ready_member() -> None:
     source = "".join(path.read_text() for name in PACKAGES.split() for path in (SOURCE / name).rglob("*.py"))
-    assert set(re.findall(r"(?:wording\(\)|\bwords)\.(\w+)", source)) >= set(Wording._fields)
-    assert all(general != ready for general, ready in zip(GENERAL, READY_MEMBER, strict=True))
+    assert set(re.findall(r"(?:wording\(\)|\bwords)\.(\w+)", source)) >= set(Wording.__struct_fields__)
+    assert all(
+        general != ready for general, ready in zip(*map(astuple, (GENERAL, READY_MEMBER)), strict=True)
+    )
 
 
 def test_advice_is_worded_where_it_is_made_and_leaves_the_user_s_text_alone() -> None:

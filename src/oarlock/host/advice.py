@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import NamedTuple
+
+import msgspec
 
 
-class Wording(NamedTuple):
+class Wording(msgspec.Struct, frozen=True):
     """The parts of messages that depend on the product. The defaults fit the server and a `Replica`."""
 
     add_member: str = "`oarlock member add`"

@@ -18,13 +18,13 @@ _BOMS = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-_ODD = re.compile(r"[\xa0\xad\u2000-\u200b\u202f\u2060\u3000\ufeff]|(?<![^\s=,\[(])[‘“„]")
+_ODD = r"[\xa0\xad\u2000-\u200b\u202f\u2060\u3000\ufeff]|(?<![^\s=,\[(])[‘“„]"
 """Invisible or lookalike spaces, and typographic quotes at the start of a word."""
 
 
 def odd_character(text: str) -> str:
     """Name the first invisible space or typographic quote in pasted text; "" if there is none."""
-    found = _ODD.search(text)
+    found = re.search(_ODD, text)
     return "" if found is None else f"a {unicodedata.name(found[0]).lower()} (U+{ord(found[0]):04X})"
 
 

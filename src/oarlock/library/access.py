@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import secrets
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
@@ -237,7 +236,7 @@ class Access(ABC):
 
     def new_owner(self) -> str:
         """Return a unique name for the holder of a lock."""
-        return f"{socket.gethostname()}/{os.getpid()}/{secrets.token_hex(8)}"
+        return f"{socket.gethostname()}/{os.getpid()}/{os.urandom(8).hex()}"
 
 
 class MemberAccess(Access):

@@ -13,11 +13,11 @@ from base64 import encodebytes
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple
+
+import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.host import marked_encoding
-from oarlock.host.temporary import temporary_directory
 
 _BEGIN = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----$", re.MULTILINE)
 _BLOCK = re.compile(rb"^-----BEGIN .*?^-----END ", re.MULTILINE | re.DOTALL)
@@ -25,7 +25,7 @@ _BINARY = re.compile(rb"\x30[\x80-\x84]")
 """The first bytes of DER files and PKCS #12 archives: an ASN.1 sequence."""
 
 
-class PemType(NamedTuple):
+class PemType(msgspec.Struct, frozen=True):
     """A kind of PEM content, such as a certificate or a private key."""
 
     what: str
@@ -74,6 +74,8 @@ def as_file(text: bytes) -> Iterator[str]:
             copy.write(text)
             yield f"/proc/self/fd/{copy.fileno()}"
     else:
+        from oarlock.host.temporary import temporary_directory  # It is slow to import, and Linux needs none.
+
         with temporary_directory("certificates") as directory:
             path = Path(directory, "copy.pem")
             path.write_bytes(text)

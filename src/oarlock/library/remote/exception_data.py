@@ -17,7 +17,7 @@ from decimal import Decimal
 from fractions import Fraction
 from functools import reduce
 from pathlib import Path, PurePosixPath
-from typing import Any, NamedTuple
+from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -32,7 +32,7 @@ _VALUES_MAX, _DEPTH_MAX = 10_000, 32
 _SCALARS = (type(None), bool, int, float, str, bytes)
 
 
-class _Kind(NamedTuple):
+class _Kind(msgspec.Struct, frozen=True):
     cls: type
     parts: Callable[[Any], Collection[Any]]
     build: Callable[..., Any]

@@ -51,7 +51,8 @@ def known_to(machines: Collection[object]) -> FindClass:
     scopes += [vars(sys.modules[name]) for name in sorted(modules) if name in sys.modules]
     candidates = [*vars(builtins).values(), *vars(errors).values()]
     candidates += [value for scope in scopes for value in scope.values()]
-    classes = {(module_of(kind), kind.__qualname__): kind for kind in candidates if _is_accepted(kind)}
+    kinds = [each for each in candidates if isinstance(each, type)]
+    classes = {(module_of(kind), kind.__qualname__): kind for kind in kinds if _is_accepted(kind)}
     # One side may run the state machine's module as its main program.
     own = {name: kind for (module, name), kind in classes.items() if module in modules - {"builtins"}}
     return lambda module, name: classes.get((module, name)) or own.get(name)

@@ -192,7 +192,7 @@ def _below(path: str, name: str) -> str:
 # ---- Comparing
 
 
-class Difference(NamedTuple):
+class Difference(msgspec.Struct, frozen=True):
     """One way in which a copy differs from the original."""
 
     path: str

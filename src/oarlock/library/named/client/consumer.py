@@ -25,7 +25,9 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Any, Generic, NamedTuple, NoReturn, Self, TypeVar, cast
+from typing import Any, Generic, NoReturn, Self, TypeVar, cast
+
+import msgspec
 
 from oarlock.errors import Busy, MessagesMissed, OarlockError, RequestError, Stopped, UsageError
 from oarlock.host.concurrency.background import hold
@@ -76,7 +78,7 @@ observers: list[Callable[[ConsumerCalls[Any]], None]] = []
 """Called with each consumer that is opened. The pytest fixture uses this to close it after a test."""
 
 
-class _Arrival(NamedTuple):
+class _Arrival(msgspec.Struct, frozen=True):
     """The response to a take, with what was asked."""
 
     batch: Batch
@@ -85,7 +87,7 @@ class _Arrival(NamedTuple):
     cursors: dict[str, int]
 
 
-class _Gap(NamedTuple):
+class _Gap(msgspec.Struct, frozen=True):
     """The place of messages that were dropped or are unreadable, among the deliveries of a batch."""
 
     channel: str

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 
+import msgspec
+
 from oarlock.errors import LockLost, UsageError
 from oarlock.library.named.client.consumer_lease import ConsumerLease
 from oarlock.library.named.state.job_messages import Taken
@@ -88,7 +90,7 @@ class Holder(NamedTuple):
     lease: ConsumerLease
 
 
-class _InTransaction(NamedTuple):
+class _InTransaction(msgspec.Struct, frozen=True):
     """The `HeldJob` of a delivery."""
 
     consumer: _Consumer

@@ -19,7 +19,6 @@ from typing import (
     ClassVar,
     Concatenate,
     Generic,
-    NamedTuple,
     ParamSpec,
     Self,
     TypeVar,
@@ -49,7 +48,7 @@ R = TypeVar("R")
 V = TypeVar("V")
 
 
-class CommonMethods(NamedTuple):
+class CommonMethods(msgspec.Struct, frozen=True):
     """The methods of `Structures` for the calls that all kinds of structures have."""
 
     size: Callable[[Structures, str], int]
@@ -57,7 +56,7 @@ class CommonMethods(NamedTuple):
     limit: Callable[[Structures, str, int], None]
 
 
-class TtlMethods(NamedTuple):
+class TtlMethods(msgspec.Struct, frozen=True):
     """The methods of `Structures` for the TTLs in a dictionary or a counter."""
 
     ttl: Callable[[Structures, str, str], float | None]

@@ -18,7 +18,7 @@ import base64
 import math
 from contextlib import suppress
 from datetime import datetime
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any
 
 import msgspec
 
@@ -40,7 +40,7 @@ class Pairs(list[tuple[Any, Any]]):
     """The items of a dictionary, whose keys may be lists or dictionaries themselves."""
 
 
-class Plain(NamedTuple):
+class Plain(msgspec.Struct, frozen=True):
     """A stored value without its classes. Each dictionary in it is `Pairs`."""
 
     value: Any

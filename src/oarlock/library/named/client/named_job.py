@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -144,7 +144,7 @@ class NamedJob(Job[V]):
         return _InTransaction(self, self._source.name)
 
 
-class _InTransaction(NamedTuple):
+class _InTransaction(msgspec.Struct, frozen=True):
     """The `HeldJob` of a job."""
 
     job: NamedJob[Any]

@@ -11,7 +11,9 @@ import sys
 import weakref
 from collections.abc import Collection, Iterator
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from oarlock.host.clock import monotonic
 from oarlock.machine.values.graph import LEAF, MAP, OBJECT, attributes, layout
@@ -24,7 +26,7 @@ _WARNING_SECONDS = 60
 """A warning is repeated at most once in each period of this length."""
 
 
-class Loss(NamedTuple):
+class Loss(msgspec.Struct, frozen=True):
     """What one read has lost."""
 
     fields: frozenset[str]

@@ -39,9 +39,6 @@ class Record(msgspec.Struct, array_like=True, frozen=True):
     """The queues and tokens of the jobs of that take, whose response may be lost."""
 
 
-_decode_record = msgpack_decoder(Record).decode
-
-
 class ConsumerTable:
     """The consumers whose leases have not ended.
 
@@ -104,7 +101,7 @@ class ConsumerTable:
             channel = table.channels.by_name[name] = Channel(first)
             for message in map(msgspec.msgpack.decode, islice(rows, count)):
                 table.channels.append(channel, message)
-        for record in map(_decode_record, islice(rows, header.items)):
+        for record in map(msgpack_decoder(Record).decode, islice(rows, header.items)):
             table.add(record)
             for name, cursor in record.cursors.items():
                 table.channels.subscribe(name, cursor)

@@ -91,7 +91,7 @@ class Structure:
     kind: ClassVar[str]
     _battery_type: ClassVar[Any]
     _stored_type: ClassVar[Any] = StoredItems
-    _item_decoder: ClassVar[msgspec.msgpack.Decoder[Any]]
+    _item_type: ClassVar[Any]
 
     def __init__(self, group_of: GroupOf | None = None) -> None:
         self.battery, self.item_bytes, self.schemas = self._battery_type(), 0, Schemas()
@@ -172,7 +172,7 @@ class Structure:
         if is_stripped := header.schemas is not None:
             self.enter_level(Since.COUNTS_SCHEMAS_ONCE)
         found = by_digest(map(msgspec.msgpack.decode, islice(rows, header.schemas or 0)))
-        items = map(self._item_decoder.decode, islice(rows, header.items))
+        items = map(msgpack_decoder(self._item_type).decode, islice(rows, header.items))
         if not is_stripped:  # compat-data: 0.3
             items = map(partial(self._convert, convert=partial(strip, found=found)), items)
         if found or not is_stripped:  # In the latter case, `found` is filled as the items are read.
@@ -281,7 +281,7 @@ class Keyed(Structure):
 
 
 class CounterKind(Keyed):
-    kind, _battery_type, _item_decoder = "counter", Counter[str], msgpack_decoder(tuple[str, int])
+    kind, _battery_type, _item_type = "counter", Counter[str], tuple[str, int]
     _table_name = "_numbers"
     battery: Counter[str]
 
@@ -297,7 +297,7 @@ class CounterKind(Keyed):
 
 
 class SetKind(Keyed):
-    kind, _battery_type, _item_decoder = "set", Set[str], msgpack_decoder(str)
+    kind, _battery_type, _item_type = "set", Set[str], str
     battery: Set[str]
 
     def add(self, item: str) -> bool:
@@ -320,7 +320,7 @@ class SetKind(Keyed):
 class DictKind(Keyed):
     """A dictionary. Its methods take and return complete values, while the battery has stripped ones."""
 
-    kind, _battery_type, _item_decoder = "dict", Dict[str, bytes], msgpack_decoder(tuple[str, bytes])
+    kind, _battery_type, _item_type = "dict", Dict[str, bytes], tuple[str, bytes]
     battery: Dict[str, bytes]
 
     def __init__(self) -> None:

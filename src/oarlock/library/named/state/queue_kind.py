@@ -11,7 +11,6 @@ import msgspec
 
 from oarlock.batteries.queue import Stored as StoredQueue
 from oarlock.batteries.queue import Task, check_attempt_limit
-from oarlock.decoders import msgpack_decoder
 from oarlock.library.named.state.job_info import error_of
 from oarlock.library.named.state.job_messages import ERROR_BYTES_MAX, Listed, Page, Report, Taken, cut
 from oarlock.library.named.state.job_queue import FIRST, STAMP, JobEntry, JobQueue, JobState
@@ -35,7 +34,7 @@ _SUMMARY_VISITS = 100
 class QueueKind(Structure):
     """A queue. Its methods take and return complete items, while the battery has stripped ones."""
 
-    kind, _battery_type, _item_decoder = "queue", JobQueue, msgpack_decoder(JobEntry)
+    kind, _battery_type, _item_type = "queue", JobQueue, JobEntry
     _stored_type = StoredQueue
     battery: JobQueue
 

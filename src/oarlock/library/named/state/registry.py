@@ -36,7 +36,6 @@ NAME_MAX = 200
 BYTES_MAX = 512 << 20
 """The initial limit on the total size, which approximates the memory that the structures take."""
 _encode = msgspec.msgpack.Encoder().encode
-_decode_header = msgpack_decoder(Header).decode
 _KINDS: dict[str, type[Structure]] = {each.kind: each for each in (DictKind, CounterKind, SetKind, QueueKind)}
 
 
@@ -248,7 +247,7 @@ class Registry(StateMachine, CopyOnWriteMachine):
 
     def restore(self, state: Stored) -> None:
         self._structures, self._consumers, rows = {}, ConsumerTable(), iter(state.rows)
-        for header in map(_decode_header, rows):
+        for header in map(msgpack_decoder(Header).decode, rows):
             if header.kind == CONSUMERS:
                 self._consumers = ConsumerTable.load(header, rows)
                 continue
