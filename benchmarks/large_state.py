@@ -9,8 +9,9 @@ Two members each make 50 calls a second. All members take a checksum, and the le
 third member is killed, the leader writes a snapshot, and the third member restarts and catches up from it.
 
 A step is the time between two turns of a member's loop, without full garbage collections. It includes the
-time that the member waits for a core, so its CPU time is shown too. The memory is the peak PSS of a member
-and its children over its running memory, for the member with the highest ratio.
+time that the member waits for a core, so its CPU time is shown too. The memory is the peak of a member
+and its children (see `memory_of`) over its running memory,
+for the member with the highest ratio.
 """
 
 from __future__ import annotations

@@ -13,9 +13,12 @@ module. So no import is postponed to a moment when it could block an event loop,
 from __future__ import annotations
 
 import gc
+import os
 import sys
 from importlib import import_module
 from types import ModuleType
+
+_has_paused_collections = False
 
 
 def export_lazily(package: str, names_by_module: dict[str, str]) -> None:
@@ -51,10 +54,23 @@ def _import_without_collections(module: str, package: str) -> ModuleType:
 
     Classes and functions are no garbage, but creating them would trigger some eighty collections.
     """
-    collects = gc.isenabled()
-    gc.disable()
+    global _has_paused_collections
+    if not gc.isenabled():  # The program, or another import, decides when the pause ends.
+        return import_module(module, package)
     try:
+        _has_paused_collections = True
+        gc.disable()
         return import_module(module, package)
     finally:
-        if collects:
-            gc.enable()
+        _has_paused_collections = False
+        gc.enable()
+
+
+def _resume_collections() -> None:
+    """End the pause in a forked child, which lacks the importing thread."""
+    if _has_paused_collections:
+        gc.enable()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_resume_collections)

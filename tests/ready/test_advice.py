@@ -64,7 +64,7 @@ def check(text: str) -> None:
 def test_every_command_and_flag_in_the_advice_exists_for_a_ready_member() -> None:
     advice = [text for text in messages() if " " in text and not any(alarm in text for alarm in ALARMS)]
     assert sum("`oarlock " in text for text in advice) > 20
-    for text in (*advice, *READY_MEMBER):
+    for text in (*advice, *astuple(READY_MEMBER)):
         check(text)
     rules = yaml.safe_load((ROOT / "deploy/prometheus-rules.yaml").read_text())["groups"][1]["rules"]
     for rule in rules:

@@ -18,7 +18,7 @@ from oarlock.errors import CorruptSnapshot, DiskFailure, OarlockError, OutcomeUn
 from oarlock.machine import CaptureFailed
 from oarlock.raft.messages import SnapshotPermit
 from oarlock.runtime import SnapshotPolicy
-from oarlock.runtime.pacing import throttled
+from oarlock.runtime.pacing import throttled, with_rests
 from oarlock.runtime.snapshot_writer import is_due
 from tests.runtime.cluster import (
     DIRECTORY,
@@ -672,3 +672,15 @@ async def test_a_majority_never_writes_snapshots_at_the_same_time() -> None:
             await write(leader, 20)
             await asyncio.sleep(5 * ELECTION_TIMEOUT)
         assert len(at_it) == 3
+
+
+def test_a_loading_thread_gets_all_bytes_and_rests_whenever_it_has_been_busy(monkeypatch) -> None:
+    rests, busy = [], [0.0]
+    monkeypatch.setattr(time, "sleep", rests.append)
+    monkeypatch.setattr(time, "thread_time", lambda: busy[0])
+    chunks = [bytes(range(256)) * 1000, b"", b"end"]
+    assert b"".join(with_rests(chunks)) == b"".join(chunks)
+    assert rests == []
+    for _ in with_rests(chunks):
+        busy[0] += 0.003
+    assert len(rests) == 9

@@ -544,7 +544,7 @@ class Admission(HandshakePolicy):
             f"never had any: the first start needs {needed} initial members. It waits for "
             f"{', '.join(missing)}"
         )
-        if reports_mismatch(waiting):
+        if all(map(reports_mismatch, missing)):
             return waiting  # None of the advice below helps while the secrets differ.
         elsewhere = (
             "If you have corrected its list of initial members, start it with an empty data directory, "

@@ -102,7 +102,7 @@ SILENT = (Problem.MISREAD, Problem.INVENTED)
 """The problems that only the writer's types reveal."""
 
 
-class Mismatch(msgspec.Struct, frozen=True):
+class Mismatch(NamedTuple):
     problem: Problem
     text: str
     field: str = ""

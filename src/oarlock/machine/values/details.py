@@ -14,7 +14,7 @@ from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from itertools import filterfalse
 from types import MemberDescriptorType
-from typing import Any
+from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -61,7 +61,7 @@ _NONE = Details()
 decode_details = msgpack_decoder(Details).decode
 
 
-class Sharing(msgspec.Struct, frozen=True):
+class Sharing(NamedTuple):
     """Keeps objects shared among the slices of one value, whose details are found one slice at a time."""
 
     repeated: Container[int]
@@ -234,7 +234,7 @@ def with_details(
     return _apply(decoded, details, _Pass({} if shared is None else shared, trusted, as_0_3))
 
 
-class _Pass(msgspec.Struct, frozen=True):
+class _Pass(NamedTuple):
     """One call of `with_details`."""
 
     shared: dict[int, Any]

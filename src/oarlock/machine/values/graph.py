@@ -192,7 +192,7 @@ def _below(path: str, name: str) -> str:
 # ---- Comparing
 
 
-class Difference(msgspec.Struct, frozen=True):
+class Difference(NamedTuple):
     """One way in which a copy differs from the original."""
 
     path: str

@@ -120,7 +120,7 @@ class _Level(NamedTuple):
     """Whether the application's code has seen the value while it was decoded, and may have changed it."""
 
 
-class _Slot(msgspec.Struct, frozen=True):
+class _Slot(NamedTuple):
     """A value inside a decoded one."""
 
     step: Step

@@ -7,7 +7,7 @@ import dis
 import enum
 import typing
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import NODEFAULT
@@ -25,7 +25,7 @@ class Style(enum.Enum):
     MODEL = enum.auto()
 
 
-class Field(msgspec.Struct, frozen=True):
+class Field(NamedTuple):
     name: str
     key: str
     """The name under which the field is stored."""

@@ -19,6 +19,7 @@ from typing import (
     ClassVar,
     Concatenate,
     Generic,
+    NamedTuple,
     ParamSpec,
     Self,
     TypeVar,
@@ -48,7 +49,7 @@ R = TypeVar("R")
 V = TypeVar("V")
 
 
-class CommonMethods(msgspec.Struct, frozen=True):
+class CommonMethods(NamedTuple):
     """The methods of `Structures` for the calls that all kinds of structures have."""
 
     size: Callable[[Structures, str], int]
@@ -56,7 +57,7 @@ class CommonMethods(msgspec.Struct, frozen=True):
     limit: Callable[[Structures, str, int], None]
 
 
-class TtlMethods(msgspec.Struct, frozen=True):
+class TtlMethods(NamedTuple):
     """The methods of `Structures` for the TTLs in a dictionary or a counter."""
 
     ttl: Callable[[Structures, str, str], float | None]

@@ -8,7 +8,7 @@ step with an expected result.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -100,7 +100,7 @@ class Draft:
         self.machine._need_total_room(self.growth)
 
 
-class Prepared(msgspec.Struct, frozen=True):
+class Prepared(NamedTuple):
     """A decoded step."""
 
     method: Callable[..., Any]
