@@ -556,10 +556,12 @@ class Admission(HandshakePolicy):
                 "If one of them was restarted before the cluster had formed, stop all members, and then "
                 "start them. If its cluster runs elsewhere, start it with "
             )
+        advice = f"{waiting}. {elsewhere}{wording().join_setting}"
+        if any(map(reports_mismatch, missing)):
+            return advice  # A member with another secret is running, so there is no reason to risk writes.
         return (
-            f"{waiting}. {elsewhere}{wording().join_setting}. If those members cannot be "
-            f"started, use {wording().skip_bootstrap_setting}: if it ever had data, that can lose "
-            "acknowledged writes"
+            f"{advice}. If those members cannot be started, use {wording().skip_bootstrap_setting}: "
+            "if it ever had data, that can lose acknowledged writes"
         )
 
     def _bind(self, hello: Hello, accepted: HelloAccepted) -> HelloAccepted | HelloRejected:
