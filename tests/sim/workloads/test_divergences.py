@@ -68,6 +68,14 @@ def test_a_ready_member_is_repaired_under_faults_reproducibly() -> None:
     assert report == again
 
 
+@pytest.mark.slow
+def test_a_damaged_leader_is_restarted_if_a_replacement_waits_for_its_snapshot() -> None:
+    [plan] = plans_of([8804494])  # One follower loses its data, and the other needs a snapshot.
+    with quiet():
+        assert not run_plan(plan).failure
+    assert plan.divergences
+
+
 def test_a_divergence_that_does_not_suit_the_workload_is_refused() -> None:
     for workload in ("sessions", "named"):
         with pytest.raises(UsageError, match="cannot have the divergence"):

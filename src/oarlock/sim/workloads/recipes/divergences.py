@@ -25,6 +25,11 @@ _POLL_SECONDS = 0.05
 _RIVAL_SECONDS = 0.2
 _NOTICE_SECONDS = 12.0
 """How long a member of a healthy cluster may take to notice that it has diverged."""
+_REPLACEMENT_SECONDS = 10.0
+"""How long a damaged member waits for the replacement of another member, which has lost its data.
+
+The replacement may need a snapshot from the damaged member, and the simulator lets that write none.
+"""
 
 
 class Divergences:
@@ -98,9 +103,11 @@ class Divergences:
 
     async def _await_repair(self, member: SimMember, process: DivergingMember) -> None:
         """Wait until a snapshot or a restart has replaced the damaged state."""
-        unnoticed = 0.0
+        unnoticed = beside_a_loss = 0.0
         while process.divergence is not None and process.runtime is member.runtime:
-            if not self._can_be_outvoted(member):
+            has_loss = any(each.lost for each in self._cluster.members.values())
+            beside_a_loss = beside_a_loss + _POLL_SECONDS if has_loss else 0.0
+            if not self._can_be_outvoted(member) or beside_a_loss > _REPLACEMENT_SECONDS:
                 member.log("admin", "is restarted, because no majority is left to repair it")
                 member.kill()
                 member.start()
