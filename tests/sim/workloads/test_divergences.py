@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from itertools import product
 from typing import Any
 
@@ -18,7 +19,7 @@ from oarlock.sim.campaigns.pool import CampaignStats, plans_of
 from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.plan import DIVERGENCE_KINDS, Divergence, DivergenceKind, Fault, Parameters, Plan
 from oarlock.sim.simulation import Simulation
-from oarlock.sim.workloads.recipes import diverging_member
+from oarlock.sim.workloads.recipes import divergences, diverging_member
 from tests.raft.mutation import Mutation, broken
 from tests.revealing_seeds import FindSeed
 from tests.sim.planting import quiet
@@ -69,11 +70,14 @@ def test_a_ready_member_is_repaired_under_faults_reproducibly() -> None:
 
 
 @pytest.mark.slow
-def test_a_damaged_leader_is_restarted_if_a_replacement_waits_for_its_snapshot() -> None:
+def test_a_damaged_leader_is_restarted_if_a_replacement_waits_for_its_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     [plan] = plans_of([8804494])  # One follower loses its data, and the other needs a snapshot.
     with quiet():
         assert not run_plan(plan).failure
-    assert plan.divergences
+    monkeypatch.setattr(divergences, "_REPLACEMENT_SECONDS", math.inf)
+    assert "has not recovered" in failure_of(plan), "this seed no longer needs the restart"
 
 
 def test_a_divergence_that_does_not_suit_the_workload_is_refused() -> None:

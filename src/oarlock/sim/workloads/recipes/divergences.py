@@ -28,7 +28,7 @@ _NOTICE_SECONDS = 12.0
 _REPLACEMENT_SECONDS = 10.0
 """How long a damaged member waits for the replacement of another member, which has lost its data.
 
-The replacement may need a snapshot from the damaged member, and the simulator lets that write none.
+The replacement may need a snapshot from the damaged member, but the simulator allows it none.
 """
 
 
@@ -103,11 +103,11 @@ class Divergences:
 
     async def _await_repair(self, member: SimMember, process: DivergingMember) -> None:
         """Wait until a snapshot or a restart has replaced the damaged state."""
-        unnoticed = beside_a_loss = 0.0
+        unnoticed = waited = 0.0
         while process.divergence is not None and process.runtime is member.runtime:
-            has_loss = any(each.lost for each in self._cluster.members.values())
-            beside_a_loss = beside_a_loss + _POLL_SECONDS if has_loss else 0.0
-            if not self._can_be_outvoted(member) or beside_a_loss > _REPLACEMENT_SECONDS:
+            needs_replacement = any(each.lost for each in self._cluster.members.values())
+            waited = waited + _POLL_SECONDS if needs_replacement else 0.0
+            if not self._can_be_outvoted(member) or waited > _REPLACEMENT_SECONDS:
                 member.log("admin", "is restarted, because no majority is left to repair it")
                 member.kill()
                 member.start()
