@@ -16,6 +16,7 @@ MEMBER = re.compile(
     r"""
     ( oarlock\.(cli|client|lab|monitoring|node|ready|rpc|runtime|server|sim|storage|transport)
     | oarlock\.library\.(consistency|member|methods|replica|shared)
+    | oarlock\.library\.(named\.client\.(json_values|raw_calls)|remote\.json_calls)
     | oarlock\.machine\.(backends|dispatcher)
     # The batteries derive from `incremental`, and values use the walk in `contents`.
     | oarlock\.machine\.snapshots\.(?!contents$|incremental$)\w+

@@ -9,6 +9,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Dict
 from oarlock.library.consistency.replay_check import state_sums
+from oarlock.library.remote.json_calls import call_with_json
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.server.processes import HOST
 from oarlock.storage import DataDir
@@ -82,7 +83,7 @@ async def test_an_operator_can_skip_fencing_tokens(members: Members) -> None:
     await members.start()
     client = members.connect()
     for highest in (b"1000", b"5"):
-        await client._access.call_with_json("oarlock/locks.skip_tokens", [highest], {})
+        await call_with_json(client._access, "oarlock/locks.skip_tokens", [highest], {}, PATIENCE)
     with pytest.raises(oarlock.CommandFailed, match="at most"):
         await client._built_in_locks().submit(LockTable.skip_tokens, 2**63 - 1)
     async with client.lock("door") as held:

@@ -13,6 +13,7 @@ import pytest
 
 import oarlock
 from oarlock.library.remote.failures import Failure
+from oarlock.library.remote.json_calls import call_with_json
 from oarlock.server.processes import HOST, PortReservation
 from tests.older_release import RELEASE, RELEASE_0_3, environment_of
 from tests.polling import PATIENCE
@@ -95,7 +96,10 @@ async def test_the_errors_of_an_older_member_get_their_codes(older: dict[str, st
             for call, code in (
                 (lambda: cluster.query(Newer.size), "unknown_query"),
                 (cluster.snapshot, "not_admin"),
-                (lambda: cluster._access.call_with_json("export", [b"[]"], {}), "argument_mismatch"),
+                (
+                    lambda: call_with_json(cluster._access, "export", [b"[]"], {}, PATIENCE),
+                    "argument_mismatch",
+                ),
                 (lambda: cluster.submit(Archive.refuse), "full"),
                 (lambda: cluster.submit(Archive.export, -1), "command_failed"),
             ):

@@ -109,9 +109,11 @@ def _call(method: str, arguments: tuple[str, ...], **options: Any) -> None:
 
 
 def _call_with_json(method: str, args: list[bytes], kwargs: dict[str, bytes], options: dict[str, Any]) -> str:
+    from oarlock.library.remote.json_calls import call_with_json
+
     async def call(access: RemoteAccess) -> str:
         try:
-            return await access.call_with_json(method, args, kwargs)
+            return await call_with_json(access, method, args, kwargs, options["timeout"])
         except OarlockError:
             raise
         except Exception as error:  # raised by a query

@@ -5,12 +5,9 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast, overload
 from weakref import WeakSet
-
-import msgspec
 
 from oarlock.errors import OarlockError, UsageError
 from oarlock.host.clock import monotonic
@@ -18,7 +15,6 @@ from oarlock.host.concurrency.relay import is_inline
 from oarlock.library.access import Decode
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.named.client.by_name import ByName
-from oarlock.library.named.client.raw_calls import ADVICE, STORING, has_structures, stores_garbage
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.endpoints import Endpoints
@@ -26,12 +22,9 @@ from oarlock.library.remote.failures import known_to
 from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.lane import Detour
 from oarlock.library.remote.messages import (
-    EncodeCall,
     GetConfiguration,
-    GetSchema,
     Request,
     decode_configuration,
-    decode_schema,
 )
 from oarlock.library.remote.pool import PooledLink
 from oarlock.library.remote.settings import find_endpoints
@@ -123,27 +116,6 @@ class RemoteAccess(LinkAccess[PooledLink]):
 
     async def configuration(self) -> Configuration:
         return decode_configuration(await self.ask(GetConfiguration, self._timeout, repeat=True))
-
-    async def call_with_json(self, name: str, args: list[bytes], kwargs: dict[str, bytes]) -> str:
-        """Call a method by name, without the state machine's class, and return the result as JSON."""
-        try:
-            encoded = await self.ask(partial(EncodeCall, name, args, kwargs), self._timeout, repeat=True)
-        except UsageError as error:
-            if name in STORING and error.code == "argument_mismatch" and await self._has_structures():
-                error.add_note(ADVICE)
-            raise
-        is_command, call = msgspec.msgpack.decode(encoded, type=tuple[bool, bytes])
-        if stores_garbage(call) and await self._has_structures():
-            raise UsageError(f"{name} was not run, because no client could read the value: {ADVICE}")
-        decode = self.methods.decoder(name)
-        if is_command:
-            result = await self.submit(call, decode, self._timeout)
-        else:
-            result = decode(await self.query_encoded(call, self._timeout, 0.0))
-        return msgspec.json.encode(_with_text_keys(msgspec.to_builtins(result))).decode()
-
-    async def _has_structures(self) -> bool:
-        return has_structures(decode_schema(await self.ask(GetSchema, self._timeout, repeat=True)))
 
 
 class RemoteClient(ClusterHandle[M]):
@@ -278,13 +250,3 @@ def _instantiate(kind: Any) -> Any:
         what = f"the class {instance.__name__}" if isinstance(instance, type) else repr(instance)[:100]
         raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
     return instance
-
-
-def _with_text_keys(value: Any) -> Any:
-    """Convert dictionary keys that JSON does not allow, such as tuples, to JSON strings."""
-    if isinstance(value, dict):
-        return {
-            key if isinstance(key, str) else msgspec.json.encode(key).decode(): _with_text_keys(each)
-            for key, each in value.items()
-        }
-    return list(map(_with_text_keys, value)) if isinstance(value, list) else value
