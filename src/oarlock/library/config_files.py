@@ -9,8 +9,9 @@ from __future__ import annotations
 import os
 import tomllib
 from collections.abc import Callable
+from functools import lru_cache
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -89,7 +90,7 @@ def read_file(path: str | os.PathLike[str], kind: type[F]) -> F:
 def parse_file(text: str, path: str | os.PathLike[str], kind: type[F]) -> F:
     """Validate the text of the file `path`. Raises `UsageError`."""
     try:
-        content = tomllib.loads(text)
+        content = _parse_toml(text)
         if kind is ClientFile and "serve" in content:
             raise UsageError(f"{path} is a member's file: a client needs client.toml or admin.toml")
         if kind is MemberFile and "endpoints" in content:
@@ -99,6 +100,12 @@ def parse_file(text: str, path: str | os.PathLike[str], kind: type[F]) -> F:
         if isinstance(error, UsageError):
             raise
         raise UsageError(f"{path} is not a valid file from `oarlock replica init`: {error}") from None
+
+
+@lru_cache(maxsize=4)
+def _parse_toml(text: str) -> dict[str, Any]:
+    """Parse each text once, because every connection reads the file again, to notice renewed credentials."""
+    return tomllib.loads(text)
 
 
 def data_path(data_dir: str, base: Path) -> Path:

@@ -58,30 +58,9 @@ class GuardedCommand:
     def __init__(self, function: Callable[..., Any]) -> None:
         functools.update_wrapper(cast(Any, self), function)
         self.function = function
-
-        @functools.wraps(function)
-        def refuse(machine: Any, *args: Any, **kwargs: Any) -> None:
-            label = f"{type(machine).__name__}.{function.__name__}"
-            given = [*map(repr, args), *(f"{name}={each!r}" for name, each in kwargs.items())]
-            shown = "".join(f", {each}" for each in given)
-            shown = shown if len(shown) <= _ARGUMENTS_MAX else ", …"
-            raise UsageError(
-                f"{label} was called directly, which would change the state of this member only: use "
-                f"await replica.submit({label}{shown})"
-            )
-
-        @functools.wraps(function)
-        def refuse_part(machine: Any, *args: Any, **kwargs: Any) -> None:
-            label = f"{type(machine).__name__}.{function.__name__}"
-            raise UsageError(
-                f"{label} was called directly on a part of a replicated state machine, which would change "
-                f"the state of this member only: use await replica.part(…).submit({label}, …)"
-            )
-
         self._outermost = (
             function if str(function.__module__).startswith("oarlock.") else with_loans(function)
         )
-        self._refuse, self._refuse_part = refuse, refuse_part
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         return self.function(*args, **kwargs)
@@ -94,10 +73,41 @@ class GuardedCommand:
             if runner is None or runner.inside:
                 continue
             if runner.machine is machine:
-                return types.MethodType(self._refuse, machine)
+                return types.MethodType(_refusal(self.function), machine)
             if any(part is machine for part in runner.parts):
-                return types.MethodType(self._refuse_part, machine)
+                return types.MethodType(_refusal_for_part(self.function), machine)
         return types.MethodType(self.function if current_loans.get() else self._outermost, machine)
+
+
+def _refusal(function: Callable[..., Any]) -> Callable[..., None]:
+    """Return the method that stands in for a command of a replicated state machine."""
+
+    @functools.wraps(function)
+    def refuse(machine: Any, *args: Any, **kwargs: Any) -> None:
+        label = f"{type(machine).__name__}.{function.__name__}"
+        given = [*map(repr, args), *(f"{name}={each!r}" for name, each in kwargs.items())]
+        shown = "".join(f", {each}" for each in given)
+        shown = shown if len(shown) <= _ARGUMENTS_MAX else ", …"
+        raise UsageError(
+            f"{label} was called directly, which would change the state of this member only: use "
+            f"await replica.submit({label}{shown})"
+        )
+
+    return refuse
+
+
+def _refusal_for_part(function: Callable[..., Any]) -> Callable[..., None]:
+    """Like `_refusal`, for a command of a nested state machine."""
+
+    @functools.wraps(function)
+    def refuse(machine: Any, *args: Any, **kwargs: Any) -> None:
+        label = f"{type(machine).__name__}.{function.__name__}"
+        raise UsageError(
+            f"{label} was called directly on a part of a replicated state machine, which would change "
+            f"the state of this member only: use await replica.part(…).submit({label}, …)"
+        )
+
+    return refuse
 
 
 def wrap_commands(machine: type, is_command: Callable[[object], bool]) -> None:

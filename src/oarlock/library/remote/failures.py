@@ -52,10 +52,14 @@ def known_to(machines: Collection[object]) -> FindClass:
     candidates = [*vars(builtins).values(), *vars(errors).values()]
     candidates += [value for scope in scopes for value in scope.values()]
     kinds = [each for each in candidates if isinstance(each, type)]
-    classes = {(module_of(kind), kind.__qualname__): kind for kind in kinds if _is_accepted(kind)}
-    # One side may run the state machine's module as its main program.
-    own = {name: kind for (module, name), kind in classes.items() if module in modules - {"builtins"}}
-    return lambda module, name: classes.get((module, name)) or own.get(name)
+
+    def find(module: str, name: str) -> type | None:
+        named = {module_of(kind): kind for kind in kinds if kind.__qualname__ == name and _is_accepted(kind)}
+        # One side may run the state machine's module as its main program.
+        own = [kind for each, kind in named.items() if each in modules - {"builtins"}]
+        return named.get(module, own[-1] if own else None)
+
+    return find
 
 
 def _is_accepted(kind: Any) -> bool:
