@@ -128,3 +128,18 @@ def test_a_lazy_import_leaves_the_garbage_collector_as_it_was(collects, monkeypa
         assert gc.isenabled() is collects
     finally:
         gc.enable()
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("freezes", [False, True])
+def test_a_large_import_skips_the_young_generations_but_thaws_nothing(freezes) -> None:
+    program = f"""
+import gc, oarlock.sync
+early = []
+gc.freeze() if {freezes} else gc.unfreeze()
+connect = oarlock.sync.connect
+old = gc.get_objects(2)
+print(any(each is connect for each in old), any(each is early for each in gc.get_objects()))
+"""
+    is_old, is_thawed = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert (is_old, is_thawed) == (("False", "False") if freezes else ("True", "True"))

@@ -18,6 +18,8 @@ import sys
 from importlib import import_module
 from types import ModuleType
 
+_LARGE_IMPORT_OBJECTS = 10_000
+
 _has_paused_collections = False
 
 
@@ -50,7 +52,7 @@ def export_lazily(package: str, names_by_module: dict[str, str]) -> None:
 
 
 def _import_without_collections(module: str, package: str) -> ModuleType:
-    """Import a module while the garbage collector is paused, which saves a client a twentieth of its start.
+    """Import a module while the garbage collector is paused, which saves a client a tenth of its start.
 
     Classes and functions are no garbage, but creating them would trigger some eighty collections.
     """
@@ -62,8 +64,20 @@ def _import_without_collections(module: str, package: str) -> ModuleType:
         gc.disable()
         return import_module(module, package)
     finally:
+        _promote_young_objects()
         _has_paused_collections = False
         gc.enable()
+
+
+def _promote_young_objects() -> None:
+    """Move the objects of a large import to the oldest generation, without visiting them.
+
+    Otherwise the next collection of each younger generation would visit all of them, only to find them alive.
+    """
+    # Unfreezing would also thaw what the program has frozen, for example before it forks.
+    if gc.get_count()[0] > _LARGE_IMPORT_OBJECTS and not gc.get_freeze_count():
+        gc.freeze()
+        gc.unfreeze()
 
 
 def _resume_collections() -> None:
