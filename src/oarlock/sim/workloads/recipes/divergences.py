@@ -26,9 +26,9 @@ _RIVAL_SECONDS = 0.2
 _NOTICE_SECONDS = 12.0
 """How long a member of a healthy cluster may take to notice that it has diverged."""
 _REPLACEMENT_SECONDS = 10.0
-"""How long a damaged member waits for the replacement of another member, which has lost its data.
+"""How long a damaged leader waits for the replacement of another member, which has lost its data.
 
-The replacement may need a snapshot from the damaged member, but the simulator allows it none.
+The replacement may need a snapshot from the leader, but the simulator keeps a damaged state out of snapshots.
 """
 
 
@@ -106,7 +106,8 @@ class Divergences:
         unnoticed = waited = 0.0
         while process.divergence is not None and process.runtime is member.runtime:
             needs_replacement = any(each.lost for each in self._cluster.members.values())
-            waited = waited + _POLL_SECONDS if needs_replacement else 0.0
+            is_leading = member is self._cluster.leader() and not process.is_halted
+            waited = waited + _POLL_SECONDS if needs_replacement and is_leading else 0.0
             if not self._can_be_outvoted(member) or waited > _REPLACEMENT_SECONDS:
                 member.log("admin", "is restarted, because no majority is left to repair it")
                 member.kill()
