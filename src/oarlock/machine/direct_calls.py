@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol, cast
 
 from oarlock.errors import UsageError
+from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.loans import current_loans, with_loans
 
 _ARGUMENTS_MAX = 200
@@ -73,41 +74,41 @@ class GuardedCommand:
             if runner is None or runner.inside:
                 continue
             if runner.machine is machine:
-                return types.MethodType(_refusal(self.function), machine)
+                return types.MethodType(self._refuse, machine)
             if any(part is machine for part in runner.parts):
-                return types.MethodType(_refusal_for_part(self.function), machine)
+                return types.MethodType(self._refuse_part, machine)
         return types.MethodType(self.function if current_loans.get() else self._outermost, machine)
 
+    @cached_property
+    def _refuse(self) -> Callable[..., None]:
+        """The function that stands in for the command of a replicated state machine."""
 
-def _refusal(function: Callable[..., Any]) -> Callable[..., None]:
-    """Return the method that stands in for a command of a replicated state machine."""
+        @functools.wraps(self.function)
+        def refuse(machine: Any, *args: Any, **kwargs: Any) -> None:
+            label = f"{type(machine).__name__}.{self.function.__name__}"
+            given = [*map(repr, args), *(f"{name}={each!r}" for name, each in kwargs.items())]
+            shown = "".join(f", {each}" for each in given)
+            shown = shown if len(shown) <= _ARGUMENTS_MAX else ", …"
+            raise UsageError(
+                f"{label} was called directly, which would change the state of this member only: use "
+                f"await replica.submit({label}{shown})"
+            )
 
-    @functools.wraps(function)
-    def refuse(machine: Any, *args: Any, **kwargs: Any) -> None:
-        label = f"{type(machine).__name__}.{function.__name__}"
-        given = [*map(repr, args), *(f"{name}={each!r}" for name, each in kwargs.items())]
-        shown = "".join(f", {each}" for each in given)
-        shown = shown if len(shown) <= _ARGUMENTS_MAX else ", …"
-        raise UsageError(
-            f"{label} was called directly, which would change the state of this member only: use "
-            f"await replica.submit({label}{shown})"
-        )
+        return refuse
 
-    return refuse
+    @cached_property
+    def _refuse_part(self) -> Callable[..., None]:
+        """Like `_refuse`, for the command of a nested state machine."""
 
+        @functools.wraps(self.function)
+        def refuse(machine: Any, *args: Any, **kwargs: Any) -> None:
+            label = f"{type(machine).__name__}.{self.function.__name__}"
+            raise UsageError(
+                f"{label} was called directly on a part of a replicated state machine, which would change "
+                f"the state of this member only: use await replica.part(…).submit({label}, …)"
+            )
 
-def _refusal_for_part(function: Callable[..., Any]) -> Callable[..., None]:
-    """Like `_refusal`, for a command of a nested state machine."""
-
-    @functools.wraps(function)
-    def refuse(machine: Any, *args: Any, **kwargs: Any) -> None:
-        label = f"{type(machine).__name__}.{function.__name__}"
-        raise UsageError(
-            f"{label} was called directly on a part of a replicated state machine, which would change "
-            f"the state of this member only: use await replica.part(…).submit({label}, …)"
-        )
-
-    return refuse
+        return refuse
 
 
 def wrap_commands(machine: type, is_command: Callable[[object], bool]) -> None:
