@@ -136,7 +136,8 @@ def test_a_large_import_skips_the_young_generations_but_thaws_nothing(freezes) -
     program = f"""
 import gc, oarlock.sync
 early = []
-gc.freeze() if {freezes} else gc.unfreeze()
+if {freezes}:
+    gc.freeze()
 connect = oarlock.sync.connect
 old = gc.get_objects(2)
 print(any(each is connect for each in old), any(each is early for each in gc.get_objects()))

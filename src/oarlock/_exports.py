@@ -19,6 +19,8 @@ from importlib import import_module
 from types import ModuleType
 
 _LARGE_IMPORT_OBJECTS = 10_000
+_IMMORTAL_OBJECTS_MAX = 1000
+"""Python 3.12 counts its few hundred immortal objects as frozen. A program's `gc.freeze` adds thousands."""
 
 _has_paused_collections = False
 
@@ -73,9 +75,10 @@ def _promote_young_objects() -> None:
     """Move the objects of a large import to the oldest generation, without visiting them.
 
     Otherwise the next collection of each younger generation would visit all of them, only to find them alive.
+    The program's few young objects move with them, so any garbage among those waits for a full collection.
     """
     # Unfreezing would also thaw what the program has frozen, for example before it forks.
-    if gc.get_count()[0] > _LARGE_IMPORT_OBJECTS and not gc.get_freeze_count():
+    if gc.get_count()[0] > _LARGE_IMPORT_OBJECTS and gc.get_freeze_count() < _IMMORTAL_OBJECTS_MAX:
         gc.freeze()
         gc.unfreeze()
 
