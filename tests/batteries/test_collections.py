@@ -137,6 +137,7 @@ def test_a_running_battery_and_a_running_part_refuse_direct_calls() -> None:
         stock["oar"] = 1
     with pytest.raises(oarlock.UsageError, match="called directly on a part"):
         shop.stock["oar"] = 1
+    # Each access builds a bound method, and two are equal only if they wrap the same refusal.
     assert (stock.set, shop.stock.set) == (stock.set, shop.stock.set)
     adapters[1].apply([Command(1, 1, encode_call(Shop.fill, (), {}, shop))], 1)
     assert run_query(shop.stock, Dict.get, ("oar",), {}) == 5
