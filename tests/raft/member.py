@@ -264,7 +264,10 @@ class Member:
             self._write(ready)
             for message in ready.messages_after_stored:
                 self.cluster.send(message)
-        raft.stored(number)
+        deadline = raft.deadline
+        may_rest = not raft.stored(number) and not self._drain_due
+        if may_rest and (raft.ready() is not None or raft.deadline != deadline):
+            raise Violation(f"{self.id} has work after a write, but has told its driver that it has none")
         self._start_sync()
         self.touched()
 

@@ -445,6 +445,27 @@ async def test_committed_entries_are_applied_once_in_order_and_only_when_durable
     assert bench.applied == [b"2", b"3", b"4"]
 
 
+async def test_a_write_for_which_only_an_acknowledgement_waits_does_not_run_the_loop() -> None:
+    bench = Bench()
+    await bench.receive(append(2))
+    runs = []
+    bench.ready_loop.is_watched = lambda: runs.append(None) or True
+    assert acknowledged(await bench.durable()) == [2]
+    assert not runs
+    await bench.receive(append(2, previous=(2, 2)))
+    assert runs
+
+
+async def test_a_condition_is_checked_after_such_a_write() -> None:
+    bench = Bench()
+    await bench.receive(append(2))
+    waiting = asyncio.create_task(bench.conditions.until(lambda: bench.raft.log.stored_index == 2, None))
+    await bench.run()
+    assert not waiting.done()
+    await bench.durable()
+    assert waiting.done()
+
+
 async def test_messages_of_one_iteration_are_stored_and_answered_together() -> None:
     bench = Bench()
     await bench.receive(*(append(2, previous=(index, min(index, 2))) for index in range(1, 9)))

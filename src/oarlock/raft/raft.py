@@ -502,15 +502,27 @@ class Raft:
         else:
             reads.forward(self, context)
 
-    def stored(self, number: int) -> None:
-        """Report that Ready `number` and all previous ones are durable."""
+    def stored(self, number: int) -> bool:
+        """Report that Ready `number` and all previous ones are durable.
+
+        Returns:
+            Whether the driver has to call `ready` and read `deadline` again. After most writes, the core only
+            goes on waiting for a peer.
+        """
+        log = self.log
+        commit_index, stored_index = log.commit_index, log.stored_index
         self.durable.stored(number)
         if self.trace is not None:
-            self.trace(trace.Stored(self.id, number, self.log.stored_index))
+            self.trace(trace.Stored(self.id, number, log.stored_index))
         if self.role is Role.CANDIDATE:
             candidate.count_own_vote(self)
-        elif self.role is Role.LEADER:
+            return True
+        if self.role is Role.LEADER:
             leader.update_commit(self)
+        # Committed entries wait for the write before they are applied, and buffered ones before they are
+        # appended.
+        has_waited = commit_index > stored_index or bool(self.snapshots.buffer.messages)
+        return has_waited or log.commit_index > commit_index
 
     def applied(self, index: Index) -> None:
         """Report that the state machine has applied everything up to `index`."""

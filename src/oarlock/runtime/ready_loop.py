@@ -239,12 +239,14 @@ class ReadyLoop:
             self.observations.written(seconds)
             if seconds >= self.raft.config.stall_timeout:
                 self.events.add("disk", f"waited {seconds:.1f} s for its disk")
-            self.raft.stored(number)
+            has_work = self.raft.stored(number)
             if messages:
                 self.send(messages)
+            # The Ready that announced a new leader may have put requests back into their queues.
+            if has_work or self.proposals.queued or self.reads.queued or self.conditions.waiting:
+                self.schedule()
         except Exception as failure:
             self.fail(failure)
-        self.schedule()
 
     def _set_timer(self, latest: float) -> None:
         """Arm the timer unless it fires by `latest` and the core's deadline. Firing early is harmless."""
