@@ -52,7 +52,6 @@ class ApplyPolicy:
             return (), 0
         self._due = raft.now + raft.config.unwatched_interval
         first = log.next_to_apply
-        last = min(log.last_index, first + _ENTRIES_MAX - 1)
-        limit, _ = log.batch_end(first, last, raft.config.committed_bytes_max)
-        committed = log.take_committed(limit)
-        return committed, log.bytes_between(first, committed[-1].index)
+        last = min(log.last_to_apply(), first + _ENTRIES_MAX - 1)
+        limit, size = log.batch_end(first, last, raft.config.committed_bytes_max)
+        return log.take_committed(limit), size
