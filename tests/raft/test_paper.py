@@ -340,8 +340,16 @@ def test_3_5_refusals_skip_whole_terms() -> None:
 
 def test_invalid_append_entries_are_refused_and_do_not_change_the_log() -> None:
     raft = core(2, term=3)
-    for entries in ((Entry(4, 3),), (Entry(3, 1),), (Entry(3, 9),), (Entry(3, 3), Entry(5, 3))):
-        with pytest.raises(WireError, match="were expected"):
+    for entries in (
+        (Entry(4, 3),),
+        (Entry(3, 1),),
+        (Entry(3, -1),),
+        (Entry(3, 9),),
+        (Entry(3, 3), Entry(5, 3)),
+        (Entry(3, 3), Entry(4, 2)),
+        (Entry(3, 3), Entry(4, 3, time=-1)),
+    ):
+        with pytest.raises(WireError, match=r"were expected|of time -1"):
             raft.step(AppendEntries(3, 2, 1, 2, 2, 1, entries), 0.0)
     assert raft.log.last_index == 2
 

@@ -284,11 +284,6 @@ def test_messages_that_no_core_would_send_are_refused() -> None:
         RequestVote(1, 1, 2, -5, 0),
         AppendEntries(1, 1, 2, 0, 0, -1),
         AppendEntries(1, 1, 2, -3, 0, 0, (Entry(-2, 1),)),
-        AppendEntries(1, 1, 2, 0, 0, 0, (Entry(2, 1),)),
-        AppendEntries(1, 1, 2, 0, 0, 0, (Entry(1, 2), Entry(2, 1))),
-        AppendEntries(1, 1, 2, 0, 0, 0, (Entry(1, -1),)),
-        AppendEntries(1, 1, 2, 0, 0, 0, (Entry(1, 1), Entry(3, 1))),
-        AppendEntries(1, 1, 2, 0, 0, 0, (Entry(1, 1, time=-1),)),
         InstallSnapshot(1, 1, 2, SNAPSHOT, -1, 0),
         InstallSnapshot(1, 1, 2, SNAPSHOT, 1, 2**32),
         InstallSnapshot(1, 1, 2, SNAPSHOT, 2**64 - 1, 0),
@@ -306,6 +301,18 @@ def test_messages_that_no_core_would_send_are_refused() -> None:
     for message in negative:
         with pytest.raises(WireError, match="malformed"):
             decode_messages(encode_messages([message]))
+
+
+@pytest.mark.parametrize("kind", get_args(Message))
+def test_no_number_of_any_message_may_be_negative(kind: type[Any]) -> None:
+    examples = {"bool": True, "Snapshot": SNAPSHOT, "Change": Change(), "tuple[bytes, ...]": ()}
+    required = [field.name for field in msgspec.structs.fields(kind) if field.required]
+    message = kind(*(examples.get(annotation(kind, name), 1) for name in required))
+    assert decode_messages(encode_messages([message])) == [message]
+    for name in kind.__struct_fields__:
+        if type(getattr(message, name)) is int:
+            with pytest.raises(WireError, match=f": {name} is -1"):
+                decode_messages(encode_messages([replace(message, **{name: -1})]))
 
 
 def test_error_messages_are_short_even_for_long_data() -> None:

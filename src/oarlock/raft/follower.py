@@ -144,6 +144,10 @@ def _validate(raft: Raft, message: AppendEntries) -> None:
                 f"AppendEntries from {message.sender:x}: entry {entry.index} of term {entry.term}, "
                 f"where index {expected} and a term from {term} to {message.term} were expected"
             )
+        if entry.time < 0:
+            raise WireError(
+                f"AppendEntries from {message.sender:x}: entry {entry.index} of time {entry.time}"
+            )
         if entry.kind is CONFIGURATION:
             decode_configuration(entry.data)  # an invalid configuration must not reach the log
         term = entry.term

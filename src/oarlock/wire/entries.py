@@ -8,7 +8,6 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, WireError
 from oarlock.raft.types import Entry, HardState
-from oarlock.wire.messages import entries_problem
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -45,8 +44,25 @@ def decode_batch(payload: bytes) -> tuple[HardState | None, list[Entry]]:
     state = batch.hard_state
     if state is not None and min(state.term, state.voted_for, state.commit_index) < 0:
         raise WireError(f"negative number in {state}")
-    if batch.entries:
-        first = batch.entries[0].index
-        if problem := "entry 0" if first < 1 else entries_problem(batch.entries, first):
-            raise WireError(f"malformed batch: {problem}")
+    if batch.entries and (problem := _problem(batch.entries)):
+        raise WireError(f"malformed batch: {problem}")
     return state, batch.entries
+
+
+def _problem(entries: Sequence[Entry]) -> str | None:
+    """Return what is wrong with the entries of a record, or None.
+
+    Indexes increase by one, and terms never decrease (dissertation 3.5).
+    """
+    index = max(entries[0].index, 1)
+    term = 0
+    for entry in entries:
+        if entry.index != index:
+            return f"entry {entry.index} where {index} was expected"
+        if entry.term < term:
+            return f"entry {entry.index} of term {entry.term} after one of term {term}"
+        if entry.time < 0:
+            return f"entry {entry.index} of time {entry.time}"
+        term = entry.term
+        index += 1
+    return None

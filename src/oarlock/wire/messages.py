@@ -1,19 +1,20 @@
 """Encode and decode messages between members.
 
 A message may come from a faulty peer, so msgspec checks the types, and `_problem` checks what types cannot
-express: no number is negative, entries are consecutive, a configuration is well-formed. The Raft core relies
-on these checks.
+express: no number is negative, a configuration is well-formed. The Raft core relies on these checks. It
+checks the entries of an `AppendEntries` itself: see `oarlock.raft.follower`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter
+from typing import get_args
 
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, WireError
 from oarlock.raft.messages import (
-    AppendEntries,
     ChangeMembership,
     ChangeMembershipReply,
     InstallSnapshot,
@@ -22,10 +23,15 @@ from oarlock.raft.messages import (
     RequestVoteReply,
     SnapshotPermit,
 )
-from oarlock.raft.types import Entry, Snapshot, StoredSnapshot
+from oarlock.raft.types import Snapshot, StoredSnapshot
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[Message]).decode
+_NUMBER_FIELDS = {
+    kind: [field.name for field in msgspec.structs.fields(kind) if field.type is int]
+    for kind in get_args(Message)
+}
+_numbers_of = {kind: attrgetter(*names) for kind, names in _NUMBER_FIELDS.items()}
 
 NUMBER_MAX = 2**64 - 1
 """Terms, indexes and IDs are unsigned 64-bit numbers, as in other implementations of Raft."""
@@ -79,12 +85,9 @@ def _cut(message: Message) -> Message:
 
 def _problem(message: Message) -> str | None:
     """Return what is wrong with a decoded message, or None."""
-    values = msgspec.structs.astuple(message)
-    for value in values:
-        if type(value) is int and value < 0:  # MessagePack has no numbers above `NUMBER_MAX`
-            return f"{message.__struct_fields__[values.index(value)]} is {value}"
-    if type(message) is AppendEntries:
-        return entries_problem(message.entries, message.previous_index + 1)
+    numbers = _numbers_of[type(message)](message)
+    if (lowest := min(numbers)) < 0:  # MessagePack has no numbers above `NUMBER_MAX`
+        return f"{_NUMBER_FIELDS[type(message)][numbers.index(lowest)]} is {lowest}"
     if type(message) is InstallSnapshot:
         return _stored_problem(message)
     if type(message) is SnapshotPermit:
@@ -100,25 +103,6 @@ def _stored_problem(of: InstallSnapshot | StoredSnapshot) -> str | None:
     if not 0 <= of.size <= SNAPSHOT_BYTES_MAX:
         return f"size is {of.size}"
     return snapshot_problem(of.snapshot)
-
-
-def entries_problem(entries: Sequence[Entry], first_index: int) -> str | None:
-    """Return what is wrong with entries that should be consecutive from ``first_index`` on, or None.
-
-    Indexes increase by one, and terms never decrease (dissertation 3.5).
-    """
-    index = first_index
-    term = 0
-    for entry in entries:
-        if entry.index != index:
-            return f"entry {entry.index} where {index} was expected"
-        if entry.term < term:
-            return f"entry {entry.index} of term {entry.term} after one of term {term}"
-        if entry.time < 0:
-            return f"entry {entry.index} of time {entry.time}"
-        term = entry.term
-        index += 1
-    return None
 
 
 def snapshot_problem(snapshot: Snapshot) -> str | None:
