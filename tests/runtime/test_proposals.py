@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+import weakref
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, cast
@@ -339,6 +340,21 @@ async def test_a_violated_invariant_in_one_callback_leaves_no_other_caller_witho
         world.settle()
     world.proposals.close()
     assert list(world.answers) == others
+
+
+async def test_each_callback_of_a_bundle_is_freed_before_the_next_one_runs() -> None:
+    world = World()
+    alive, counts = weakref.WeakSet(), []
+
+    def callback():
+        alive.add(on_done := lambda result, error: counts.append(len(alive)))
+        return on_done
+
+    world.proposals.add(b"x", callback(), b"x", 5, asyncio.get_running_loop().time())
+    assert world.proposals.join(b"y", callback(), b"y", 5, ANY)
+    assert world.proposals.join(b"z", callback(), b"z", 5, ANY)
+    world.settle()
+    assert counts == [3, 2, 1]
 
 
 async def test_a_late_refusal_does_not_affect_a_command_that_is_queued_again() -> None:

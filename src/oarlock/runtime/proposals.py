@@ -41,6 +41,7 @@ from oarlock.errors import (
     RequestTimeout,
     Stopped,
     UsageError,
+    invariant,
 )
 from oarlock.machine import Command
 from oarlock.raft import Entry, Raft
@@ -420,8 +421,13 @@ class Proposals:
         bundle = self._waiting.pop(tag)
         self.count -= len(bundle.commands)
         self.size -= sum(map(len, bundle.commands))
+        invariant(len(outcomes) == len(bundle.callers), "each caller has one outcome")
         fatal = None
-        for on_done, outcome in zip(bundle.callers, outcomes, strict=True):
+        bundle.callers.reverse()
+        for outcome in outcomes:
+            # Waking a caller allocates an object. Freeing its callback at once makes up for that, so that a
+            # large group does not set off the garbage collector, which would visit every pending call.
+            on_done = bundle.callers.pop()
             try:
                 if isinstance(outcome, BaseException):
                     self.failed += 1
