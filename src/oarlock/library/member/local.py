@@ -97,7 +97,6 @@ class LocalAccess(MemberAccess):
         self._parts = AsyncExitStack()
         self._runtime: Runtime | None = None
         self._own_loop: LoopAffinity
-        self._loop: asyncio.AbstractEventLoop
         self._closed = False
         self._failed: asyncio.Future[BaseException] | None = None
         self._removed: asyncio.Future[str] | None = None
@@ -150,7 +149,7 @@ class LocalAccess(MemberAccess):
             if components.service is not None:
                 await components.service.listen(parts)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
-            self._runtime, self._loop = runtime, running_loop()
+            self._runtime = runtime
             self._parts = parts.pop_all()
 
     async def _open(self, parts: AsyncExitStack) -> Runtime:
@@ -218,7 +217,7 @@ class LocalAccess(MemberAccess):
     def running(self) -> Runtime:
         runtime = self._runtime
         # A forked child has another loop or none, so it takes the slow path, which raises `UsageError`.
-        if runtime is not None and asyncio._get_running_loop() is self._loop:
+        if runtime is not None and self._own_loop.is_here:
             stopped = self._closed or runtime.failed.done() or runtime.removed.done()
             return self._unless_stopped(runtime) if stopped else runtime
         runtime = self.working()
