@@ -21,6 +21,19 @@ for _ in range(100):
     del pieces
 print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 """
+READ_FROM_A_SOCKET = """
+import resource, socket, sys
+from oarlock.host.malloc_tuning import raise_mmap_threshold
+
+if sys.argv[1] == "raise":
+    raise_mmap_threshold()
+reader, writer = socket.socketpair()
+before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+for _ in range(1000):
+    writer.send(b"ping")
+    reader.recv(512 << 10)
+print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+"""
 
 
 def new_pages(setting: str) -> int:
@@ -35,3 +48,13 @@ def new_pages(setting: str) -> int:
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has these options")
 def test_large_objects_reuse_the_pages_of_earlier_ones() -> None:
     assert new_pages("keep") < new_pages("usual") / 10
+
+
+@pytest.mark.processes
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc adapts this threshold")
+def test_the_buffers_of_reads_reuse_the_pages_of_earlier_ones() -> None:
+    raised, usual = (
+        int(subprocess.check_output((sys.executable, "-c", READ_FROM_A_SOCKET, setting)))
+        for setting in ("raise", "usual")
+    )
+    assert raised < usual / 10

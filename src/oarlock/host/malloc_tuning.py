@@ -27,6 +27,16 @@ def keep_freed_memory() -> None:
         set_option(number, value)
 
 
+def raise_mmap_threshold() -> None:
+    """Let asyncio's read buffers come from the heap, without overriding the settings of an application.
+
+    asyncio allocates 256 KiB for each read from a socket. glibc maps and unmaps a block of that size every
+    time, until the process has freed a larger one.
+    """
+    block = bytes(1 << 20)
+    del block
+
+
 def return_freed_memory() -> None:
     """Give the free pages in the middle of the heap back to the system, if the C library is glibc. Blocks."""
     import ctypes

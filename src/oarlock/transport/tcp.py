@@ -20,6 +20,7 @@ from random import Random
 from oarlock.errors import UsageError
 from oarlock.host import keep_from_children
 from oarlock.host.addresses import Address, format_host, parse_peer_url
+from oarlock.host.malloc_tuning import raise_mmap_threshold
 from oarlock.raft.backlog import HEARTBEATS, overtake
 from oarlock.raft.messages import AppendEntries, Message
 from oarlock.raft.types import Member, NodeId
@@ -277,6 +278,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         Raises:
             UsageError: a listen address is in use, not local, or not permitted.
         """
+        raise_mmap_threshold()
         loop = asyncio.get_running_loop()
         for host, port, context in self._listen:
             accept: Callable[[], asyncio.Protocol] = self._inbound.accept
