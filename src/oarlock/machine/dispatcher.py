@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import cached_property
@@ -37,7 +36,7 @@ from oarlock.machine.built_in.sessions import (
 )
 from oarlock.machine.byte_commands import Returned, is_machine
 from oarlock.machine.clock import CommandClock, QueryClock, query_clock
-from oarlock.machine.commands import CommandTable
+from oarlock.machine.commands import BoundCommand, CommandTable
 from oarlock.machine.context import FixedContext
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
@@ -53,10 +52,10 @@ from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
 from oarlock.machine.values.compatibility import ClassSchema, checksum
 from oarlock.machine.values.loans import Loans, current_loans
+from oarlock.machine.values.plain_calls import PlainCalls
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
-_Shortcuts = dict[str, tuple[str, Callable[..., Any], MethodSignature, list[Callable[[Any], Any]]]]
 _number = msgspec.msgpack.Decoder(int)
 
 
@@ -126,13 +125,12 @@ class MachineAdapter:
         self.running: Command | None = None
         self._declared = declared = self.commands.declared
         self._excludes = bool(declared.retired or declared.skip)
-        self._shortcuts: _Shortcuts = {
-            name: (*target, target.spec.decoders)
-            for name, target in self.commands.by_name.items()
-            if not (self._excludes or backend.stage or target.spec.converts_result or name == ENABLE)
-            and not target.spec.has_wrapped_defaults
-        }
-        """The commands that `_apply_all` may call directly, with the decoders of their arguments."""
+        self._plain_calls: PlainCalls[BoundCommand] = PlainCalls()
+        """The calls whose methods `_apply_all` may call directly."""
+        for name, target in self.commands.by_name.items():
+            if not (self._excludes or backend.stage or target.spec.converts_result or name == ENABLE):
+                for form in target.spec.plain_forms():
+                    self._plain_calls.add(name, form, target)
         self.cluster_version = ClusterVersion()
         self._loans = Loans(lambda: self.extensions.level >= Since.LOANS)
         self._sessions = Sessions()
@@ -176,7 +174,7 @@ class MachineAdapter:
         try:
             with self._clock:
                 self._clock.milliseconds = self._sessions.now
-                self._apply_all(commands, results, self._shortcuts if self.on_change is None else {})
+                self._apply_all(commands, results)
             self.extensions.cleanup.run()
         finally:
             self.inside = False
@@ -389,38 +387,28 @@ class MachineAdapter:
 
     # ---- Commands
 
-    def _apply_all(self, commands: Sequence[Command], results: list[Any], shortcuts: _Shortcuts) -> None:
-        """Add the result of `_apply_one` for each command. For speed, the usual case is inlined.
+    def _apply_all(self, commands: Sequence[Command], results: list[Any]) -> None:
+        """Add the result of `_apply_one` for each command. For speed, plain calls are inlined.
 
         The command that enables the fixed context is the last, because the next one has to run in it.
         """
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
-        loans = self._loans
+        loans, decode_plain = self._loans, self._plain_calls.decode
+        is_observed = self.on_change is not None
         for command in commands:
             self.running = command
             if command.time > sessions.now:
                 self._advance(command)  # before decoding, because a model's validator may read the clock
-            try:
-                call = request if type(request := command.request) is Call else decode_call(command.data)
-            except DECODE_ERRORS as error:
-                raise self._incompatible(command, f"it is not an encoded command: {error}") from None
-            arguments = None
-            if not call.session and call is not request:
-                try:
-                    name, method, spec, decoders = shortcuts[call.name]
-                    is_usual = call.defaults is None or call.shape == spec.shape
-                    raw = call.arguments
-                    if is_usual and len(raw) == len(decoders) and call.details is None and not call.tagged:
-                        arguments = [*map(operator.call, decoders, raw)]
-                except Exception:
-                    pass  # `_apply_one` reports the error
-            if arguments is None:
+            request = command.request
+            plain = None if is_observed or type(request) is Call else decode_plain(command.data)
+            if plain is None:
                 level = self.extensions.level
-                results.append(self._apply_one(call, command))
+                results.append(self._apply_one(command))
                 if level < Since.FIXED_CONTEXT <= self.extensions.level:
                     self.backend.leave_level(level)
                     return
                 continue
+            (name, method, spec), arguments = plain
             last_run[name] = self.changed_at = index = command.index
             loans.direct = spec.is_built_in
             try:
@@ -440,8 +428,12 @@ class MachineAdapter:
             except UsageError as error:
                 results.append(error)
 
-    def _apply_one(self, call: Call, command: Command) -> Any:
+    def _apply_one(self, command: Command) -> Any:
         """Apply a command and return its result, which may be an exception."""
+        try:
+            call = command.request if type(command.request) is Call else decode_call(command.data)
+        except DECODE_ERRORS as error:
+            raise self._incompatible(command, f"it is not an encoded command: {error}") from None
         try:
             if call.session or call.name in MANAGEMENT:
                 return self._apply_in_session(call, command)

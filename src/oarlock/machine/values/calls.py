@@ -27,6 +27,7 @@ from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatche
 from oarlock.machine.values.generics import GenericMachine, hints_of
 from oarlock.machine.values.graph import Comparison
 from oarlock.machine.values.placement import have_moved, placed
+from oarlock.machine.values.plain_calls import PlainForm
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import tags_in
 from oarlock.machine.values.results import Results
@@ -59,9 +60,7 @@ class MethodSignature:
         result_shape: A hash of the result's type, which is included in the checksum of each result.
         converts_result: Whether a result must be normalized for its checksum: see `Results.comparable`.
         results: Encodes, decodes and copies the results.
-        decoders: Decode the arguments of a call without tags.
         defaults: The default values of the fields in the arguments.
-        has_wrapped_defaults: Whether any of those is a `pydantic.Field`, which `decoders` would not unwrap.
         validates: See `Schema.validates`, for the arguments.
         parameter_types, result_types: See `oarlock.machine.values.compatibility`.
         shape: A checksum of `parameter_types`; never 0.
@@ -98,7 +97,7 @@ class MethodSignature:
             raise UsageError(
                 f"{function.__qualname__}: a type in its annotations cannot be stored: {error}"
             ) from None
-        self.decoders = [each.codec.decode_untagged for each in self._gates]
+        self._decoders = [each.codec.decode_untagged for each in self._gates]
         self._subclasses = self._loaded_classes()
         self.since = self._versions(since)
         schema = self.results.schema
@@ -117,7 +116,8 @@ class MethodSignature:
         )
         self.parameter_types = given.types = [head, *given.types[1:]]
         self.shape = checksum(given.types) or 1
-        self.has_wrapped_defaults = any(each.local.wrapped for each in given.types)
+        self._has_wrapped_defaults = any(each.local.wrapped for each in given.types)
+        """Whether a default is a `pydantic.Field`, which msgspec would not unwrap."""
         self._is_nameless = not any(each.names for each in given.types[1:])
         self._watched_calls = 0 if self.is_built_in else _WATCHED_CALLS
         self._has_code = any(each.codec.has_code for each in self._gates)
@@ -262,7 +262,7 @@ class MethodSignature:
             return gate.codec.load(raw, first) if is_validated else first(raw)
 
         arguments = self._decoded(call, decode)
-        if self.has_wrapped_defaults and call.shape != self.shape:  # The entry may be older than a field.
+        if self._has_wrapped_defaults and call.shape != self.shape:  # The entry may be older than a field.
             unwrap_defaults(arguments)
         if call.details is None or level < Since.DETAILS:  # compat-data: 0.2
             return arguments
@@ -272,8 +272,18 @@ class MethodSignature:
         """Whether a call is valid and has no records, so that it means the same to every member's class."""
         return self._is_nameless and call.defaults is None and self._plain_arguments(call) is not None
 
+    def plain_forms(self) -> Iterator[PlainForm]:
+        """Yield the forms of this method's plain calls, as `encode` produces them."""
+        if not self._is_plain:
+            return
+        for count in self._counts:
+            annotations = [each.codec.tree.annotation for each in self._gates[:count]]
+            yield PlainForm(annotations, self._plain_tail)
+            if not self._is_nameless:
+                yield PlainForm(annotations, (0, 0, 0, self.defaults, self.shape, None, 0))
+
     def _plain_arguments(self, call: Call) -> list[Any] | None:
-        """Decode a call that needs only `decoders`. Return None for any other call, or an invalid one."""
+        """Decode a call that needs only msgspec. Return None for any other call, or an invalid one."""
         if (
             not self._is_plain
             or call.tagged
@@ -282,7 +292,7 @@ class MethodSignature:
         ):
             return None
         try:
-            return [*map(operator.call, self.decoders, call.arguments)]
+            return [*map(operator.call, self._decoders, call.arguments)]
         except (msgspec.DecodeError, ValueError):  # `_decoded` describes the error.
             return None
 

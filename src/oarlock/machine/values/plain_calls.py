@@ -1,0 +1,67 @@
+"""`PlainCalls`: decodes the usual calls in one step.
+
+In general, a call is decoded as a `Call`, and then each of its arguments separately. A call is *plain* if it
+has no session, tags or details, comes from a class with the same types, and needs only msgspec to be decoded.
+All bytes of such a call are known in advance, except for those of its arguments::
+
+    │ number of fields, name, number of arguments │ arguments │ further fields of the `Call` │
+                         head                                                tail
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from types import GenericAlias
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.pydantic_models import encode_value, from_fields
+
+T = TypeVar("T")
+
+_NAME_BYTES_MAX, _ARGUMENTS_MAX = 31, 15
+"""Up to these sizes, MessagePack gives a string and an array a header of one byte."""
+_HEAD_OFFSET = 0xA0 - 3
+"""The header of such a string is its length plus 0xA0, and a head consists of the name and three headers."""
+
+
+class PlainForm(NamedTuple):
+    """A form of a method's plain calls."""
+
+    annotations: Sequence[Any]
+    """The types of the arguments."""
+    further: Sequence[Any]
+    """The values of the fields after `Call.arguments`."""
+
+
+class PlainCalls(Generic[T]):
+    """The plain calls of some methods, each with a target that the caller chooses."""
+
+    def __init__(self) -> None:
+        self._by_head: dict[bytes, tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]]]] = {}
+
+    def add(self, name: str, form: PlainForm, target: T) -> None:
+        """Recognize calls of this form from now on, unless they have a long name or very many arguments."""
+        count = len(form.annotations)
+        if len(name.encode()) > _NAME_BYTES_MAX or count > _ARGUMENTS_MAX:
+            return
+        example = encode_value((name, [None] * count, *form.further))
+        head = example[: example[1] - _HEAD_OFFSET]
+        tail = example[len(head) + count :]
+        middle = slice(len(head) - 1, -len(tail) or None)  # It includes the header of the arguments' array.
+        arguments: Any = GenericAlias(tuple, tuple(form.annotations))
+        self._by_head[head] = target, middle, tail, msgpack_decoder(arguments, from_fields).decode
+
+    def decode(self, data: bytes) -> tuple[T, tuple[Any, ...]] | None:
+        """Return the target and the arguments of a valid plain call, or None for any other bytes."""
+        try:
+            found = self._by_head.get(data[: data[1] - _HEAD_OFFSET])
+            if found is None:
+                return None
+            target, middle, tail, decode_arguments = found
+            if tail and not data.endswith(tail):
+                return None
+            return target, decode_arguments(data[middle])
+        except (IndexError, *DECODE_ERRORS):
+            return None

@@ -1,0 +1,140 @@
+"""Decoding a plain call in one step gives what decoding it in two steps gives."""
+
+import datetime
+import enum
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pydantic
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import oarlock
+from oarlock.machine import MachineAdapter, encode_call
+from oarlock.machine.levels import LEVEL
+from oarlock.machine.values.calls import decode_call, encode_in_session
+from oarlock.machine.values.plain_calls import PlainCalls
+
+
+class Side(enum.Enum):
+    PORT = "port"
+
+
+@dataclass
+class Oar:
+    length: float
+    marks: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Sweep(Oar):
+    side: Side = Side.PORT
+
+
+class Model(pydantic.BaseModel):
+    seats: int
+
+    @pydantic.field_validator("seats")
+    @classmethod
+    def double(cls, seats):
+        return 2 * seats
+
+
+class Boathouse(oarlock.StateMachine):
+    @oarlock.command
+    def nothing(self) -> None: ...
+
+    @oarlock.command
+    def add(self, number: float, unit: str = "m") -> int: ...
+
+    @oarlock.command
+    def untyped(self, value: Any) -> Any: ...
+
+    @oarlock.command
+    def nested(self, rows: dict[str, tuple[int, ...]], price: Decimal | None, raw: bytes) -> None: ...
+
+    @oarlock.command
+    def store(self, oar: Oar | None, count: int = 1) -> None: ...
+
+    @oarlock.command
+    def book(self, at: datetime.datetime) -> None: ...
+
+    @oarlock.command
+    def build(self, model: Model) -> None: ...
+
+    @oarlock.command
+    def größe(self, number: int) -> None: ...
+
+    @oarlock.command
+    def a_name_with_thirty_one_bytes_in(self, number: int) -> None: ...
+
+    @oarlock.command
+    def a_name_with_thirty_two_bytes_too(self, number: int) -> None: ...
+
+
+COMMANDS = MachineAdapter(Boathouse()).commands.by_name
+CALLS = PlainCalls()
+for name, command in COMMANDS.items():
+    for form in command.spec.plain_forms():
+        CALLS.add(name, form, name)
+
+
+def encoded(method, *arguments):
+    return encode_call(method, arguments, {})
+
+
+PLAIN = [
+    encoded(Boathouse.nothing),
+    encoded(Boathouse.add, 1),
+    encoded(Boathouse.add, 1.5, "ft"),
+    encoded(Boathouse.untyped, {"a": [1, None]}),
+    encoded(Boathouse.nested, {"a": (1, 2)}, Decimal("1.50"), b"\x00"),
+    encoded(Boathouse.store, Oar(3.7, ["red"])),
+    encoded(Boathouse.store, None, 2),
+    encoded(Boathouse.größe, 1),
+    encoded(Boathouse.a_name_with_thirty_one_bytes_in, 1),
+]
+OTHERS = [
+    *(encode_in_session(call, 1, 2, 1) for call in PLAIN),
+    encoded(Boathouse.store, Sweep(3.7)),
+    encoded(Boathouse.book, datetime.datetime(2000, 1, 1, tzinfo=ZoneInfo("Europe/Oslo"))),
+    encoded(Boathouse.build, Model(seats=0)),
+    encoded(Boathouse.a_name_with_thirty_two_bytes_too, 1),
+    b"",
+    b"\x92",
+]
+
+
+def assert_agrees(data, found):
+    name, arguments = found
+    call, spec = decode_call(data), COMMANDS[name].spec
+    assert (call.name, call.session, call.details, call.tagged) == (name, 0, None, False)
+    assert call.defaults is None or call.shape == spec.shape
+    assert repr(list(arguments)) == repr(spec.logged_arguments(call, LEVEL))
+
+
+@pytest.mark.parametrize("data", PLAIN)
+def test_a_plain_call_is_recognized(data):
+    assert_agrees(data, CALLS.decode(data))
+
+
+@pytest.mark.parametrize("data", OTHERS)
+def test_other_calls_are_left_alone(data):
+    assert CALLS.decode(data) is None
+
+
+@pytest.mark.parametrize("data", PLAIN)
+def test_a_call_that_is_cut_short_or_continued_is_not_plain(data):
+    assert [end for end in range(len(data)) if CALLS.decode(data[:end])] == []
+    assert CALLS.decode(data + b"\x00") is None
+
+
+@given(st.sampled_from(PLAIN + OTHERS), st.integers(0, 80), st.integers(0, 3), st.binary(max_size=3))
+def test_whatever_is_recognized_means_the_same_in_two_steps(call, start, removed, inserted):
+    start %= len(call) + 1
+    data = call[:start] + inserted + call[start + removed :]
+    if (found := CALLS.decode(data)) is not None:
+        assert_agrees(data, found)
