@@ -48,10 +48,10 @@ class ApplyPolicy:
     def take_committed(self, raft: Raft) -> tuple[tuple[Entry, ...], int]:
         """Return the entries to apply now, and their size."""
         log = raft.log
-        if not log.has_committed or self.delays(raft):
-            return (), 0
-        self._due = raft.now + raft.config.unwatched_interval
         first = log.next_to_apply
         last = min(log.last_to_apply(), first + _ENTRIES_MAX - 1)
+        if last < first or self.delays(raft):
+            return (), 0
+        self._due = raft.now + raft.config.unwatched_interval
         limit, size = log.batch_end(first, last, raft.config.committed_bytes_max)
         return log.take_committed(limit), size

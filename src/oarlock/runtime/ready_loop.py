@@ -89,7 +89,7 @@ class ReadyLoop:
         self._clock = self.host.clock
         self._elections = LeaderChangeLogger(self.raft, self.observations)
         self._loop = asyncio.get_running_loop()
-        self._configuration_index = self.raft.configuration_index
+        self._configuration_index = self.raft.configurations.index
         self._now = self._clock()
         """When the current iteration began."""
         self._storing: deque[tuple[int, list[Message], float]] = deque()
@@ -220,8 +220,8 @@ class ReadyLoop:
             self.reads.applied(self.raft.applied_index)
         for answer in ready.changes:
             self.changes.answered(answer)
-        if self.raft.configuration_index != self._configuration_index:
-            self._configuration_index = self.raft.configuration_index
+        if self.raft.configurations.index != self._configuration_index:
+            self._configuration_index = self.raft.configurations.index
             self.on_configuration()
 
     def _stored(self, error: BaseException | None) -> None:
