@@ -52,7 +52,7 @@ from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
 from oarlock.machine.values.compatibility import ClassSchema, checksum
 from oarlock.machine.values.loans import Loans, current_loans
-from oarlock.machine.values.plain_calls import PlainCalls
+from oarlock.machine.values.usual_calls import UsualCalls
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
@@ -125,12 +125,12 @@ class MachineAdapter:
         self.running: Command | None = None
         self._declared = declared = self.commands.declared
         self._excludes = bool(declared.retired or declared.skip)
-        self._plain_calls: PlainCalls[BoundCommand] = PlainCalls()
+        self._usual_calls: UsualCalls[BoundCommand] = UsualCalls()
         """The calls whose methods `_apply_all` may call directly."""
         for name, target in self.commands.by_name.items():
             if not (self._excludes or backend.stage or target.spec.converts_result or name == ENABLE):
-                for form in target.spec.plain_forms():
-                    self._plain_calls.add(name, form, target)
+                for form in target.spec.usual_forms():
+                    self._usual_calls.add(name, form, target)
         self.cluster_version = ClusterVersion()
         self._loans = Loans(lambda: self.extensions.level >= Since.LOANS)
         self._sessions = Sessions()
@@ -388,27 +388,27 @@ class MachineAdapter:
     # ---- Commands
 
     def _apply_all(self, commands: Sequence[Command], results: list[Any]) -> None:
-        """Add the result of `_apply_one` for each command. For speed, plain calls are inlined.
+        """Add the result of `_apply_one` for each command. For speed, the usual calls are inlined.
 
         The command that enables the fixed context is the last, because the next one has to run in it.
         """
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
-        loans, decode_plain = self._loans, self._plain_calls.decode
+        loans, decode_usual = self._loans, self._usual_calls.decode
         is_observed = self.on_change is not None
         for command in commands:
             self.running = command
             if command.time > sessions.now:
                 self._advance(command)  # before decoding, because a model's validator may read the clock
             request = command.request
-            plain = None if is_observed or type(request) is Call else decode_plain(command.data)
-            if plain is None:
+            usual = None if is_observed or type(request) is Call else decode_usual(command.data)
+            if usual is None:
                 level = self.extensions.level
                 results.append(self._apply_one(command))
                 if level < Since.FIXED_CONTEXT <= self.extensions.level:
                     self.backend.leave_level(level)
                     return
                 continue
-            (name, method, spec), arguments = plain
+            (name, method, spec), arguments = usual
             last_run[name] = self.changed_at = index = command.index
             loans.direct = spec.is_built_in
             try:

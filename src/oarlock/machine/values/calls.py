@@ -27,12 +27,12 @@ from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatche
 from oarlock.machine.values.generics import GenericMachine, hints_of
 from oarlock.machine.values.graph import Comparison
 from oarlock.machine.values.placement import have_moved, placed
-from oarlock.machine.values.plain_calls import PlainForm
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import tags_in
 from oarlock.machine.values.results import Results
 from oarlock.machine.values.schema import Defaults, Schema
 from oarlock.machine.values.type_tree import with_subclasses
+from oarlock.machine.values.usual_calls import CallForm
 from oarlock.machine.values.warnings import warn_once
 from oarlock.machine.values.wrapped_defaults import unwrap_defaults
 
@@ -272,15 +272,18 @@ class MethodSignature:
         """Whether a call is valid and has no records, so that it means the same to every member's class."""
         return self._is_nameless and call.defaults is None and self._plain_arguments(call) is not None
 
-    def plain_forms(self) -> Iterator[PlainForm]:
-        """Yield the forms of this method's plain calls, as `encode` produces them."""
-        if not self._is_plain:
+    def usual_forms(self) -> Iterator[CallForm]:
+        """Yield the forms of this method's usual calls, as `encode` produces them."""
+        if self._is_extended or self._has_wrapped_defaults:
             return
+        described = (0, 0, 0, self.defaults, self.shape, None, 0)
         for count in self._counts:
             annotations = [each.codec.tree.annotation for each in self._gates[:count]]
-            yield PlainForm(annotations, self._plain_tail)
-            if not self._is_nameless:
-                yield PlainForm(annotations, (0, 0, 0, self.defaults, self.shape, None, 0))
+            yield CallForm(annotations, self._plain_tail)
+            if self._has_code or not self._is_nameless:
+                yield CallForm(annotations, described)
+            if self._has_code:
+                yield CallForm(annotations, (*described, False, True))  # untagged and stable
 
     def _plain_arguments(self, call: Call) -> list[Any] | None:
         """Decode a call that needs only msgspec. Return None for any other call, or an invalid one."""

@@ -1,7 +1,8 @@
-"""Decoding a plain call in one step gives what decoding it in two steps gives."""
+"""Decoding a usual call in one step gives what decoding it in two steps gives."""
 
 import datetime
 import enum
+import re
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
@@ -16,7 +17,7 @@ import oarlock
 from oarlock.machine import MachineAdapter, encode_call
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import decode_call, encode_in_session
-from oarlock.machine.values.plain_calls import PlainCalls
+from oarlock.machine.values.usual_calls import UsualCalls
 
 
 class Side(enum.Enum):
@@ -39,8 +40,8 @@ class Model(pydantic.BaseModel):
 
     @pydantic.field_validator("seats")
     @classmethod
-    def double(cls, seats):
-        return 2 * seats
+    def look_up(cls, seats):
+        return {0: 0, 8: 8}[seats]
 
 
 class Boathouse(oarlock.StateMachine):
@@ -76,9 +77,9 @@ class Boathouse(oarlock.StateMachine):
 
 
 COMMANDS = MachineAdapter(Boathouse()).commands.by_name
-CALLS = PlainCalls()
+CALLS = UsualCalls()
 for name, command in COMMANDS.items():
-    for form in command.spec.plain_forms():
+    for form in command.spec.usual_forms():
         CALLS.add(name, form, name)
 
 
@@ -86,7 +87,7 @@ def encoded(method, *arguments):
     return encode_call(method, arguments, {})
 
 
-PLAIN = [
+USUAL = [
     encoded(Boathouse.nothing),
     encoded(Boathouse.add, 1),
     encoded(Boathouse.add, 1.5, "ft"),
@@ -94,18 +95,24 @@ PLAIN = [
     encoded(Boathouse.nested, {"a": (1, 2)}, Decimal("1.50"), b"\x00"),
     encoded(Boathouse.store, Oar(3.7, ["red"])),
     encoded(Boathouse.store, None, 2),
+    encoded(Boathouse.build, Model(seats=8)),
     encoded(Boathouse.größe, 1),
     encoded(Boathouse.a_name_with_thirty_one_bytes_in, 1),
 ]
 OTHERS = [
-    *(encode_in_session(call, 1, 2, 1) for call in PLAIN),
+    *(encode_in_session(call, 1, 2, 1) for call in USUAL),
     encoded(Boathouse.store, Sweep(3.7)),
     encoded(Boathouse.book, datetime.datetime(2000, 1, 1, tzinfo=ZoneInfo("Europe/Oslo"))),
-    encoded(Boathouse.build, Model(seats=0)),
+    encoded(Boathouse.build, Model(seats=8)).replace(b"seats\x08", b"seats\x07", 1),
     encoded(Boathouse.a_name_with_thirty_two_bytes_too, 1),
     b"",
     b"\x92",
 ]
+
+
+def described(value):
+    """Unlike `==`, this tells 1 from 1.0, and finds a NaN equal to itself."""
+    return re.sub(r" at 0x\w+", "", repr(value))
 
 
 def assert_agrees(data, found):
@@ -113,11 +120,11 @@ def assert_agrees(data, found):
     call, spec = decode_call(data), COMMANDS[name].spec
     assert (call.name, call.session, call.details, call.tagged) == (name, 0, None, False)
     assert call.defaults is None or call.shape == spec.shape
-    assert repr(list(arguments)) == repr(spec.logged_arguments(call, LEVEL))
+    assert described(list(arguments)) == described(spec.logged_arguments(call, LEVEL))
 
 
-@pytest.mark.parametrize("data", PLAIN)
-def test_a_plain_call_is_recognized(data):
+@pytest.mark.parametrize("data", USUAL)
+def test_a_usual_call_is_recognized(data):
     assert_agrees(data, CALLS.decode(data))
 
 
@@ -126,13 +133,13 @@ def test_other_calls_are_left_alone(data):
     assert CALLS.decode(data) is None
 
 
-@pytest.mark.parametrize("data", PLAIN)
-def test_a_call_that_is_cut_short_or_continued_is_not_plain(data):
+@pytest.mark.parametrize("data", USUAL)
+def test_a_call_that_is_cut_short_or_continued_is_not_usual(data):
     assert [end for end in range(len(data)) if CALLS.decode(data[:end])] == []
     assert CALLS.decode(data + b"\x00") is None
 
 
-@given(st.sampled_from(PLAIN + OTHERS), st.integers(0, 80), st.integers(0, 3), st.binary(max_size=3))
+@given(st.sampled_from(USUAL + OTHERS), st.integers(0, 80), st.integers(0, 3), st.binary(max_size=3))
 def test_whatever_is_recognized_means_the_same_in_two_steps(call, start, removed, inserted):
     start %= len(call) + 1
     data = call[:start] + inserted + call[start + removed :]

@@ -1,7 +1,7 @@
-"""`PlainCalls`: decodes the usual calls in one step.
+"""`UsualCalls`: decodes the usual calls in one step.
 
-In general, a call is decoded as a `Call`, and then each of its arguments separately. A call is *plain* if it
-has no session, tags or details, comes from a class with the same types, and needs only msgspec to be decoded.
+In general, a call is decoded as a `Call`, and then each of its arguments separately. A call is *usual* if it
+has no session, tags or details, comes from a class with the same types, and msgspec can decode its arguments.
 All bytes of such a call are known in advance, except for those of its arguments::
 
     │ number of fields, name, number of arguments │ arguments │ further fields of the `Call` │
@@ -15,7 +15,6 @@ from types import GenericAlias
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.pydantic_models import encode_value, from_fields
 
 T = TypeVar("T")
@@ -26,8 +25,8 @@ _HEAD_OFFSET = 0xA0 - 3
 """The header of such a string is its length plus 0xA0, and a head consists of the name and three headers."""
 
 
-class PlainForm(NamedTuple):
-    """A form of a method's plain calls."""
+class CallForm(NamedTuple):
+    """A form of a method's usual calls."""
 
     annotations: Sequence[Any]
     """The types of the arguments."""
@@ -35,13 +34,13 @@ class PlainForm(NamedTuple):
     """The values of the fields after `Call.arguments`."""
 
 
-class PlainCalls(Generic[T]):
-    """The plain calls of some methods, each with a target that the caller chooses."""
+class UsualCalls(Generic[T]):
+    """The usual calls of some methods, each with a target that the caller chooses."""
 
     def __init__(self) -> None:
         self._by_head: dict[bytes, tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]]]] = {}
 
-    def add(self, name: str, form: PlainForm, target: T) -> None:
+    def add(self, name: str, form: CallForm, target: T) -> None:
         """Recognize calls of this form from now on, unless they have a long name or very many arguments."""
         count = len(form.annotations)
         if len(name.encode()) > _NAME_BYTES_MAX or count > _ARGUMENTS_MAX:
@@ -54,7 +53,7 @@ class PlainCalls(Generic[T]):
         self._by_head[head] = target, middle, tail, msgpack_decoder(arguments, from_fields).decode
 
     def decode(self, data: bytes) -> tuple[T, tuple[Any, ...]] | None:
-        """Return the target and the arguments of a valid plain call, or None for any other bytes."""
+        """Return the target and the arguments of a valid usual call, or None for any other bytes."""
         try:
             found = self._by_head.get(data[: data[1] - _HEAD_OFFSET])
             if found is None:
@@ -63,5 +62,5 @@ class PlainCalls(Generic[T]):
             if tail and not data.endswith(tail):
                 return None
             return target, decode_arguments(data[middle])
-        except (IndexError, *DECODE_ERRORS):
+        except Exception:  # A validator can raise anything. The caller's general decoding reports it.
             return None
