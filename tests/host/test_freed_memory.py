@@ -22,11 +22,10 @@ for _ in range(100):
 print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 """
 READ_FROM_A_SOCKET = """
-import resource, socket, sys
+import resource, socket
 from oarlock.host.malloc_tuning import raise_mmap_threshold
 
-if sys.argv[1] == "raise":
-    raise_mmap_threshold()
+raise_mmap_threshold()
 reader, writer = socket.socketpair()
 before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
 for _ in range(1000):
@@ -53,8 +52,5 @@ def test_large_objects_reuse_the_pages_of_earlier_ones() -> None:
 @pytest.mark.processes
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc adapts this threshold")
 def test_the_buffers_of_reads_reuse_the_pages_of_earlier_ones() -> None:
-    raised, usual = (
-        int(subprocess.check_output((sys.executable, "-c", READ_FROM_A_SOCKET, setting)))
-        for setting in ("raise", "usual")
-    )
-    assert raised < usual / 10
+    """Without the call, each read needs a new page, unless Python's startup has freed a large block."""
+    assert int(subprocess.check_output((sys.executable, "-c", READ_FROM_A_SOCKET))) < 100

@@ -242,7 +242,7 @@ class ReadyLoop:
             has_work = self.raft.stored(number)
             if messages:
                 self.send(messages)
-            # The Ready that announced a new leader may have put requests back into their queues.
+            # The last Ready may have requeued requests, and a condition may depend on what is durable.
             if has_work or self.proposals.queued or self.reads.queued or self.conditions.waiting:
                 self.schedule()
         except Exception as failure:
