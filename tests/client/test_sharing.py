@@ -111,7 +111,11 @@ async def test_a_loop_that_ends_closes_its_connection_and_no_other(member: Singl
 
 
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
+@pytest.mark.filterwarnings(
+    "ignore:Exception ignored.*BaseEventLoop.__del__:pytest.PytestUnraisableExceptionWarning"
+)
 async def test_a_client_does_not_keep_an_abandoned_loop_alive(member: SingleMember) -> None:
+    """asyncio's finalizer raises if the collector happens to close the loop's own sockets before the loop."""
     async with member.client() as client:
         await asyncio.to_thread(lambda: asyncio.new_event_loop().run_until_complete(client.get("k")))
         gc.collect()
