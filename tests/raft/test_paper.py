@@ -347,10 +347,11 @@ def test_invalid_append_entries_are_refused_and_do_not_change_the_log() -> None:
         (Entry(3, 9),),
         (Entry(3, 3), Entry(5, 3)),
         (Entry(3, 3), Entry(4, 2)),
-        (Entry(3, 3), Entry(4, 3, time=-1)),
     ):
-        with pytest.raises(WireError, match=r"were expected|of time -1"):
+        with pytest.raises(WireError, match="were expected"):
             raft.step(AppendEntries(3, 2, 1, 2, 2, 1, entries), 0.0)
+    with pytest.raises(WireError, match="entry 4 of time -1"):
+        raft.step(AppendEntries(3, 2, 1, 2, 2, 1, (Entry(3, 3), Entry(4, 3, time=-1))), 0.0)
     assert raft.log.last_index == 2
 
 

@@ -456,7 +456,7 @@ async def test_a_write_for_which_only_an_acknowledgement_waits_does_not_run_the_
     assert runs
 
 
-async def test_a_condition_is_checked_after_such_a_write() -> None:
+async def test_a_condition_is_checked_after_a_write_that_leaves_the_core_idle() -> None:
     bench = Bench()
     await bench.receive(append(2))
     waiting = asyncio.create_task(bench.conditions.until(lambda: bench.raft.log.stored_index == 2, None))

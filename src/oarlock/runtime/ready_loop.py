@@ -243,7 +243,8 @@ class ReadyLoop:
             if messages:
                 self.send(messages)
             # The last Ready may have requeued requests, and a condition may depend on what is durable.
-            if has_work or self.proposals.queued or self.reads.queued or self.conditions.waiting:
+            has_waiters = self.proposals.queued or self.reads.queued or self.conditions.waiting
+            if has_work or has_waiters:
                 self.schedule()
         except Exception as failure:
             self.fail(failure)

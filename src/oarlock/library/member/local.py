@@ -216,7 +216,7 @@ class LocalAccess(MemberAccess):
 
     def running(self) -> Runtime:
         runtime = self._runtime
-        # A forked child has another loop or none, so it takes the slow path, which raises `UsageError`.
+        # A forked child is not on that loop, so it takes the slow path, which raises `UsageError`.
         if runtime is not None and self._own_loop.is_here:
             stopped = self._closed or runtime.failed.done() or runtime.removed.done()
             return self._unless_stopped(runtime) if stopped else runtime

@@ -3,7 +3,7 @@
 `calls` and `results` encode the two directions of a call, and `items` checks what a command stores in a
 battery. All three use a `gate`, which refuses a value unless it survives, or undergoes one of the listed
 `conversions`. `exactness` recognizes the values that need no check, and `graph` compares the others.
-`usual_calls` decodes most log entries in one step.
+`usual_calls` decodes the simplest calls in one step.
 
 A `codec` encodes the values of one annotation. It leaves almost all to msgspec, and follows the `type_tree`
 for the rest: `tags` writes subclasses and unions, and `reader` reads them. `details` carries what an encoding

@@ -276,6 +276,7 @@ class MethodSignature:
         """Yield the forms of this method's usual calls, as `encode` produces them."""
         if self._is_extended or self._has_wrapped_defaults:
             return
+        # These are the fields from `Call.session` to `Call.original`, for a call that describes its types.
         described = (0, 0, 0, self.defaults, self.shape, None, 0)
         for count in self._counts:
             annotations = [each.codec.tree.annotation for each in self._gates[:count]]
@@ -283,7 +284,8 @@ class MethodSignature:
             if self._has_code or not self._is_nameless:
                 yield CallForm(annotations, described)
             if self._has_code:
-                yield CallForm(annotations, (*described, False, True))  # untagged and stable
+                tagged, stable = False, True
+                yield CallForm(annotations, (*described, tagged, stable))
 
     def _plain_arguments(self, call: Call) -> list[Any] | None:
         """Decode a call that needs only msgspec. Return None for any other call, or an invalid one."""
