@@ -93,6 +93,8 @@ class Progress:
         self.round = 0
         """The latest heartbeat round that the follower has acknowledged."""
         self.round_sent = 0
+        self.round_resent = 0
+        """The value of `round_sent` when everything in flight was last treated as lost."""
         self.commit_sent: Index = 0
         self.entries_sent_at = -math.inf
         self.heard_at = now
@@ -161,6 +163,7 @@ class Progress:
     def resend_from(self, next_index: Index) -> None:
         """Treat everything in flight as lost, and continue at `next_index`."""
         self.next_index = next_index
+        self.round_resent = self.round_sent
         self._inflight.clear()
         self.inflight_bytes = 0
 

@@ -49,6 +49,10 @@ def backtrack(raft: Raft, progress: Progress, rejection: AppendEntriesReply) -> 
 
 
 def _is_stale(progress: Progress, rejection: AppendEntriesReply) -> bool:
+    if rejection.round < progress.round_resent:
+        # The leader has started over since it sent this message. If it did so again for each such rejection,
+        # the copies could fill a slow link, and the follower would never catch up.
+        return True
     if progress.state is ProgressState.REPLICATE:
         return rejection.match_index <= progress.match_index  # acknowledged since
     return rejection.match_index != progress.next_index - 1  # not the reply to the current probe
