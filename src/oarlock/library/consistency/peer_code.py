@@ -15,15 +15,9 @@ from oarlock.library.consistency.code_identity import Code
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import Call
-from oarlock.machine.values.compatibility import (
-    SILENT,
-    ClassSchema,
-    Problem,
-    checksum,
-    mismatches,
-    with_names_of,
-)
+from oarlock.machine.values.compatibility import SILENT, ClassSchema, Problem, checksum, mismatches
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.state_names import with_names_of
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.divergence import agreed_value

@@ -28,11 +28,7 @@ from oarlock.machine.snapshots.state_capture import (
 )
 from oarlock.machine.snapshots.state_sums import columns_of
 from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.compatibility import (
-    Types,
-    checksum,
-    names_in,
-)
+from oarlock.machine.values.compatibility import Types, checksum
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.graph import (
     caches_of,
@@ -46,6 +42,7 @@ from oarlock.machine.values.round_trip import (
     with_zones,
 )
 from oarlock.machine.values.schema import Defaults, Schema
+from oarlock.machine.values.state_names import names_in
 from oarlock.machine.versions import VersionDeclaration, declared_by
 
 VALUES_MAX = 20_000_000

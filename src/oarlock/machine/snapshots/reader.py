@@ -31,16 +31,14 @@ from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
 from oarlock.machine.snapshots.state_capture import Drop, frozen_header, ignore_drop
 from oarlock.machine.snapshots.streaming import StateStream, battery_at, read_outline
-from oarlock.machine.values.compatibility import (
-    checksum,
-    names_in,
-    rewritten_field,
-)
+from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import array_header
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value
+from oarlock.machine.values.rewritten_fields import rewritten_field
 from oarlock.machine.values.rounding import rounding_in
+from oarlock.machine.values.state_names import names_in
 from oarlock.machine.values.translation import Translation
 from oarlock.machine.values.unordered_checksum import unordered
 from oarlock.machine.values.warnings import warn_once

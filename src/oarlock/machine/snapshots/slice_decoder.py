@@ -22,13 +22,13 @@ from oarlock.machine.snapshots.cursor import Cursor
 from oarlock.machine.snapshots.state_capture import Drop
 from oarlock.machine.snapshots.stored_details import StoredDetails
 from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.compatibility import rewritten_field
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import Step, header
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.machine.values.records import Style
+from oarlock.machine.values.rewritten_fields import rewritten_field
 from oarlock.machine.values.round_trip import comparison_for, has_annotated_dates, may_lose_zones, with_zones
 from oarlock.machine.values.rounding import rounding_in
 from oarlock.machine.values.schema import Schema

@@ -86,7 +86,7 @@ class ClassSchema(msgspec.Struct, frozen=True):
     """The type of the snapshot, by the path of each part."""
     retired: dict[str, int] = {}
     names: list[tuple[str, str, str]] = []
-    """The parts, fields and enum members of the state: see `names_in`."""
+    """The parts, fields and enum members of the state: see `state_names.names_in`."""
     validated: list[str] = []
     """The commands that may reject arguments of the right types: see `Schema.validates`."""
 
@@ -713,81 +713,3 @@ def _field_type(name: str, node: Node, types: Types) -> Node:
 
 def _enums_in(name: str, node: Node, types: Types) -> list[Node]:
     return [each for each in _types_of(name, node, types) if each.kind in ("enum", "flag")]
-
-
-# ---- States
-
-
-def rewritten_field(stored: bytes | msgspec.Raw, again: bytes) -> str:
-    """Return a field whose values differ between two encodings of a state, or "".
-
-    Fields that only one has, values of another type, and the order of items do not count.
-    """
-    ours, theirs = _value_sums(stored), _value_sums(again)
-    for (path, kind), (count, total) in ours.items():
-        if (other := theirs.get((path, kind))) is not None and other[0] == count and other[1] != total:
-            return ".".join(map(str, path))
-    return ""
-
-
-def _value_sums(encoded: bytes | msgspec.Raw) -> dict[tuple[tuple[Any, ...], type], tuple[int, int]]:
-    sums: dict[tuple[tuple[Any, ...], type], tuple[int, int]] = {}
-    try:
-        left: list[tuple[tuple[Any, ...], Any]] = [((), msgspec.msgpack.decode(encoded))]
-    except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
-        return sums
-    while left:
-        path, value = left.pop()
-        if type(value) is dict:
-            left += [((*path, key), each) for key, each in value.items()]
-        elif type(value) is list:
-            left += [(path, each) for each in value]
-        else:
-            count, total = sums.get((path, type(value)), (0, 0))
-            sums[path, type(value)] = count + 1, total + checksum(value)
-    return sums
-
-
-def names_in(state: dict[str, Types]) -> set[tuple[str, str, str]]:
-    """Return the parts, fields and enum members of a state, each as (part, path of its owner, name)."""
-    found = {("", "", name) for path in state for name in path.split(".") if name}
-    for part, types in state.items():
-        left, seen = [("", 0)], set[int]()
-        while left:
-            path, place = left.pop()
-            if place not in seen:
-                seen.add(place)
-                node = types[place]
-                found.update((part, path, name) for name in node.names)
-                names = node.names or [""] * len(node.inner)
-                left += [(path + name, each) for name, each in zip(names, node.inner, strict=False)]
-    return found
-
-
-def with_names_of(own: ClassSchema, other: ClassSchema) -> ClassSchema:
-    """Return another version's schema, with those of this one's names that it has under a second path.
-
-    `names_in` lists a class only under the first path that it finds, which may differ between versions.
-    """
-    if other is own:
-        return own
-    found = [
-        (part, path, name)
-        for part, path, name in sorted({*own.names} - {*other.names})
-        if other.state.get(part) and _has_name(other.state[part], path, name)
-    ]
-    return replace(other, names=[*other.names, *found])
-
-
-def _has_name(types: Types, path: str, name: str) -> bool:
-    left, seen = [(path, 0)], set[tuple[str, int]]()
-    while left:
-        if (step := left.pop()) in seen:
-            continue
-        seen.add(step)
-        rest, node = step[0], types[step[1]]
-        if not rest and name in node.names:
-            return True
-        fields = zip(node.names or [""] * len(node.inner), node.inner, strict=False)
-        left += [(rest.removeprefix(field), each) for field, each in fields if rest.startswith(field)]
-    return False
