@@ -25,6 +25,7 @@ from oarlock.raft.types import Entry, EntryKind, Member
 from oarlock.testing.transport_suite import GROUP, FakeSnapshotStore, Inbox, TransportSuite, probe
 from oarlock.transport import PeerStatus, TcpTransport, outbound, tcp
 from tests.polling import until
+from tests.raft.alone import acknowledge, established, sent
 
 
 def member_of(transport: TcpTransport, scheme: str = "http") -> Member:
@@ -353,6 +354,24 @@ async def test_peer_that_does_not_read_loses_messages_and_only_fills_its_queue()
         await until(lambda: not one.peer_status()[2].queued_bytes)
         assert one.peer_status()[2].connected
         await slow.stop()
+
+
+async def test_the_queue_holds_all_that_a_leader_has_in_flight() -> None:
+    """Otherwise a follower on a slow link would lose entries, and then their retransmissions."""
+    leader, commands = established(), [bytes(200)] * 20_000
+    one, slow = await started(1, 1), await SlowPeer.start(2)
+    async with closing(one):
+        one.set_members(GROUP, [slow.member])
+        await status_with(one, 2, connected=True)
+        while leader.progress[2].may_send(leader.config):
+            leader.propose(commands, leader.now + 0.01)
+            one.send(GROUP, [*sent(leader), *acknowledge(leader, 3)])
+        status = one.peer_status()[2]
+        slow.read_on()
+        await slow.stop()
+    assert leader.progress[2].inflight_bytes >= leader.config.inflight_bytes_max
+    assert status.queued_bytes
+    assert not status.dropped
 
 
 class SlowPeer:

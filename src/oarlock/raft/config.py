@@ -47,8 +47,12 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     a message of its own."""
     inflight_messages_max: int = 256
     """Maximum number of unacknowledged AppendEntries with entries, per follower."""
-    inflight_bytes_max: int = 64 * 1024 * 1024
-    """Maximum size of unacknowledged entries, per follower."""
+    inflight_bytes_max: int = 32 * 1024 * 1024
+    """Maximum size of unacknowledged entries, per follower.
+
+    Keep it well below the size of the transport's send queue, because only the entries' data counts here. A
+    queue that overflows drops entries, and then their retransmissions.
+    """
     uncommitted_bytes_max: int = 64 * 1024 * 1024
     """Maximum size of uncommitted entries. Above this limit, `Raft.propose` raises `Busy`."""
     committed_bytes_max: int = 4 * 1024 * 1024
