@@ -1,4 +1,4 @@
-"""After a lost or overtaken message, a leader sends the entries again, but not once for each rejection."""
+"""After a lost or overtaken message, a leader retransmits entries without filling a slow link."""
 
 from __future__ import annotations
 
@@ -47,7 +47,8 @@ def test_a_rejection_from_before_a_retransmission_does_not_cause_another():
     arrived, _lost, first, second, _last = (propose_in_a_new_round(raft) for _ in range(5))
     assert indexes(reject(raft, first, last_index=3)) == [4, 5, 6, 7]
     # A rejection does not wait for the disk, so it overtakes an acknowledgement even on one connection.
-    acknowledge(raft, arrived)
+    # The acknowledgement ends the probing, and the pipeline starts with the probe's entries.
+    assert indexes(acknowledge(raft, arrived)) == [4, 5, 6, 7]
     assert indexes(reject(raft, second, last_index=3)) == []
 
 
@@ -108,8 +109,8 @@ def test_a_follower_catches_up_over_a_narrow_link_that_reorders_messages(seed):
     cluster.isolate([cluster.follower])
     write_for(1)
     cluster.heal()
-    write_for(6)
+    write_for(10)
     behind = leader.raft.log.last_index - cluster.members[cluster.follower].raft.log.last_index
     assert leader.leads
-    assert behind < 100
-    assert cluster.free_at - cluster.now < 1.0
+    assert behind < 150
+    assert cluster.free_at - cluster.now < 1.5

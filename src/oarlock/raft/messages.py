@@ -109,7 +109,7 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
     echoes the request's `previous_index`, so that the leader can recognize stale replies. The field is 0 if
     the request's term was stale."""
     round: int = 0
-    """The heartbeat round number, copied from the request."""
+    """The heartbeat round number, copied from the request. It also helps to recognize a stale rejection."""
     hint_index: Index = 0
     """On rejection, the highest index at which the logs may agree."""
     hint_term: Term = 0

@@ -50,8 +50,8 @@ def backtrack(raft: Raft, progress: Progress, rejection: AppendEntriesReply) -> 
 
 def _is_stale(progress: Progress, rejection: AppendEntriesReply) -> bool:
     if rejection.round < progress.round_resent:
-        # The leader has started over since it sent this message. If it did so again for each such rejection,
-        # the copies could fill a slow link, and the follower would never catch up.
+        # The leader has retransmitted since it sent the rejected message. If it did so again for each such
+        # rejection, the copies could fill a slow link, and the follower would never catch up.
         return True
     if progress.state is ProgressState.REPLICATE:
         return rejection.match_index <= progress.match_index  # acknowledged since
