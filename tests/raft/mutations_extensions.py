@@ -155,6 +155,7 @@ EXTENSIONS = (
         "self._stack.pop()",
         "break",
         profile="membership",
+        seeds=400,
     ),
     Mutation(
         "removed_voter_cannot_stand",

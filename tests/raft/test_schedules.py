@@ -53,7 +53,7 @@ NOTICED_BY = {
     "leader_counts_itself_though_no_voter": 6,
     "newcomer_never_promoted": 2,
     "demoted_members_forgotten": 2,
-    "truncated_configuration_stays": 18,
+    "truncated_configuration_stays": 149,
     "snapshot_keeps_the_configuration": 7,
     "snapshot_of_later_configuration": 2,
     "conflict_counts_as_covered": 47,
