@@ -155,7 +155,7 @@ EXTENSIONS = (
         "self._stack.pop()",
         "break",
         profile="membership",
-        seeds=400,
+        seeds=400,  # about one schedule in sixty notices it
     ),
     Mutation(
         "removed_voter_cannot_stand",

@@ -15,12 +15,17 @@ def appends_to_2(raft):
     return [each for each in sent(raft) if isinstance(each, AppendEntries) and each.to == 2]
 
 
-def propose_in_a_new_round(raft):
-    """Start a heartbeat round together with a new command, and return the message for member 2."""
-    raft.timeout(raft.leading.heartbeat_due)
+def propose(raft):
+    """Propose a command, and return the message for member 2."""
     raft.propose([b"x"], raft.now)
     [message] = appends_to_2(raft)
     return message
+
+
+def propose_in_a_new_round(raft):
+    """Start a heartbeat round together with a new command, and return the message for member 2."""
+    raft.timeout(raft.leading.heartbeat_due)
+    return propose(raft)
 
 
 def acknowledge(raft, message):
@@ -62,18 +67,13 @@ def test_the_next_heartbeat_reveals_a_lost_retransmission():
     assert indexes(reject(raft, heartbeat, last_index=3)) == [4, 5]
 
 
-@pytest.mark.parametrize("round_has_passed", [False, True])
-def test_a_later_loss_is_repaired_at_once(round_has_passed):
+@pytest.mark.parametrize("propose_later", [propose, propose_in_a_new_round])
+def test_a_later_loss_is_repaired_at_once(propose_later):
     raft = established()
     _lost, second = (propose_in_a_new_round(raft) for _ in range(2))
     [probe] = reject(raft, second, last_index=2)
     acknowledge(raft, probe)
-    if round_has_passed:
-        _lost, second = (propose_in_a_new_round(raft) for _ in range(2))
-    else:
-        for _ in range(2):
-            raft.propose([b"x"], raft.now)
-            [second] = appends_to_2(raft)
+    _lost, second = (propose_later(raft) for _ in range(2))
     assert indexes(reject(raft, second, last_index=4)) == [5, 6]
 
 

@@ -357,7 +357,7 @@ async def test_peer_that_does_not_read_loses_messages_and_only_fills_its_queue()
 
 
 async def test_the_queue_holds_all_that_a_leader_has_in_flight() -> None:
-    """Otherwise a follower on a slow link would lose entries, and then their retransmissions."""
+    """A queue that overflowed on a slow link would drop entries, and then their retransmissions."""
     leader, commands = established(), [bytes(200)] * 20_000
     one, slow = await started(1, 1), await SlowPeer.start(2)
     async with closing(one):

@@ -94,7 +94,7 @@ class Progress:
         """The latest heartbeat round that the follower has acknowledged."""
         self.round_sent = 0
         self.round_resent = 0
-        """The value of `round_sent` when everything in flight was last treated as lost."""
+        """The heartbeat round of the last retransmission. Rejections of earlier rounds are stale."""
         self.commit_sent: Index = 0
         self.entries_sent_at = -math.inf
         self.heard_at = now
