@@ -343,7 +343,6 @@ def test_asyncio_tells_whether_a_loop_is_running_and_an_exception_was_retrieved(
 
     async def main() -> None:
         assert asyncio._get_running_loop() is loop
-        assert loop._thread_id == threading.get_ident()
         await asyncio.wait([task := asyncio.create_task(fail())])
         assert task._log_traceback
         task.exception()
@@ -353,7 +352,6 @@ def test_asyncio_tells_whether_a_loop_is_running_and_an_exception_was_retrieved(
     loop = asyncio.new_event_loop()
     try:
         loop.run_until_complete(main())
-        assert loop._thread_id is None
         asyncio.events._set_running_loop(loop)
         assert asyncio.get_running_loop() is loop
     finally:

@@ -55,7 +55,6 @@ class DeadLetters:
     """A queue's dead letters, in the order of their IDs.
 
     Attributes:
-        size: Their number.
         bytes: The total length of the items that are `bytes`, which is what a named queue accounts for.
         groups: After `count_by`, the number of items in each group.
     """
@@ -65,12 +64,12 @@ class DeadLetters:
 
     def __init__(self, entries: Iterable[Any] = ()) -> None:
         self._by_id = Timeline(DeadRun)
-        self.size = self.bytes = 0
+        self.bytes = 0
         for entry in entries:
             self.add(entry)
 
     def __len__(self) -> int:
-        return self.size
+        return len(self._by_id)
 
     def __iter__(self) -> Iterator[Any]:
         return (each[2] for run in self.runs for each in run)
@@ -81,14 +80,12 @@ class DeadLetters:
 
     def add(self, entry: Any) -> None:
         self._by_id.add((entry.id, entry.id, entry))
-        self.size += 1
         self.bytes += len(entry.item) if type(entry.item) is bytes else 0
         if self._group_of is not None:
             self.groups[self._group_of(entry.item)] += 1
 
     def remove(self, entry: Any) -> None:
         self._by_id.remove((entry.id, entry.id))
-        self.size -= 1
         self.bytes -= len(entry.item) if type(entry.item) is bytes else 0
         if self._group_of is not None:
             self.groups[self._group_of(entry.item)] -= 1
@@ -104,7 +101,7 @@ class DeadLetters:
     def take(self) -> DeadLetters:
         """Remove all dead letters, and return them."""
         taken = copy(self)
-        self._by_id, self.size, self.bytes = Timeline(DeadRun), 0, 0
+        self._by_id, self.bytes = Timeline(DeadRun), 0
         if self._group_of is not None:
             self.groups = Counter()
         return taken

@@ -299,7 +299,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         return islice(_merged(entries, True, self.__dead.runs, intake.runs, intake.cutoff), count)
 
     def __len__(self) -> int:
-        return len(self._entries) + self.__dead.size + self.__intake.retried
+        return len(self._entries) + len(self.__dead) + self.__intake.retried
 
     def _put(self, item: T, priority: int) -> None:
         Queue._put_later(self, item, priority, 0.0)

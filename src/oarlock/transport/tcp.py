@@ -51,7 +51,6 @@ PEER_URLS_MAX = 8
 """Maximum number of URLs accepted from a peer that is not a known member, and so is untrusted."""
 _STUCK_TIMEOUTS = 4
 """Messages only overtake a backlog that has moved within this many election timeouts."""
-_HEARTBEAT_TYPES = frozenset(HEARTBEATS)
 
 
 _Addresses = tuple[Address, ...]
@@ -248,13 +247,10 @@ class TcpTransport(BaseTransport[_Addresses]):
 
     def _overtake(self, peer: NodeId, link: Link, group: int, batch: list[Message]) -> list[Message]:
         """Send the messages that may overtake a backlog to the peer, and return the others."""
-        has_backlog = link.has_backlog
-        if not has_backlog and _HEARTBEAT_TYPES.isdisjoint(map(type, batch)):
-            return batch  # Whether there is a reverse path makes no difference.
         reverse = self._inbound.reverse_path(peer, link.process)
         if reverse is None:
             return [each for each in batch if not isinstance(each, HEARTBEATS)]
-        if not has_backlog:
+        if not link.has_backlog:
             return batch
         ahead, in_order = overtake(batch)
         if ahead and not reverse.send(group, ahead):

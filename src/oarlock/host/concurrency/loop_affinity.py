@@ -10,24 +10,12 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
-from threading import get_ident
 from typing import TypeVar
 
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.host.concurrency.threads import CrossThreadCall
 
 T = TypeVar("T")
-
-_this_process = os.getpid()
-
-
-def _note_fork() -> None:
-    global _this_process
-    _this_process = os.getpid()
-
-
-if hasattr(os, "register_at_fork"):  # Windows has no fork
-    os.register_at_fork(after_in_child=_note_fork)
 
 
 def running_loop() -> asyncio.AbstractEventLoop:
@@ -67,14 +55,11 @@ class LoopAffinity:
     @property
     def is_here(self) -> bool:
         """Whether the caller runs on this loop."""
-        # Python 3.11 makes a system call to find the running loop. asyncio's own loops know their thread.
-        if getattr(self._loop, "_thread_id", None) == get_ident() and self._process == _this_process:
-            return True
         return asyncio._get_running_loop() is self._loop
 
     def check(self) -> None:
         """Raise `UsageError` unless the caller runs on this loop."""
-        if not self.is_here:
+        if asyncio._get_running_loop() is not self._loop:
             raise UsageError(self._misuse_message())
 
     def check_process(self) -> None:

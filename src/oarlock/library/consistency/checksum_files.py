@@ -114,10 +114,10 @@ class ChecksumFiles:
         self._last = last
         self._file: int | None = None
         self._size = 0
-        self._unsynced: set[str] = set()
+        self._unsynced: set[Path] = set()
         self._unsynced_bytes = 0
         self._calls_until_sync = 0
-        self._file_name = str(directory)
+        self._path = directory
         self._failing = False
         self._canary = b""
 
@@ -157,7 +157,7 @@ class ChecksumFiles:
                     os.close(descriptor)
             paths = _files(self._directory)
             for path, following in pairwise(paths):
-                if int(following.stem, 16) <= covered + 1 and str(path) != self._file_name:
+                if int(following.stem, 16) <= covered + 1 and path != self._path:
                     path.unlink()
 
     def close(self) -> None:
@@ -177,24 +177,23 @@ class ChecksumFiles:
             self.close()  # Readers stop at a torn record, so the next record needs a new file.
             if not self._failing:
                 _log.warning(
-                    "%s: cannot store checksums, so log replay cannot be verified: %s", self._file_name, error
+                    "%s: cannot store checksums, so log replay cannot be verified: %s", self._path, error
                 )
             self._failing = True
             return
         self._size, self._failing = self._size + len(record), False
         self._unsynced_bytes += len(record)
-        self._unsynced.add(self._file_name)
+        self._unsynced.add(self._path)
 
     def _begin_file(self) -> int:
         self.close()
         self._directory.mkdir(exist_ok=True)
-        new = self._directory / f"{self._last + 1:016x}.sums"
-        self._file_name, self._size = str(new), 0
+        self._path, self._size = self._directory / f"{self._last + 1:016x}.sums", 0
         for path in _files(self._directory):
-            if path > new:  # An earlier member has left this file.
+            if path > self._path:  # An earlier member has left this file.
                 path.unlink()
-        self._unsynced.add(str(self._directory))
-        return os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        self._unsynced.add(self._directory)
+        return os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
 
 
 def _files(directory: Path) -> list[Path]:

@@ -54,8 +54,7 @@ class DiskLimit:
         capacity: See `SnapshotWriter.disk_capacity`.
 
     Attributes:
-        limit: The largest state that is admitted, in bytes. It is infinite if the disks have plenty of room,
-            and commands then need no `check`.
+        limit: The largest state that is admitted, in bytes. It is infinite if the disks have plenty of room.
     """
 
     def __init__(self, runtime: Runtime, machine: MachineAdapter, capacity: Callable[[int], float]) -> None:
@@ -75,6 +74,8 @@ class DiskLimit:
 
         Raises `Busy` if it would join a batch that the short log of a small disk could not take.
         """
+        if self.limit == math.inf:
+            return
         adapter, pending_bytes = self._adapter, self._runtime.pending_bytes
         batch_bytes = max(self.limit / 8, _BATCH_BYTES)
         # Small commands, such as renewals, neither wait for large ones nor make them wait.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress
@@ -125,8 +124,7 @@ class Frontend:
         """Replicate a command that this process has encoded, and return its result."""
         machine, proposer = self.machine, self.proposer
         may_need_level = self._leveled and machine.extensions.level < Since.NESTED_PARTS  # compat-level: 1
-        # `in` takes twice as long as `find`, because it first tries to read the tag as an integer.
-        if self._versioned or may_need_level or (self._takes_records and data.find(ENCODED_TAG) >= 0):
+        if self._versioned or may_need_level or (self._takes_records and ENCODED_TAG in data):
             try:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:
@@ -167,8 +165,7 @@ class Frontend:
     def _admit(self, call: Call, data: bytes) -> tuple[Call, bytes]:
         """Check a command against this member's class, and return its log entry, decoded and encoded."""
         entry = self.machine.commands.admit_decoded(call, data, self.machine.cluster_version.number)
-        if self.disk_limit.limit < math.inf:
-            self.disk_limit.check(call, len(data))
+        self.disk_limit.check(call, len(data))
         if not call.shape and call.defaults == {}:
             self._note_older_caller(call)
         return call if entry is data else decode_call(entry), entry

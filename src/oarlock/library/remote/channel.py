@@ -34,7 +34,6 @@ class Channel(asyncio.Protocol):
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.closed: asyncio.Future[Exception | None] = self._loop.create_future()
-        self.is_closed = False
         self.conversation = Conversation(self._loop.time(), decode)
         self.peer: tuple[int, Any] | None = None
         self._greeting = greeting
@@ -45,6 +44,10 @@ class Channel(asyncio.Protocol):
         self._timer_at = 0.0
         """When `_timer` fires. On uvloop, a timer that is due at once has no `when`."""
         self._output: list[bytes] = []
+
+    @property
+    def is_closed(self) -> bool:
+        return self.closed.done()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -61,7 +64,7 @@ class Channel(asyncio.Protocol):
             self.abort(error)
             return
         for number, message in messages:
-            if self.is_closed:
+            if self.closed.done():
                 return
             if number == 0:
                 self._on_notice(self, message)
@@ -74,8 +77,7 @@ class Channel(asyncio.Protocol):
 
     def abort(self, error: Exception | None = None) -> None:
         """Close the connection. Pending requests get no response. Idempotent."""
-        if not self.is_closed:
-            self.is_closed = True
+        if not self.closed.done():
             self.closed.set_result(error)
         if self._transport is not None:
             self._transport.abort()
@@ -145,5 +147,5 @@ class Channel(asyncio.Protocol):
 
     def _flush(self) -> None:
         output, self._output = self._output, []
-        if output and self._transport is not None and not self.is_closed:
+        if output and self._transport is not None and not self.closed.done():
             self._transport.write(b"".join(output))

@@ -49,8 +49,6 @@ class Link(Caller[Channel, Session[Any]]):
             occur.
     """
 
-    is_closing = False
-
     def __init__(self, find_class: FindClass, seen: Seen) -> None:
         super().__init__(find_class, seen)
         self.process = os.getpid()
@@ -92,9 +90,12 @@ class Link(Caller[Channel, Session[Any]]):
     def is_connected(self) -> bool:
         return (channel := self.channel) is not None and not channel.is_closed
 
+    @property
+    def is_closing(self) -> bool:
+        return self._closing is not None
+
     async def close(self) -> None:
         """Close the connection. Pending requests fail with `Stopped`. Idempotent."""
-        self.is_closing = True
         self._closing = self._closing or self.loop.create_task(self._close())
         await shielded(self._closing)
 
