@@ -22,7 +22,7 @@ from oarlock.raft.types import Change, Configuration, Member
 from oarlock.runtime import Runtime
 from oarlock.runtime.replacement import add_replacement, predecessors
 from oarlock.tls.secret import reports_mismatch
-from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, is_unknown, member_for
+from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, member_for
 from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
@@ -136,7 +136,7 @@ class JoinHandler:
         found = member_for(configuration, join)
         if isinstance(found, HelloRejected):
             # A member that has had data may have been removed, and only an operator brings it back.
-            is_new = join.newcomer and not join.lost and is_unknown(found)
+            is_new = join.newcomer and not join.lost and found.code == RejectionCode.NO_MEMBER
             return self._answer_newcomer(configuration, join) if is_new else found
         if join.newcomer and found.name not in ("", join.name):
             return HelloRejected(

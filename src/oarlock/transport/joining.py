@@ -44,8 +44,8 @@ STARTING = HelloRejected(
     "this member is starting and does not know the cluster yet: ask another one", RejectionCode.LATER
 )
 _PIECE_BYTES = 1 << 16
-_UNKNOWN = "no member with "
-"""How all releases begin their reply to a server that is not a member."""
+_NO_MEMBER_IN_0_4 = "no member with "
+"""How release 0.4, which has no code for it, begins its reply to a newcomer. It only selects the advice."""
 _CANNOT_ADD = (
     "it runs Oarlock 0.4 or earlier, which lets no member add itself: upgrade it, join through an upgraded "
     "member, or call `add_member` first"
@@ -137,14 +137,9 @@ async def ask_to_join(
 
 
 def _reason(join: Join, rejection: HelloRejected) -> str:
-    if join.newcomer and not join.lost and is_unknown(rejection):
-        return _CANNOT_ADD
+    if join.newcomer and not join.lost and rejection.reason.startswith(_NO_MEMBER_IN_0_4):
+        return _CANNOT_ADD  # compat-peer: 0.4
     return rejection.reason[:REASON_CHARACTERS_MAX]
-
-
-def is_unknown(rejection: HelloRejected) -> bool:
-    """Return whether a join request was valid, but named no member."""
-    return rejection.reason.startswith(_UNKNOWN)
 
 
 def member_for(configuration: Configuration, join: Join) -> Member | HelloRejected:
@@ -166,7 +161,8 @@ def member_for(configuration: Configuration, join: Join) -> Member | HelloReject
         identity = f"the name {join.name!r}"
         found = [member for member in configuration.members if member.name == join.name]
     if not found:
-        return HelloRejected(f"{_UNKNOWN}{identity[:200]}: add it first with {wording().ways_to_add_member}")
+        reason = f"no member with {identity[:200]}: add it first with {wording().ways_to_add_member}"
+        return HelloRejected(reason, RejectionCode.NO_MEMBER)
     if len(found) > 1:
         ids = ", ".join(f"{member.id:x}" for member in found)
         return HelloRejected(f"several members with {identity[:200]}: {ids}")

@@ -67,6 +67,8 @@ class RejectionCode(enum.IntEnum):
     """The connecting server claims a peer URL or an ID that belongs to another running member."""
     HISTORY = 8
     """The logs of the two members have different origins, or contain different committed entries."""
+    NO_MEMBER = 9
+    """The join request is valid, but names no member. Releases before 0.6 send OTHER instead."""
 
 
 class Origin(enum.IntEnum):
