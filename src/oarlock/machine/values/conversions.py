@@ -45,6 +45,8 @@ class Change(NamedTuple):
     what: str
     advice: str
     time: TimeChange | None = None
+    is_replaced: bool = False
+    """Whether the value would get another class, or an aware time would become another one."""
 
     def __str__(self) -> str:
         place = f"in {self.path.removeprefix('.')}, " if self.path else ""
@@ -207,7 +209,8 @@ class Conversions:
     def _built(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         """Check a record that was built from a dictionary, a tuple or an object of an unrelated class."""
         name, is_dict = tree.cls.__name__, tree.record.style is Style.TYPED_DICT
-        change = Change(place.path, f"{type(given).__name__} would become {name}", f"pass {name}")
+        what = f"{type(given).__name__} would become {name}"
+        change = Change(place.path, what, f"pass {name}", is_replaced=True)
         fields = _fields_of(tree, given)
         if fields is None and tree.is_model:
             self.built = True  # The model has parsed it, as a `RootModel` does.
@@ -273,12 +276,13 @@ def _change(difference: Difference, given: Any, received: Any, place: Place) -> 
     path = f"{place.path}.{difference.path}" if difference.path else place.path
     if difference.classes is not None:
         old, new = (each.__name__ for each in difference.classes)
-        return Change(path, difference.what, f"annotate it as {old}, or pass {new}")
+        return Change(path, difference.what, f"annotate it as {old}, or pass {new}", is_replaced=True)
     if layout(type(given)).kind is not LEAF:
         return Change(path, difference.what, _advice(place))
     if isinstance(given, datetime | time) and given.tzinfo is not None:
         advice = f"annotate it as {type(given).__name__}, or pass it in UTC"
-        return Change(path, f"{given} would become {received}", advice, _time_change(given, received))
+        what = f"{given} would become {received}"
+        return Change(path, what, advice, _time_change(given, received), is_replaced=True)
     # The values themselves may be secrets.
     return Change(path, "the value would change", _advice(place))
 

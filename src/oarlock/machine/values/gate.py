@@ -288,7 +288,7 @@ def _concerns_dates(change: Change) -> bool:
     """Whether a change may be due to the text form of a datetime."""
     if change.time is not None:
         return change.time is TimeChange.OFFSET
-    return "would become" in change.what
+    return change.is_replaced
 
 
 def _encode(value: Any) -> bytes:
