@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
-from functools import cached_property
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -49,6 +48,7 @@ from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.tracebacks import drop_tracebacks
+from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
 from oarlock.machine.values.compatibility import ClassSchema, checksum
 from oarlock.machine.values.loans import Loans, current_loans
