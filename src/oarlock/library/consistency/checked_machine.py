@@ -160,8 +160,7 @@ class CheckedMachine:
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
             self.open()
-        if self.replay.reshaped:
-            self.replay.check_meaning(commands)
+        self.replay.check_meaning(commands)
         first = self.adapter.applied_index + 1
         if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.stage is not None:
             return run_steps(self._steps(commands, applied_index))

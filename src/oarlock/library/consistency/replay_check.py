@@ -56,7 +56,6 @@ class ReplayCheck:
     Attributes:
         last: The index of the last recorded result or state, at which `reached` gives the verdict.
         stops: The indexes at which `reached` has to be called.
-        reshaped: The commands whose calls `check_meaning` has to see, because their parameters have changed.
         problem: What is wrong with a replay that was accepted nevertheless, or "".
     """
 
@@ -84,7 +83,7 @@ class ReplayCheck:
         """Whether a clean stop of the previous code would not have written a snapshot."""
         ours, theirs = adapter.schema.parameters, recorded.code.parameters if recorded.code else {}
         adapter.commands.other_versions.learn(ours, theirs)
-        self.reshaped = {
+        self._reshaped = {
             name: (ours[name], each, checksum(each))
             for name, each in theirs.items()
             if name in ours and may_be_silent(ours[name], each)
@@ -98,10 +97,10 @@ class ReplayCheck:
 
     def check_meaning(self, commands: Sequence[Command]) -> None:
         """Refuse the calls of the previous code that this code would decode differently."""
-        for command in commands:
+        for command in commands if self._reshaped else ():
             try:
                 call = decode_call(command.data)
-                ours, theirs, shape = self.reshaped[call.name]
+                ours, theirs, shape = self._reshaped[call.name]
             except (KeyError, *DECODE_ERRORS):
                 continue
             if command.index <= self.last or (call.shape == shape and not call.original):
