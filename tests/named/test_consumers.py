@@ -16,7 +16,6 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.host.concurrency.relay import relay
-from oarlock.library.named.client.consumer_lease import ConsumerLease
 from oarlock.library.named.state import channels, consumer_commands
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
@@ -48,14 +47,13 @@ async def client(members) -> oarlock.Cluster:
 @pytest.fixture
 def submitted(monkeypatch):
     """The names of the commands that clients have sent."""
-    names, submit, take = [], Requests.submit, ConsumerLease.take
+    names, submit = [], Requests.submit
 
     def spy(self, command, /, *args):
         names.append(command.__name__)
         return submit(self, command, *args)
 
     monkeypatch.setattr(Requests, "submit", spy)
-    monkeypatch.setattr(ConsumerLease, "take", lambda *args: (names.append("consumer_take"), take(*args))[1])
     return names
 
 
@@ -76,16 +74,6 @@ def test_queues_take_turns_up_to_the_prefetch_and_an_ack_shares_the_next_take(cl
     assert (returned.id, returned.attempts, returned.error) == (ids[2], 0, None)
     with pytest.raises(oarlock.Stopped, match="closed"):
         consumer.take()
-
-
-async def test_a_take_is_logged_as_if_its_arguments_had_passed_the_gate(client, monkeypatch):
-    calls = []
-    monkeypatch.setattr(client._access, "submit", lambda call, *_: asyncio.sleep(0, calls.append(call)))
-    lease = ConsumerLease(client, 30.0, lambda: 0.0)
-    lease.id, lease.serial, done, cursors = 1, 2, [("q", 5, 6)], {"news": 7}
-    await lease.take(client, ["q"], 3, 4, done, cursors)
-    await client.submit(Structures.consumer_take, ["q"], 1, 2, 3, 4, done, cursors)
-    assert calls[0] == calls[1]
 
 
 def test_a_job_is_requeued_rejected_or_acknowledged_once(cluster, oarlock_member):
@@ -285,16 +273,18 @@ def test_the_jobs_of_a_lost_lease_return_and_a_late_ack_ends_one(cluster, oarloc
 
 def test_a_take_without_a_response_loses_nothing_and_costs_no_attempt(cluster, monkeypatch):
     queue, news = cluster.queue("q", str), cluster.channel("news", str)
-    consumer, take = cluster.consumer(queue, news, attempts=1), ConsumerLease.take
+    consumer, submit = cluster.consumer(queue, news, attempts=1), Requests.submit
     queue.put("job")
     news.broadcast("message")
 
-    async def lose_response(*args):
-        await take(*args)
-        raise oarlock.RequestTimeout(1.0, True)
+    async def lose_response(self, command, /, *args):
+        result = await submit(self, command, *args)
+        if command is Structures.consumer_take:
+            raise oarlock.RequestTimeout(1.0, True)
+        return result
 
     with monkeypatch.context() as patch:
-        patch.setattr(ConsumerLease, "take", lose_response)
+        patch.setattr(Requests, "submit", lose_response)
         with pytest.raises(oarlock.RequestTimeout):
             consumer.take(0)
     assert queue.watch().wait_while(0, PATIENCE) == 1  # without another take

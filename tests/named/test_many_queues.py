@@ -13,9 +13,9 @@ from oarlock.library.long_polls import READY_QUEUES, ready_queues_call
 from oarlock.library.member import queue_lists, waits
 from oarlock.library.member.reads import Reads
 from oarlock.library.named.client import consumer_queues
-from oarlock.library.named.client.consumer_lease import ConsumerLease
 from oarlock.library.named.state import job_messages, registry
 from oarlock.library.named.state.structures import Structures
+from oarlock.library.requests import Requests
 from tests.polling import PATIENCE, until
 
 FEW, MANY = 4, 12
@@ -58,15 +58,16 @@ async def client(members):
 @pytest.fixture
 def work(monkeypatch):
     """Counts the waits that members get, the queries that they run, and the takes with the names in them."""
-    counts, wait, read, take = Counter(), waits.Waits.wait, Reads.read, ConsumerLease.take
+    counts, wait, read, submit = Counter(), waits.Waits.wait, Reads.read, Requests.submit
 
-    def count_take(lease, requests, names, *args):
-        counts.update(takes=1, names=len(names))
-        return take(lease, requests, names, *args)
+    def count_take(self, command, /, *args):
+        if command is Structures.consumer_take:
+            counts.update(takes=1, names=len(args[0]))
+        return submit(self, command, *args)
 
     monkeypatch.setattr(waits.Waits, "wait", lambda *args: (counts.update(waits=1), wait(*args))[1])
     monkeypatch.setattr(Reads, "read", lambda *args: (counts.update(queries=1), read(*args))[1])
-    monkeypatch.setattr(ConsumerLease, "take", count_take)
+    monkeypatch.setattr(Requests, "submit", count_take)
     return counts
 
 

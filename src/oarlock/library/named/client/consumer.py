@@ -289,10 +289,9 @@ class ConsumerCalls(Generic[V]):
         done = self._unsent_done()
         lease.serial = serial = lease.serial + 1
         try:
+            arguments = names, lease.id, serial, count, self._attempts, done, cursors
             # A large item may take longer than a request's timeout to arrive.
-            batch = await Claim(self._ttl).during(
-                lease.take(requests, names, count, self._attempts, done, cursors)
-            )
+            batch = await Claim(self._ttl).during(requests.submit(Structures.consumer_take, *arguments))
             if batch is None:
                 lease.has_ended = True
             else:

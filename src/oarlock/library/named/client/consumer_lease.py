@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
 from oarlock.host.clock import suspended
-from oarlock.library.named.state.job_messages import Batch
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.recipes.lease import RENEW_AFTER, TRUSTED
 from oarlock.library.requests import Requests
-from oarlock.machine.values.calls import spec_of_command
-from oarlock.machine.values.pydantic_models import encode_value
 
 
 class ConsumerLease:
@@ -28,7 +25,6 @@ class ConsumerLease:
         self.id = self.serial = self.abandoned = self._undone = 0
         self.cursors: dict[str, int] = {}
         self.has_ended = False
-        self._take = spec_of_command(Structures.consumer_take, requests.machine)
         self._renewed_at, self._suspended = 0.0, suspended()
 
     def _now(self) -> float:
@@ -72,23 +68,6 @@ class ConsumerLease:
     async def unsubscribe(self, requests: Requests[Any], name: str) -> None:
         await requests.submit(Structures.consumer_unsubscribe, self.id, name)
         self.cursors.pop(name, None)
-
-    def take(
-        self,
-        requests: Requests[Any],
-        queues: list[str],
-        count: int,
-        attempts: int | None,
-        done: list[tuple[str, int, int]],
-        cursors: dict[str, int],
-    ) -> Awaitable[Batch | None]:
-        """Submit `consumer_take` with the current `serial`.
-
-        Its arguments are names and numbers that have been checked before, so they do not pass the gate again.
-        """
-        spec, arguments = self._take, (queues, self.id, self.serial, count, attempts, done, cursors)
-        call = encode_value((spec.name, arguments, *spec._plain_tail))
-        return requests._access.submit(call, spec.results.decode, requests.timeout)
 
     @property
     def needs_undo(self) -> bool:
