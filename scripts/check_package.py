@@ -27,7 +27,7 @@ LIGHT = ("msgspec", "google-crc32c")
 """The only dependencies of `Replica`, the batteries and `storm`, as listed in docs/guide/install.md."""
 EXTRAS = ("celery", "discovery", "django")
 IS_OLDEST_PYTHON = sys.version_info[:2] == (3, 11)
-PREVIOUS_RELEASE = "5949400d"
+PREVIOUS_RELEASE = "f21fb9fb"
 INDEPENDENT = ("lab", "linearizability", "model", "raft", "runtime", "sim", "test_architecture.py")
 """The lanes leave out these tests, whose code uses a dependency only in ways that the others cover."""
 FOREIGN_STUBS = ("integration/test_clients.py",)

@@ -13,8 +13,11 @@ import pytest
 
 from tests import tiers
 
-RELEASE = "5949400d"
-"""The previous release, 0.4, whose members work with today's."""
+RELEASE = "f21fb9fb"
+"""The previous release, 0.5."""
+RELEASE_0_4 = "5949400d"
+PEER_RELEASES = (pytest.param(RELEASE_0_4, id="0.4"), pytest.param(RELEASE, id="0.5"))
+"""The releases whose members work with today's, as parameters of a test or a fixture."""
 RELEASE_0_3 = "10075acc"
 """Its clients work with today's members, but its members are refused."""
 RELEASE_0_2 = "550fb64b"

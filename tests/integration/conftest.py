@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 import pytest
 
 from oarlock.server.processes import ProcessCluster
-from tests.older_release import RELEASE, environment_of
+from tests.older_release import PEER_RELEASES, environment_of
 
 UNSYNCED = ("--unsafe-no-fsync",)
 """A flag of Oarlock and etcd, for tests that do not depend on the disk, which may be busy."""
@@ -18,10 +18,10 @@ TIME_ENOUGH = "--command-timeout=60s"
 """A long timeout for etcdctl. As an environment variable, it would make `move-leader` fail."""
 
 
-@pytest.fixture(scope="session")
-def older(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
-    """The environment variables with which `oarlock` is the previous release."""
-    return environment_of(RELEASE, tmp_path_factory)
+@pytest.fixture(params=PEER_RELEASES)
+def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
+    """The environment variables with which `oarlock` is an earlier release that works with today's."""
+    return environment_of(request.param, tmp_path_factory)
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Clusters of 0.4 are upgraded under load and roll back, at both feature levels. 0.3 is refused."""
+"""Clusters since 0.4 are upgraded under load and roll back, at both feature levels. 0.3 is refused."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from oarlock.ready.files import create, parse_hosts
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.transport.handshake import TOO_OLD
 from tests.member import depot
-from tests.older_release import RELEASE, RELEASE_0_3, environment_of
+from tests.older_release import PEER_RELEASES, RELEASE_0_3, RELEASE_0_4, environment_of
 from tests.polling import PATIENCE, comes_true, eventually, until
 from tests.ready.test_member import edit
 
@@ -227,7 +227,7 @@ class ReadyCluster(Cluster):
 async def test_a_cluster_of_0_4_at_level_2_is_upgraded_under_load_rolls_back_and_refuses_0_3(
     kind, tmp_path, tmp_path_factory
 ):
-    oldest, old = (environment_of(each, tmp_path_factory) for each in (RELEASE_0_3, RELEASE))
+    oldest, old = (environment_of(each, tmp_path_factory) for each in (RELEASE_0_3, RELEASE_0_4))
     with closing(PortReservation()) as ports:
         cluster = kind(tmp_path, ports)
         try:
@@ -265,10 +265,11 @@ async def test_a_cluster_of_0_4_at_level_2_is_upgraded_under_load_rolls_back_and
 @pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", [LibraryCluster, ReadyCluster])
-async def test_a_cluster_of_0_4_at_level_3_is_upgraded_under_load_and_rolls_back(
-    kind, tmp_path, tmp_path_factory
+@pytest.mark.parametrize("release", PEER_RELEASES)
+async def test_a_cluster_at_level_3_is_upgraded_under_load_and_rolls_back(
+    release, kind, tmp_path, tmp_path_factory
 ):
-    old = environment_of(RELEASE, tmp_path_factory)
+    old = environment_of(release, tmp_path_factory)
     with closing(PortReservation()) as ports:
         cluster = kind(tmp_path, ports)
         try:

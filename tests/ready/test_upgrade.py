@@ -12,7 +12,7 @@ import pytest
 
 import oarlock.sync
 from oarlock.library.named.state.kinds import ITEM_BYTES
-from tests.older_release import RELEASE, RELEASE_0_3, environment_of
+from tests.older_release import RELEASE_0_3, RELEASE_0_4, environment_of
 from tests.polling import PATIENCE
 from tests.ready.test_member import ADMIN, CLIENT, MEMBER, Host, host  # noqa: F401
 
@@ -53,7 +53,7 @@ def test_new_commands_wait_for_the_upgrade_that_their_error_names(
     host: Host,  # noqa: F811
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    oldest, old = (environment_of(each, tmp_path_factory) for each in (RELEASE_0_3, RELEASE))
+    oldest, old = (environment_of(each, tmp_path_factory) for each in (RELEASE_0_3, RELEASE_0_4))
 
     def transact(cluster: oarlock.sync.Cluster) -> None:
         with cluster.transaction() as tx:

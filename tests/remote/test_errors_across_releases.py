@@ -1,4 +1,4 @@
-"""Today's release reads the exceptions of 0.3 and 0.4, and they read today's."""
+"""Today's release reads the exceptions of the releases since 0.3, and they read today's."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import product
 
 import msgspec
 import pytest
@@ -15,7 +16,7 @@ import oarlock
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.json_calls import call_with_json
 from oarlock.server.processes import HOST, PortReservation
-from tests.older_release import RELEASE, RELEASE_0_3, environment_of
+from tests.older_release import PEER_RELEASES, RELEASE, RELEASE_0_3, RELEASE_0_4, environment_of
 from tests.polling import PATIENCE
 from tests.remote import exception_samples
 from tests.remote.exception_samples import COMMANDS, RESULT_BYTES, Archive
@@ -26,7 +27,7 @@ TODAY: dict[str, str] = {}
 PROGRAM = (sys.executable, "-P", exception_samples.__file__)
 
 
-@pytest.fixture(params=[RELEASE_0_3, RELEASE], ids=["0.3", "0.4"])
+@pytest.fixture(params=[pytest.param(RELEASE_0_3, id="0.3"), *PEER_RELEASES])
 def commit(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -74,7 +75,8 @@ def test_every_exception_keeps_its_class_in_both_directions(commit: str, older: 
 
 
 @pytest.mark.parametrize(
-    ("commit", "older_side"), [(RELEASE_0_3, "client"), (RELEASE, "client"), (RELEASE, "member")]
+    ("commit", "older_side"),
+    [(RELEASE_0_3, "client"), *product((RELEASE_0_4, RELEASE), ("client", "member"))],
 )
 def test_commands_that_are_refused_for_their_large_results_are_retried(
     older: dict[str, str], older_side: str
@@ -84,7 +86,7 @@ def test_commands_that_are_refused_for_their_large_results_are_retried(
         assert int(run(client, "client", url)) == COMMANDS * RESULT_BYTES
 
 
-@pytest.mark.parametrize("commit", [RELEASE])
+@pytest.mark.parametrize("commit", PEER_RELEASES)
 async def test_the_errors_of_an_older_member_get_their_codes(older: dict[str, str]) -> None:
     class Newer(Archive):
         @oarlock.query
