@@ -477,19 +477,24 @@ NEEDED = {
         "not rules.may_replace(history, join.history)",
         "False",
     ): ("late log beside another history", STAYS),
+    Clause("a voter never gets its ID again", rules.answer_join, "seat.votes or ", ""): (
+        "wiped after its promotion",
+        ONE_DIRECTORY,
+    ),
     Clause(
-        "a voter never gets its ID again", JoinHandler.answer, "configuration.is_voter(found.id) or ", ""
+        "a join needs the latest configuration",
+        JoinHandler._answer_member,
+        "not self._is_up_to_date(join)",
+        "False",
     ): ("wiped after its promotion", ONE_DIRECTORY),
-    Clause(
-        "a join needs the latest configuration", JoinHandler.answer, "not self._is_up_to_date(join)", "False"
-    ): ("wiped after its promotion", ONE_DIRECTORY),
-    Clause("a learner with stale data is replaced", JoinHandler.answer, "join.lost or ", ""): (
+    Clause("a learner with stale data is replaced", rules.answer_join, "join.lost or ", ""): (
         "wiped learner",
         SETTLES,
     ),
-    Clause(
-        "a running member is not replaced", JoinHandler.answer, "self._member.is_connected(found.id)", "False"
-    ): ("running copy", CONNECTED),
+    Clause("a running member is not replaced", rules.answer_join, "seat.is_connected", "False"): (
+        "running copy",
+        CONNECTED,
+    ),
     Clause(
         "a voter with data takes its seat back",
         complete_replacement,
@@ -586,13 +591,14 @@ NEEDED = {
         "bootstrap.sole_cluster_id(member_id) != cluster_id",
         "False",
     ): ("restarted replacement of a sole founder", ONE_LOG),
-    Clause("stored IDs outrank the flags", Node._open, "and stored is not None", "and False"): (
+    Clause("stored IDs outrank the flags", Node._open, "join_response or stored", "join_response"): (
         "interrupted replacement",
         HEALS,
     ),
-    Clause(
-        "only a learner gets its ID again", JoinHandler.answer, "configuration.is_voter(found.id)", "False"
-    ): ("wiped learner, restarted leader", SERVES),
+    Clause("only a learner gets its ID again", rules.answer_join, "seat.votes", "False"): (
+        "wiped learner, restarted leader",
+        SERVES,
+    ),
     Clause("a failure is stored at once", Node._remember_failure, "path is not None and", "False and"): (
         "killed when it is found replaced",
         STAYS_OUT,
@@ -609,15 +615,15 @@ NEEDED = {
         "damage while a replica runs",
         SETTLES,
     ),
-    Clause("mixed volumes wait", Node._obstacle, "suspicion.cause is LossCause.MIXED", "False"): (
+    Clause("mixed volumes wait", rules._needs_operator, "facts.suspicion is LossCause.MIXED", "False"): (
         "log of another history",
         WAITS,
     ),
-    Clause("automatic replacement can be off", Node._obstacle, "not self._settings.auto_replace", "False"): (
+    Clause("automatic replacement can be off", rules._needs_operator, "not facts.auto_replace", "False"): (
         "no automatic replacement",
         WAITS,
     ),
-    Clause("an order overrides that", Node._obstacle, " and suspicion.cause is not LossCause.ORDERED", ""): (
+    Clause("an order overrides that", rules._needs_operator, " LossCause.ORDERED", ""): (
         "no automatic replacement",
         HEALS,
     ),
@@ -682,7 +688,7 @@ NEEDED = {
         "isinstance(answer, HelloAccepted) else",
         "False else",
     ): ("stranger of release 0.1", SEPARATE),
-    Clause("a learner that has run is replaced", JoinHandler.answer, " or self._has_started(found)", ""): (
+    Clause("a learner that has run is replaced", rules.answer_join, " or seat.has_started", ""): (
         "sole founder",
         HEALS,
     ),
@@ -719,7 +725,7 @@ NEEDED = {
         "None if is_fresh and",
         "None if False and",
     ): ("wrong state", DOUBTED),
-    Clause("a member without peers exits", Node._seek_replacement, "if not others:", "if False:"): (
+    Clause("a member without peers exits", rules._is_stranded, "facts.knows_peers and ", ""): (
         "sole member, and nobody to ask",
         EXITS,
     ),

@@ -349,8 +349,8 @@ RETURN = (
         Mutation(
             "lost_member_returns_with_its_old_id",
             "3.8: a member that has lost its data has forgotten its votes, so it returns with a new ID",
-            JoinHandler.answer,
-            "if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):",
+            rules.answer_join,
+            "if not (seat.votes or join.lost or was_chosen or seat.has_started):",
             "if True:",
         ),
         "node",

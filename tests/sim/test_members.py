@@ -15,6 +15,7 @@ def test_only_every_fourth_seed_draws_them() -> None:
         assert any(fault.kind == "add_self" for fault in draw(seed).faults) == (seed % 4 == 3)
     plans = [draw(seed) for seed in range(3, 48, 4)]
     assert any(plan.parameters.without_disk for plan in plans)
+    assert {plan.parameters.all_add_self for plan in plans} == {False, True}
     assert any(fault.kind == "leave" for plan in plans for fault in plan.faults)
     assert any(fault.targets == (NEWCOMER,) for plan in plans for fault in plan.faults)
 

@@ -30,11 +30,11 @@ from oarlock.errors import DataLost, LogForked, StorageError, UsageError
 from oarlock.host.addresses import parse_peer_url
 from oarlock.host.advice import wording
 from oarlock.node import rules
-from oarlock.node.bootstrap import BOOTSTRAP_INDEX, is_confirmed
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.history import CONFLICT_SECONDS, HistoryTracker
 from oarlock.node.ports import GROUP, NodeTransport
-from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, Standing
+from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, Plan, Standing
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
@@ -55,9 +55,6 @@ _GAP_SECONDS = 1.0
 and so had no chance to ask the others."""
 YOUNG_SECONDS = 5.0
 """Within this time after a bootstrap, each running member of an earlier cluster has dialed its address."""
-CLAIM_SECONDS = 2.0
-"""How long an initial member without data waits for a cluster to claim its address, if that cluster may have
-outgrown its initial members. Peers dial at least once a second."""
 _NUMBERS = ("no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 _REASONS = {
     LossCause.EMPTY: "this member has lost its data, including its votes, or is new to a running cluster",
@@ -95,10 +92,9 @@ def _is_peer_url(url: str) -> bool:
     return False
 
 
-def _needed(initial_members: int, *, needs_all: bool) -> str:
+def _needed(initial_members: int, plan: Plan) -> str:
     """Say how many of the initial members have to run for the first start."""
-    enough = 1 + next(count for count in range(initial_members) if is_confirmed(initial_members, count))
-    needed = initial_members if needs_all else enough
+    needed = 1 + next(count for count in range(initial_members) if plan.is_confirmed(initial_members, count))
     some, every = (_NUMBERS[n] if n < len(_NUMBERS) else str(n) for n in (needed, initial_members))
     if needed < initial_members:
         return f"{some} of the {every}"
@@ -119,9 +115,7 @@ class Admission(HandshakePolicy):
         peer_urls: this member's own peer URLs.
         bootstraps: whether this start creates the member's log.
         hold: called with a reason to delay the start; returns whether to do so.
-        in_memory: whether this member has no disk.
-        needs_all: whether every other initial member has to confirm that this one is new.
-        claim_seconds: how long an initial member without data first waits for a cluster to claim its address.
+        plan: what this member waits for if it has no data.
 
     Attributes:
         on_admitted: called when this member starts to participate.
@@ -143,9 +137,7 @@ class Admission(HandshakePolicy):
         peer_urls: tuple[str, ...] = (),
         bootstraps: bool = False,
         hold: Callable[[str], bool] = lambda reason: False,
-        in_memory: bool = False,
-        needs_all: bool = False,
-        claim_seconds: float = 0.0,
+        plan: Plan = rules.RESUME,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.has_writes: Callable[[], bool] = lambda: False
@@ -158,9 +150,7 @@ class Admission(HandshakePolicy):
         self._timeout = patience
         self._skip = skip
         self._hold = hold
-        self._in_memory = in_memory
-        self._needs_all = needs_all
-        self._claim_seconds = claim_seconds
+        self._plan = plan
         self._young_until = math.inf if bootstraps else -math.inf
         self._history = history
         self._peer_urls = peer_urls
@@ -226,14 +216,13 @@ class Admission(HandshakePolicy):
         own = self._standing()
         if not (own.has_data or self._skip) and self._record.unconfirmed:
             self._missing = set(own.configuration.voters) - {own.member}
-        # Members without disks must not confirm each other before one that has kept running replies.
-        is_new = bool(self._missing) and not self._in_memory
+        is_new = bool(self._missing) and not self._plan.in_memory
         if own.alone:
             self._disconnect_all()  # callers that were accepted before the log was loaded have to ask again
         self._review_again((*self._early.items(), *self._replies.items()))
         if not self._skip:
-            if self._claim_seconds and own.member in own.configuration.voters and not own.has_data:
-                await self._wait_until(lambda: False, self._claim_seconds)
+            if self._plan.claim_seconds and own.member in own.configuration.voters and not own.has_data:
+                await self._wait_until(lambda: False, self._plan.claim_seconds)
             await self._wait_until(lambda: self._has_replies(is_new), self._timeout)
         self._has_asked = True
         self._review_again(self._replies.items())
@@ -451,7 +440,7 @@ class Admission(HandshakePolicy):
             self._defer_to(peer, answer)
             if answer.bound and peer in self._missing:
                 self._missing.remove(peer)
-                if not self._needs_all and is_confirmed(len(voters), len(voters) - 1 - len(self._missing)):
+                if self._plan.is_confirmed(len(voters), len(voters) - 1 - len(self._missing)):
                     self._missing.clear()
 
     def _defer_to(self, peer: NodeId, answer: HelloAccepted | HelloRejected | None) -> None:
@@ -479,7 +468,7 @@ class Admission(HandshakePolicy):
             return
         peers = [status.address for status in self._transport.peer_status().values()]
         known = tuple(filter(_is_peer_url, dict.fromkeys((*peers, *urls))))
-        if self._in_memory and cause is LossCause.SPLIT:
+        if self._plan.in_memory and cause is LossCause.SPLIT:
             reason = _SPLIT_IN_MEMORY
         self._lost = SuspectDataError(
             SuspectData(reason or _REASONS[cause], known, cause, mark or HighWaterMark())
@@ -538,7 +527,7 @@ class Admission(HandshakePolicy):
             missing.append(f"{name} at {status.address if status else '?'}" + (f" ({why})" if why else ""))
         if not missing:
             return ""
-        needed = _needed(len(self._configuration().voters), needs_all=self._needs_all)
+        needed = _needed(len(self._configuration().voters), self._plan)
         waiting = (
             "this member has no data yet, and participates once the other initial members confirm that it "
             f"never had any: the first start needs {needed} initial members. It waits for "
@@ -551,7 +540,7 @@ class Admission(HandshakePolicy):
             "because it keeps the list of its first start. If its cluster runs elsewhere, stop it, run "
             "`oarlock member replace`, and start it with "
         )
-        if self._in_memory:
+        if self._plan.in_memory:
             elsewhere = (
                 "If one of them was restarted before the cluster had formed, stop all members, and then "
                 "start them. If its cluster runs elsewhere, start it with "

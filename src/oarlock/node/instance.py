@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from oarlock.errors import RequestError, StorageError
 from oarlock.machine import Machine
 from oarlock.node import quarantine, rules
-from oarlock.node.admission import CLAIM_SECONDS, Admission
+from oarlock.node.admission import Admission
 from oarlock.node.background_files import BackgroundFiles
 from oarlock.node.disk_probe import start_probing
 from oarlock.node.force_new_cluster import remember_flag
@@ -36,7 +36,7 @@ from oarlock.node.history import (
 )
 from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, NodeTransport
 from oarlock.node.replacement import JoinHandler
-from oarlock.node.self_adding import VOTER, Callers, SelfPromotion, VoterFile, has_added_itself, was_voter
+from oarlock.node.self_adding import VOTER, SelfPromotion, VoterFile, has_added_itself, was_voter
 from oarlock.node.suspect_data import PEERS, stored_peers
 from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.types import Change
@@ -114,13 +114,17 @@ class MemberInstance:
         self._background: BackgroundFiles
 
     async def open(
-        self, application: Application, join_response: JoinResponse | None, hold: Callable[[str], bool]
+        self,
+        application: Application,
+        plan: rules.Plan,
+        join_response: JoinResponse | None,
+        hold: Callable[[str], bool],
     ) -> None:
         """Open everything except the application's services. Raises like `Runtime.start`.
 
         Args:
             join_response: the join response, if the member has just received its ID.
-            hold: see `Admission`.
+            plan, hold: see `Admission`.
         """
         settings, environment, parts = self._settings, self._environment, self.parts
         cluster_id, member_id = self._identity
@@ -141,10 +145,6 @@ class MemberInstance:
             cluster_id, member_id, lambda peer, seconds: self.runtime.observations.round_trip(peer, seconds)
         )
         transport.handshaker.process = environment.random.getrandbits(64)
-        # Any number of members without disks can lose their data at once, so none may be left unasked.
-        needs_all = directory is None and not self._is_local_test()
-        # Members that came later may have the state, and an empty member learns of them only when they call.
-        awaits_claim = settings.add_self or (needs_all and not others)
         self.admission = Admission(
             incarnations,
             transport,
@@ -154,9 +154,7 @@ class MemberInstance:
             peer_urls=settings.peer_urls,
             bootstraps=is_new,
             hold=hold,
-            in_memory=directory is None,
-            needs_all=needs_all,
-            claim_seconds=CLAIM_SECONDS if awaits_claim else 0.0,
+            plan=plan,
         )
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)
@@ -216,10 +214,6 @@ class MemberInstance:
             if environment.watches_former_peers:
                 self._watch_former_peers(directory.path)
             self._store_peers(peers, settled)
-
-    def _is_local_test(self) -> bool:
-        """Return whether this member has the settings of a test, which should not have to wait for others."""
-        return self._settings.callers is Callers.LOCAL and not self._settings.add_self
 
     def _promote_itself(self, directory: DataDir | None) -> None:
         runtime, settings = self.runtime, self._settings

@@ -29,8 +29,8 @@ from oarlock.node.history import describe, read_history
 from oarlock.node.instance import MemberIds, MemberInstance
 from oarlock.node.ports import GROUP, Application, Environment, HaltRequired, NodeSettings, ReopenRequired
 from oarlock.node.replacement import retry_join
-from oarlock.node.rules import LossCause, State
-from oarlock.node.self_adding import newcomer_id
+from oarlock.node.rules import Action, Facts, LossCause, State
+from oarlock.node.self_adding import Callers, newcomer_id
 from oarlock.node.suspect_data import (
     PEERS,
     SuspectData,
@@ -217,16 +217,30 @@ class Node:
                 async with self._waiting_for(None):
                     await asyncio.Event().wait()
         suspicion, path = self._suspicion_of(error), self._settings.data_dir
-        if not self._others(path, suspicion) or (path is None and not self._settings.auto_replace):
+        facts = self._facts(suspicion, self._others(path, suspicion))
+        if rules.start(facts).action is Action.REFUSE:
             raise error
         if path is not None and rules.is_stored(suspicion.cause, can_reopen=self._application.can_reopen):
             store_suspicion(self._files, path, suspicion)
-        if not self._application.can_reopen:
+        if rules.start(facts._replace(can_reopen=self._application.can_reopen)).action is Action.REFUSE:
             raise DataLost(
                 f"{error}. Start this member again, with a new state machine: it then rejoins its "
                 "cluster, and gets the data from the others"
             ) from error
         return suspicion
+
+    def _facts(self, suspicion: SuspectData | None = None, others: tuple[str, ...] = ()) -> Facts:
+        """Return the facts for `rules.start`, as far as the settings and a suspicion determine them."""
+        settings = self._settings
+        return Facts(
+            suspicion=None if suspicion is None else suspicion.cause,
+            knows_peers=bool(others),
+            auto_replace=settings.auto_replace,
+            has_disk=settings.data_dir is not None,
+            initial_members=0 if settings.bootstrap is None else len(settings.bootstrap.configuration.voters),
+            add_self=settings.add_self,
+            is_local=settings.callers is Callers.LOCAL,
+        )
 
     def _suspicion_of(self, error: BaseException) -> SuspectData:
         machine = None if self.instance is None else self.instance.machine
@@ -309,7 +323,8 @@ class Node:
         Return None on timeout.
         """
         others = self._others(path, suspicion)
-        if not others:
+        action = rules.start(self._facts(suspicion, others)).action
+        if action is Action.REFUSE:
             advice = _NO_PEERS.format(wording().join_setting) if suspicion.cause is LossCause.ORDERED else ""
             raise DataLost(suspicion.reason + advice)
         why = suspicion.reason + (" " if suspicion.reason.endswith("?") else ". ")
@@ -321,7 +336,7 @@ class Node:
         with locked(self._files, path, create=True):
             wanted = rules.history_to_rejoin(suspicion.cause, self._stored_history(path))
             async with self._waiting_for(seconds):
-                while obstacle := self._obstacle(path, suspicion):
+                while obstacle := self._obstacle(path, suspicion, action):
                     self._waiting = why + obstacle
                     self._log_once(logging.WARNING, obstacle)
                     await asyncio.sleep(_OBSTACLE_SECONDS)
@@ -352,9 +367,9 @@ class Node:
         return join_response
 
     def _unfinished_bootstrap(self) -> Incarnations | None:
-        """Return the incarnations that a member without a disk knows, if it still waits to be confirmed."""
+        """Return the incarnations of the previous attempt, if the member still waits to be confirmed."""
         record = None if self.instance is None else self.instance.incarnations
-        return record if self._settings.data_dir is None and record and record.unconfirmed else None
+        return record if record and record.unconfirmed else None
 
     def _stored_history(self, path: Path) -> History | None:
         with suppress(StorageError):
@@ -363,14 +378,14 @@ class Node:
                 return read_history(self._files, path, self.identity.member_id, self.identity.cluster_id)
         return None
 
-    def _obstacle(self, path: Path, suspicion: SuspectData) -> str:
+    def _obstacle(self, path: Path, suspicion: SuspectData, action: Action) -> str:
         """Return why this member cannot request a new ID yet, or ""."""
+        if action is Action.REJOIN:
+            return quarantine.space_shortage(self._files, path)
         order = f"stop it, run `oarlock member replace --data-dir {path}`, and start it again"
         if suspicion.cause is LossCause.MIXED:
             return f"Mount the volumes that belong together. To replace this member instead, {order}"
-        if not self._settings.auto_replace and suspicion.cause is not LossCause.ORDERED:
-            return f"Automatic replacement is off. To replace this member, {order}"
-        return quarantine.space_shortage(self._files, path)
+        return f"Automatic replacement is off. To replace this member, {order}"
 
     async def _request_join(
         self,
@@ -433,21 +448,23 @@ class Node:
             join_response: the response that contains the member's new ID, if the member was just replaced.
         """
         settings = self._settings
-        # The peers would take a new incarnation for another restart, and never confirm it.
-        incarnations = self._unfinished_bootstrap() if join_response is None else None
+        incarnations = self._unfinished_bootstrap()
         self.instance = None
         stored = None if settings.data_dir is None else DataDir.identity(settings.data_dir, self._files)
-        if join_response is None and stored is not None:
-            self.identity = MemberIds(*stored.ids)
-        elif join_response is None and settings.bootstrap is not None:
-            self.identity = MemberIds(settings.bootstrap.cluster_id, settings.bootstrap.member_id)
-        else:
-            join_response = join_response or await self._join()
+        plan = rules.start(self._facts()._replace(has_identity=bool(join_response or stored)))
+        if plan.action is Action.JOIN:
+            join_response = await self._join()
+        if join_response is not None:
             self.identity = MemberIds(join_response.cluster_id, join_response.member_id)
+        elif plan.action is Action.RESUME and stored is not None:
+            self.identity = MemberIds(*stored.ids)
+        elif settings.bootstrap is not None:
+            self.identity = MemberIds(settings.bootstrap.cluster_id, settings.bootstrap.member_id)
+        kept = incarnations if plan.in_memory else None
         self.instance = instance = MemberInstance(
-            settings, self._environment, self.identity, self._quarantines, incarnations
+            settings, self._environment, self.identity, self._quarantines, kept
         )
-        await instance.open(self._application, join_response, self._hold)
+        await instance.open(self._application, plan, join_response, self._hold)
         runtime = instance.runtime
         runtime.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)

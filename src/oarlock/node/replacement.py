@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from oarlock.errors import ChangeRefused, RequestError, Stopped, UsageError
 from oarlock.host.advice import wording
 from oarlock.node import rules, self_adding
+from oarlock.node.rules import JoinVerdict, Seat
 from oarlock.node.self_adding import Callers, has_added_itself
 from oarlock.raft.types import Change, Configuration, Member
 from oarlock.runtime import Runtime
@@ -130,40 +131,48 @@ class JoinHandler:
                 "the server and run `oarlock member replace`, which loses the writes that only it has",
                 RejectionCode.HISTORY,
             )
-        history = replace(history, landmarks=())
-        if join.successor and configuration.member(join.successor) is not None:
-            return JoinResponse(history.cluster_id, join.successor, configuration.members, history)
-        found = member_for(configuration, join)
-        if isinstance(found, HelloRejected):
-            # A member that has had data may have been removed, and only an operator brings it back.
-            is_new = join.newcomer and not join.lost and found.code == RejectionCode.NO_MEMBER
-            return self._answer_newcomer(configuration, join) if is_new else found
-        if join.newcomer and found.name not in ("", join.name):
-            return HelloRejected(
-                f"the peer URL is in use by member {found.label}: choose another URL, or `remove` that "
-                "member first"
-            )
-        if found.id == join.newcomer:
-            return JoinResponse(history.cluster_id, found.id, configuration.members, history)
-        if has_added_itself(found.id) and found.id in configuration.learners:
-            # Only the process that chose this ID gets it. Its successor may become a voter, as it might have.
-            join = replace(join, lost=True, successor=join.newcomer or join.successor)
-        elif join.newcomer and predecessors(configuration, found.id):
-            join = replace(join, lost=True)  # an earlier process chose this ID, and may have used it
-        if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):
-            if not self._is_up_to_date(join):
-                return HelloRejected("this member is checking with the leader", RejectionCode.BUSY)
-            return JoinResponse(history.cluster_id, found.id, configuration.members, history)
+        found = configuration.member(join.successor) or member_for(configuration, join)
+        if isinstance(found, Member):
+            return self._answer_member(configuration, join, found)
+        if found.code == RejectionCode.NO_MEMBER and rules.answer_join(join, None) is JoinVerdict.ADD:
+            return self._answer_newcomer(configuration, join)
+        return found
+
+    def _answer_member(
+        self, configuration: Configuration, join: Join, found: Member
+    ) -> JoinResponse | HelloRejected:
+        seat = Seat(
+            found,
+            votes=configuration.is_voter(found.id),
+            has_added_itself=has_added_itself(found.id),
+            replaces_another=bool(predecessors(configuration, found.id)),
+            has_started=self._has_started(found),
+            is_connected=self._member.is_connected(found.id),
+        )
         name = found.label or f"{found.id:x}"
-        if not join.successor:
-            return HelloRejected(
-                f"member {name} ({found.id:x}) was started before, and cannot return with its ID after the "
-                f"loss of its data: remove it with {wording().remove_member}, then add it again"
-            )
-        if self._member.is_connected(found.id):
-            why = f"member {name} with this address is running: does another server have the same peer URL?"
-            return HelloRejected(why, RejectionCode.RUNNING)
-        self._begin(configuration, found, join)
+        match rules.answer_join(join, seat):
+            case JoinVerdict.ADMIT_IF_CURRENT if not self._is_up_to_date(join):
+                return HelloRejected("this member is checking with the leader", RejectionCode.BUSY)
+            case JoinVerdict.ADMIT | JoinVerdict.ADMIT_IF_CURRENT:
+                history = replace(self._history(), landmarks=())
+                return JoinResponse(history.cluster_id, found.id, configuration.members, history)
+            case JoinVerdict.URL_TAKEN:
+                return HelloRejected(
+                    f"the peer URL is in use by member {name}: choose another URL, or `remove` that "
+                    "member first"
+                )
+            case JoinVerdict.STARTED_BEFORE:
+                return HelloRejected(
+                    f"member {name} ({found.id:x}) was started before, and cannot return with its ID after "
+                    f"the loss of its data: remove it with {wording().remove_member}, then add it again"
+                )
+            case JoinVerdict.RUNNING:
+                return HelloRejected(
+                    f"member {name} with this address is running: does another server have the same "
+                    "peer URL?",
+                    RejectionCode.RUNNING,
+                )
+        self._begin(configuration, found, replace(join, successor=rules.successor(join, seat)))
         why = f": {problem}" if (problem := self.deadlock() or self._problem) else ""
         return HelloRejected(f"{name} has lost its data and is being replaced{why}", RejectionCode.LATER)
 

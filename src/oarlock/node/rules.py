@@ -14,13 +14,15 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from oarlock.node.bootstrap import is_confirmed
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.raft.types import Configuration, Index, NodeId, Term
+from oarlock.raft.types import Configuration, Index, Member, NodeId, Term
 from oarlock.wire.handshake import (
     Hello,
     HelloAccepted,
     HelloRejected,
     History,
+    Join,
     Landmark,
     Origin,
     RejectionCode,
@@ -29,6 +31,9 @@ from oarlock.wire.handshake import (
 LANDMARKS_MAX = 64
 INCARNATIONS_MAX = 16
 """Size limits that let a `History` fit into a handshake message."""
+CLAIM_SECONDS = 2.0
+"""How long an initial member without data waits for a cluster to claim its address, if that cluster may have
+outgrown its initial members. Peers dial at least once a second."""
 _SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
 
 
@@ -371,6 +376,195 @@ def obeys_force_flag(*, disarmed: bool, others_answer: bool) -> bool:
         disarmed: whether the previous start also had the flag, or this is the first start after a restore.
     """
     return not disarmed and not others_answer
+
+
+# ---- How a member starts
+
+
+class Facts(NamedTuple):
+    """What a member knows before it opens its data."""
+
+    suspicion: LossCause | None = None
+    """Why it must not use its data."""
+    knows_peers: bool = True
+    can_reopen: bool = True
+    """Whether this process can open the state machine again."""
+    auto_replace: bool = True
+    has_disk: bool = True
+    has_identity: bool = False
+    """Whether it has its IDs, from its data directory or from a cluster that has just accepted it."""
+    initial_members: int = 0
+    """How many initial members its settings list; 0 if it is not one of them."""
+    add_self: bool = False
+    is_local: bool = False
+    """Whether it listens only on loopback, and without authentication, as in a test."""
+
+
+class Action(enum.Enum):
+    """The first step of a member's start. The values are the words of the manual."""
+
+    REFUSE = "exit with the reason"
+    AWAIT_OPERATOR = "wait for an operator"
+    REJOIN = "rejoin under a new ID"
+    RESUME = "resume, after asking the peers"
+    JOIN = "join"
+    BOOTSTRAP = "bootstrap"
+
+
+class Plan(NamedTuple):
+    """How a member starts. The fields after `action` apply only as long as it has no data."""
+
+    action: Action
+    claim_seconds: float = 0.0
+    """How long it first waits for a cluster to claim its address. Members that came later may have the state,
+    and it learns of them only when they call."""
+    in_memory: bool = False
+    """Whether it follows the rules for members without a disk. It then waits for the reply of each reachable
+    peer, so that restarted members do not confirm each other beside one that has kept running. It also keeps
+    its incarnation between attempts, because its peers would never confirm a second one."""
+    needs_all: bool = False
+    """Whether every other initial member has to confirm that it is new. Any number of members without disks
+    can lose their data at once, so one that is unreachable may be the only one with the state."""
+
+    def is_confirmed(self, initial_members: int, confirmations: int) -> bool:
+        """Return whether enough of the other initial members have confirmed that this one is new."""
+        if self.needs_all:
+            return confirmations >= initial_members - 1
+        return is_confirmed(initial_members, confirmations)
+
+
+class Row(NamedTuple):
+    """One rule for a member's start."""
+
+    text: str
+    """The condition, in the words of the manual."""
+    applies: Callable[[Facts], bool]
+    plan: Plan
+
+
+def _is_stranded(facts: Facts) -> bool:
+    return facts.suspicion is not None and not (facts.knows_peers and facts.can_reopen)
+
+
+def _needs_operator(facts: Facts) -> bool:
+    if facts.suspicion in (None, LossCause.ORDERED):
+        return False
+    return facts.suspicion is LossCause.MIXED or not facts.auto_replace
+
+
+RESUME = Plan(Action.RESUME)
+START = (
+    Row("has suspect data, and knows no peer or cannot be reopened", _is_stranded, Plan(Action.REFUSE)),
+    Row(
+        "has restarted without a disk, and replacement is off",
+        lambda facts: _needs_operator(facts) and not facts.has_disk,
+        Plan(Action.REFUSE),
+    ),
+    Row(
+        "has mixed volumes, or suspect data while replacement is off",
+        _needs_operator,
+        Plan(Action.AWAIT_OPERATOR),
+    ),
+    Row(
+        "has suspect data, or `PEERS` without `IDENTITY`",
+        lambda facts: facts.suspicion is not None,
+        Plan(Action.REJOIN),
+    ),
+    Row(
+        "has its IDs, and is an initial member with `add_self`",
+        lambda facts: facts.has_identity and facts.initial_members > 0 and facts.add_self,
+        Plan(Action.RESUME, CLAIM_SECONDS),
+    ),
+    Row("has its IDs", lambda facts: facts.has_identity, RESUME),
+    Row("is no initial member", lambda facts: not facts.initial_members, Plan(Action.JOIN)),
+    Row(
+        "has a disk and `add_self`",
+        lambda facts: facts.has_disk and facts.add_self,
+        Plan(Action.BOOTSTRAP, CLAIM_SECONDS),
+    ),
+    Row("has a disk", lambda facts: facts.has_disk, Plan(Action.BOOTSTRAP)),
+    Row(
+        "has no disk, and is taken for a test: on loopback, with neither authentication nor `add_self`",
+        lambda facts: facts.is_local and not facts.add_self,
+        Plan(Action.BOOTSTRAP, in_memory=True),
+    ),
+    Row(
+        "has no disk, and has `add_self` or is the only initial member",
+        lambda facts: facts.add_self or facts.initial_members == 1,
+        Plan(Action.BOOTSTRAP, CLAIM_SECONDS, in_memory=True, needs_all=True),
+    ),
+    Row("has no disk", lambda facts: True, Plan(Action.BOOTSTRAP, in_memory=True, needs_all=True)),
+)
+"""The first row that applies wins. `pytest tests/node/test_start.py --rewrite` updates the manual's copy."""
+
+
+def start(facts: Facts) -> Plan:
+    """Decide how a member starts, or continues after its data has become suspect."""
+    return next(row.plan for row in START if row.applies(facts))
+
+
+# ---- How a member answers a join request
+
+
+class Seat(NamedTuple):
+    """What a member knows about the entry of its configuration to which a join request refers."""
+
+    member: Member
+    votes: bool
+    has_added_itself: bool
+    replaces_another: bool
+    """Whether it has yet to take the place of an ID that has lost its data."""
+    has_started: bool
+    is_connected: bool
+
+
+class JoinVerdict(enum.Enum):
+    """What a member does about a join request."""
+
+    UNKNOWN = enum.auto()
+    """Reject it, because an operator has to add the caller first."""
+    ADD = enum.auto()
+    """Add the caller as a newcomer, if it may add itself."""
+    URL_TAKEN = enum.auto()
+    ADMIT = enum.auto()
+    """Give the caller the ID that it has chosen itself."""
+    ADMIT_IF_CURRENT = enum.auto()
+    """Give the caller the ID of the entry, once the leader has confirmed the configuration."""
+    STARTED_BEFORE = enum.auto()
+    """Reject it, because the caller needs a new ID, and proposes none."""
+    RUNNING = enum.auto()
+    REPLACE = enum.auto()
+
+
+def answer_join(join: Join, seat: Seat | None) -> JoinVerdict:
+    """Decide on a join request, so that no two processes ever get the same ID.
+
+    Args:
+        seat: None if the request refers to no member.
+    """
+    if seat is None:
+        # A member that has had data may have been removed, and only an operator brings it back.
+        return JoinVerdict.ADD if join.newcomer and not join.lost else JoinVerdict.UNKNOWN
+    if seat.member.id == join.successor:
+        return JoinVerdict.ADMIT
+    if join.newcomer and seat.member.name not in ("", join.name):
+        return JoinVerdict.URL_TAKEN
+    if seat.member.id == join.newcomer:
+        return JoinVerdict.ADMIT
+    # An earlier process that chose this ID itself may have used it.
+    was_chosen = seat.has_added_itself or (bool(join.newcomer) and seat.replaces_another)
+    if not (seat.votes or join.lost or was_chosen or seat.has_started):
+        return JoinVerdict.ADMIT_IF_CURRENT
+    if not successor(join, seat):
+        return JoinVerdict.STARTED_BEFORE
+    return JoinVerdict.RUNNING if seat.is_connected else JoinVerdict.REPLACE
+
+
+def successor(join: Join, seat: Seat) -> NodeId:
+    """Return the new ID for a member that is replaced. A newcomer's successor may promote itself, too."""
+    if seat.has_added_itself and not seat.votes:
+        return join.newcomer or join.successor
+    return join.successor
 
 
 # ---- State machine failures

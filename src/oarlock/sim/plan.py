@@ -14,6 +14,8 @@ from typing import Annotated, Any, Literal, get_args
 import msgspec
 from msgspec import Meta
 
+from oarlock.node.rules import CLAIM_SECONDS
+
 FORMAT = 1
 """Version of the file format in which a `Plan` is saved."""
 
@@ -188,6 +190,8 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     without_disk: tuple[int, ...] = ()
     """The numbers of the machines whose members have no disk, unless the operator adds them. Workloads with
     a key-value store ignore it."""
+    all_add_self: bool = False
+    """Whether the initial members have `add_self`, too."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -234,6 +238,12 @@ def _with_fleet(plan: Plan, rng: random.Random) -> Plan:
         more += [_draw_fault("kill", rng.uniform(0.0, seconds), parameters, rng) for _ in range(4)]
     faults = tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at))
     accident = None if parameters.without_disk else plan.accident  # all accidents are about disks
+    if accident is None and rng.random() < 0.5:
+        # The initial members then wait for a claim, so the faults begin that much later.
+        parameters = msgspec.structs.replace(
+            parameters, all_add_self=True, safety_seconds=seconds + CLAIM_SECONDS
+        )
+        faults = tuple(msgspec.structs.replace(fault, at=fault.at + CLAIM_SECONDS) for fault in faults)
     return msgspec.structs.replace(plan, parameters=parameters, faults=faults, accident=accident)
 
 

@@ -47,6 +47,7 @@ JOIN_RESPONSE_BYTES_MAX = 1 << 20
 REASON_CHARACTERS_MAX = 500
 
 
+@enum.unique
 class RejectionCode(enum.IntEnum):
     """The machine-readable reason for rejecting a connection. The values never change."""
 

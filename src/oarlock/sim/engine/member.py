@@ -348,7 +348,7 @@ class SimMember(Application):
             policy=self._setting.snapshot_policy,
             limits=RuntimeLimits(request_timeout=parameters.request_timeout),
             force_new_cluster=self.force_flag,
-            add_self=self.seed is not None,
+            add_self=self.seed is not None or (founding is not None and parameters.all_add_self),
             max_voters=parameters.max_voters,
             callers=Callers.AUTHENTICATED,
         )
