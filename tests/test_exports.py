@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import ast
-import gc
 import importlib
 import inspect
 import pkgutil
 import subprocess
 import sys
-import types
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -17,7 +15,6 @@ import pytest
 
 import oarlock
 from oarlock import errors
-from oarlock._exports import export_lazily
 
 PACKAGES = sorted(
     f"oarlock.{module.name}" for module in pkgutil.iter_modules(oarlock.__path__) if module.ispkg
@@ -113,34 +110,3 @@ def test_an_adapter_imports_only_the_public_api(adapter: str) -> None:
             if module.startswith("oarlock.") and not module.startswith(f"oarlock.{adapter}"):
                 assert module in (*public, "oarlock._exports", "oarlock.host.redaction"), path
                 assert not [each.name for each in node.names if each.name.startswith("_")], path
-
-
-@pytest.mark.parametrize("collects", [True, False])
-def test_a_lazy_import_leaves_the_garbage_collector_as_it_was(collects, monkeypatch) -> None:
-    package = types.ModuleType("lazy_package")
-    monkeypatch.setitem(sys.modules, package.__name__, package)
-    export_lazily(package.__name__, {"json": "dumps", "no_such_module": "missing"})
-    (gc.enable if collects else gc.disable)()
-    try:
-        assert package.dumps(1) == "1"
-        with pytest.raises(ModuleNotFoundError):
-            _ = package.missing
-        assert gc.isenabled() is collects
-    finally:
-        gc.enable()
-
-
-@pytest.mark.processes
-@pytest.mark.parametrize("freezes", [False, True])
-def test_a_large_import_skips_the_young_generations_but_thaws_nothing(freezes) -> None:
-    program = f"""
-import gc, oarlock.sync
-early = []
-if {freezes}:
-    gc.freeze()
-connect = oarlock.sync.connect
-old = gc.get_objects(2)
-print(any(each is connect for each in old), any(each is early for each in gc.get_objects()))
-"""
-    is_old, is_thawed = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert (is_old, is_thawed) == (("False", "False") if freezes else ("True", "True"))

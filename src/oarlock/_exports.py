@@ -12,17 +12,8 @@ module. So no import is postponed to a moment when it could block an event loop,
 
 from __future__ import annotations
 
-import gc
-import os
 import sys
 from importlib import import_module
-from types import ModuleType
-
-_LARGE_IMPORT_OBJECTS = 10_000
-_IMMORTAL_OBJECTS_MAX = 1000
-"""Python 3.12 counts its few hundred immortal objects as frozen. A program's `gc.freeze` adds thousands."""
-
-_has_paused_collections = False
 
 
 def export_lazily(package: str, names_by_module: dict[str, str]) -> None:
@@ -38,7 +29,7 @@ def export_lazily(package: str, names_by_module: dict[str, str]) -> None:
 
     def load(name: str) -> object:
         if name in modules:
-            namespace[name] = getattr(_import_without_collections(modules[name], package), name)
+            namespace[name] = getattr(import_module(modules[name], package), name)
             return namespace[name]
         missing = AttributeError(f"module {package!r} has no attribute {name!r}")
         if name.startswith("_") or not name.isidentifier():
@@ -51,43 +42,3 @@ def export_lazily(package: str, names_by_module: dict[str, str]) -> None:
 
     namespace["__getattr__"] = load
     namespace["__dir__"] = lambda: sorted(namespace["__all__"])
-
-
-def _import_without_collections(module: str, package: str) -> ModuleType:
-    """Import a module while the garbage collector is paused, which saves a client a tenth of its start.
-
-    Classes and functions are no garbage, but creating them would trigger some eighty collections.
-    """
-    global _has_paused_collections
-    if not gc.isenabled():  # The program, or another import, decides when the pause ends.
-        return import_module(module, package)
-    try:
-        _has_paused_collections = True
-        gc.disable()
-        return import_module(module, package)
-    finally:
-        _promote_young_objects()
-        _has_paused_collections = False
-        gc.enable()
-
-
-def _promote_young_objects() -> None:
-    """Move the objects of a large import to the oldest generation, without visiting them.
-
-    Otherwise the next collection of each younger generation would visit all of them, only to find them alive.
-    The program's few young objects move with them, so any garbage among those waits for a full collection.
-    """
-    # Unfreezing would also thaw what the program has frozen, for example before it forks.
-    if gc.get_count()[0] > _LARGE_IMPORT_OBJECTS and gc.get_freeze_count() < _IMMORTAL_OBJECTS_MAX:
-        gc.freeze()
-        gc.unfreeze()
-
-
-def _resume_collections() -> None:
-    """End the pause in a forked child, which lacks the importing thread."""
-    if _has_paused_collections:
-        gc.enable()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_resume_collections)

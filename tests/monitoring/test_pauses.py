@@ -76,8 +76,7 @@ def test_a_collection_counts_before_the_work_that_it_interrupts() -> None:
             times.append(monotonic())
 
     times: list[float] = []
-    pauses.watch_collections()
-    with activity("command"):
+    with pauses.watching_collections(), activity("command"):
         cycle: list[object] = [Slow()]
         cycle.append(cycle)
         del cycle
@@ -95,12 +94,11 @@ def test_a_signal_that_arrives_during_a_collection_reaches_the_program() -> None
     others, before = gc.callbacks[:], signal.signal(signal.SIGUSR1, interrupt)
     gc.callbacks.clear()  # Hypothesis has a callback, too.
     try:
-        pauses.watch_collections()
         cycle = Cycle()
         cycle.itself = cycle
         # Only code in C runs between the signal and the end of the collection.
         Cycle.__del__ = staticmethod(partial(_thread.interrupt_main, signal.SIGUSR1))  # type: ignore[attr-defined]
-        with pytest.raises(TimeoutError):  # noqa: PT012
+        with pauses.watching_collections(), pytest.raises(TimeoutError):  # noqa: PT012
             del cycle
             gc.collect(1)
     finally:

@@ -9,7 +9,7 @@ import gc
 from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from threading import get_ident
 from typing import Literal, NamedTuple
@@ -73,17 +73,25 @@ def note_activity(cause: Cause, seconds: float) -> None:
         _finished.append(_Span(cause, get_ident(), now - seconds, now))
 
 
-def watch_collections() -> None:
-    """Note the garbage collections from now on. Idempotent."""
-    if _on_collection not in gc.callbacks:
-        gc.callbacks.append(_on_collection)
+@contextmanager
+def watching_collections() -> Iterator[None]:
+    """Note the garbage collections during the block."""
+    gc.callbacks.append(_on_collection)
+    try:
+        yield
+    finally:
+        with suppress(ValueError):  # The program may have cleared the list.
+            gc.callbacks.remove(_on_collection)
 
 
-def _collections() -> Iterator[_Span]:
+def _collections() -> list[_Span]:
+    """Return each recent collection once, although every member in this process has noted it."""
     starts = list(_collection_starts)
+    ends_by_start = {}
     for ended in list(_collection_ends):
         if count := bisect_right(starts, ended):
-            yield _Span("garbage_collection", 0, starts[count - 1], ended)
+            ends_by_start[starts[count - 1]] = ended
+    return [_Span("garbage_collection", 0, began, ended) for began, ended in ends_by_start.items()]
 
 
 def cause_of_pause(began: float, ended: float) -> Cause:

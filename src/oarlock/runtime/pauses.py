@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from oarlock.host.clock import monotonic
-from oarlock.host.pauses import cause_of_pause, watch_collections
+from oarlock.host.pauses import cause_of_pause, watching_collections
 from oarlock.runtime.runtime import Runtime
 
 _TIMEOUT_SHARE = 0.5
@@ -18,11 +18,11 @@ _CHECKS = 5
 
 async def watch_pauses(runtime: Runtime) -> None:
     """Record the long pauses of the running loop, each with its cause. Runs until it is cancelled."""
-    watch_collections()
     shortest = max(_TIMEOUT_SHARE * runtime.raft.config.election_timeout, _SECONDS_MIN)
-    while True:
-        began = monotonic()
-        await asyncio.sleep(shortest / _CHECKS)
-        ended = monotonic()
-        if ended - began >= shortest:
-            runtime.observations.paused(cause_of_pause(began, ended), ended - began, ended)
+    with watching_collections():
+        while True:
+            began = monotonic()
+            await asyncio.sleep(shortest / _CHECKS)
+            ended = monotonic()
+            if ended - began >= shortest:
+                runtime.observations.paused(cause_of_pause(began, ended), ended - began, ended)
