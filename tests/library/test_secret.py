@@ -36,6 +36,7 @@ from oarlock.wire.handshake import (
     History,
     Join,
     Origin,
+    RejectionCode,
     decode_handshake,
     encode_handshake,
 )
@@ -178,7 +179,7 @@ def test_cryptography_is_not_imported_without_a_secret(port: int) -> None:
 
 # ---- Callers without the secret
 
-REFUSAL = encode_handshake(HelloRejected(NO_SECRET))
+REFUSAL = encode_handshake(HelloRejected(NO_SECRET, RejectionCode.SECRET))
 
 
 def context_with(*secrets: str) -> ssl.SSLContext:
@@ -304,9 +305,9 @@ async def test_initial_members_with_different_secrets_say_so_in_their_status(tea
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("ours", "theirs"), [(NEW, OLD), (None, OLD), (OLD, None)])
+@pytest.mark.parametrize(("ours", "theirs"), [(NEW, OLD), ([NEW, OLD], OLD), (None, OLD), (OLD, None)])
 async def test_the_timeouts_of_an_initial_member_name_the_peer_with_another_secret(
-    team: Team, ours: str | None, theirs: str | None
+    team: Team, ours: Any, theirs: str | None
 ) -> None:
     async with team.make("a", secret=theirs), team.make("b", secret=ours) as b:
         await until(lambda: "same secret" in repr(b.status().peers))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from oarlock.runtime import Runtime, Status
-from oarlock.tls.secret import reports_mismatch
 
 
 def disconnected_peers(status: Status) -> str:
@@ -18,6 +17,6 @@ def disconnected_peers(status: Status) -> str:
 def secret_mismatch(runtime: Runtime) -> str:
     """Return `disconnected_peers` if the secret of one of them differs from this member's, or else ""."""
     # A status is too expensive for each of the requests that time out together in an outage.
-    if not any(map(reports_mismatch, runtime.connection_errors())):
+    if not runtime.secrets_differ():
         return ""
     return disconnected_peers(runtime.status())

@@ -39,7 +39,6 @@ from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
 from oarlock.storage import Incarnations
-from oarlock.tls.secret import reports_mismatch
 from oarlock.transport.handshake import TOO_OLD, HandshakePolicy
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Landmark, RejectionCode
 
@@ -533,7 +532,8 @@ class Admission(HandshakePolicy):
             f"never had any: the first start needs {needed} initial members. It waits for "
             f"{', '.join(missing)}"
         )
-        if all(map(reports_mismatch, missing)):
+        secrets_differ = [each in statuses and statuses[each].secrets_differ for each in self._missing]
+        if all(secrets_differ):
             return waiting  # None of the advice below helps while the secrets differ.
         elsewhere = (
             "If you have corrected its list of initial members, start it with an empty data directory, "
@@ -546,7 +546,7 @@ class Admission(HandshakePolicy):
                 "start them. If its cluster runs elsewhere, start it with "
             )
         advice = f"{waiting}. {elsewhere}{wording().join_setting}"
-        if any(map(reports_mismatch, missing)):
+        if any(secrets_differ):
             return advice  # A member with another secret is running, so there is no reason to risk writes.
         return (
             f"{advice}. If those members cannot be started, use {wording().skip_bootstrap_setting}: "

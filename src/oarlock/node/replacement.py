@@ -22,8 +22,7 @@ from oarlock.node.self_adding import Callers, has_added_itself
 from oarlock.raft.types import Change, Configuration, Member
 from oarlock.runtime import Runtime
 from oarlock.runtime.replacement import add_replacement, predecessors
-from oarlock.tls.secret import reports_mismatch
-from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, member_for
+from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, SecretsDiffer, member_for
 from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
@@ -75,9 +74,8 @@ async def retry_join(
                 raise
             elif not refused and clock() - began > RETRY_SECONDS:
                 # A member that has another secret is running, and the error already names the way out.
-                advice = (
-                    "" if reports_mismatch(str(error)) else ". Give the peer URL of a member that is running"
-                )
+                is_running = isinstance(error, SecretsDiffer)
+                advice = "" if is_running else ". Give the peer URL of a member that is running"
                 raise UsageError(f"{error}{advice}") from error
         await asyncio.sleep(_PAUSE_SECONDS)
 

@@ -771,10 +771,9 @@ class Runtime:
         status = self._transport.peer_status().get(member)
         return status is not None and status.connected
 
-    def connection_errors(self) -> list[str]:
-        """Return the latest error of each connection that is down."""
-        connections = self._transport.peer_status().values()
-        return [each.last_error for each in connections if each.last_error and not each.connected]
+    def secrets_differ(self) -> bool:
+        """Return whether a peer is disconnected because it has another secret than this member."""
+        return any(each.secrets_differ for each in self._transport.peer_status().values())
 
     @property
     def others(self) -> list[NodeId]:

@@ -125,11 +125,6 @@ class SecretContext(MandatoryTls):
     sslobject_class = _SecretConnection
 
 
-def reports_mismatch(text: str) -> bool:
-    """Return whether an error text includes a handshake that failed because the secrets differ."""
-    return _WAY_OUT in text
-
-
 def _raise_if_mismatch(error: ssl.SSLError) -> None:
     if why := _MISMATCHES.get(getattr(error, "reason", "")):
         raise SecretMismatch(why) from error

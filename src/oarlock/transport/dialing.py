@@ -15,6 +15,7 @@ from oarlock.host.addresses import Address
 from oarlock.host.connecting import connect_to_first
 from oarlock.host.lookups import look_up
 from oarlock.tls import reason
+from oarlock.tls.secret import SecretMismatch
 from oarlock.transport.ack_timeout import AckTimeout
 from oarlock.transport.rtt_probe import OnRoundTrip, RttProbe
 from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, Frame, FrameKind, FrameReader
@@ -25,6 +26,7 @@ from oarlock.wire.handshake import (
     Hello,
     HelloAccepted,
     HelloRejected,
+    RejectionCode,
     decode_handshake,
     encode_handshake,
 )
@@ -42,6 +44,9 @@ UNSENT_BYTES_MAX = 128 << 10
 the peer would take them for a sign of life."""
 UNACKNOWLEDGED_SECONDS_MAX = 10
 """A connection is closed if sent data stays unacknowledged for this long: the peer lost power or network."""
+_NO_SECRET_WITHOUT_CODE = HelloRejected(  # compat-peer: 0.5
+    "only one of the two members has a secret: give all members the same secret"
+)
 
 
 class HandshakeRejected(Exception):
@@ -207,7 +212,7 @@ class OutboundConnection(asyncio.Protocol):
         if self._ack_timeout is not None:
             self._ack_timeout.stop()
         why = reason(error) if error is not None else "the peer closed the connection"
-        self._fail(WireError(why))
+        self._fail(error if isinstance(error, SecretMismatch) else WireError(why))
         if not self.lost.done():
             self.lost.set_result(why)
         self.gone.set()
@@ -223,6 +228,13 @@ def explained(error: BaseException, address: Address) -> str:
         guess = "not speak TLS" if address.tls else "have no secret"
         return f"it ended the TLS handshake without a reason: it may {guess}; see its log"
     return text
+
+
+def is_secret_mismatch(error: BaseException) -> bool:
+    """Return whether an attempt to connect failed because the members do not have the same secret."""
+    if isinstance(error, HandshakeRejected):
+        return error.rejection.code == RejectionCode.SECRET or error.rejection == _NO_SECRET_WITHOUT_CODE
+    return isinstance(error, SecretMismatch)
 
 
 def set_socket_options(transport: asyncio.BaseTransport) -> None:

@@ -60,6 +60,10 @@ class RetryLater(ConnectionError):
     """A member cannot admit this server yet, for example because a replacement is in progress."""
 
 
+class SecretsDiffer(ConnectionError):
+    """Some addresses were unreachable, and at another one runs a member that has a different secret."""
+
+
 class AddressTaken(UsageError):
     """The member with this server's peer URL is running, or exited only a moment ago."""
 
@@ -133,7 +137,9 @@ async def ask_to_join(
     # member, and so does not speak for the other addresses.
     all_refuse = len(codes) + mismatches == len(addresses)
     final = all_refuse or (bool(codes) and not lost)
-    raise UsageError(line) if final else ConnectionError(line)
+    if final:
+        raise UsageError(line)
+    raise SecretsDiffer(line) if mismatches else ConnectionError(line)
 
 
 def _reason(join: Join, rejection: HelloRejected) -> str:

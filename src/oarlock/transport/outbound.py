@@ -32,7 +32,13 @@ from typing import NamedTuple
 from oarlock.errors import WireError
 from oarlock.host.addresses import Address
 from oarlock.host.lookups import LookupHangs
-from oarlock.transport.dialing import SOCKET_BUFFER_BYTES, HandshakeRejected, OutboundConnection, explained
+from oarlock.transport.dialing import (
+    SOCKET_BUFFER_BYTES,
+    HandshakeRejected,
+    OutboundConnection,
+    explained,
+    is_secret_mismatch,
+)
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.status import PeerStatus
 from oarlock.wire.framing import Frame
@@ -106,6 +112,7 @@ class Link:
         self._sent_bytes = 0
         self._dropped = 0
         self._last_error = ""
+        self._secrets_differ = False
         self._on_lost = on_lost
         self._on_removed = on_removed
         self._on_connection = on_connection
@@ -152,6 +159,7 @@ class Link:
             self._loop.time() - self._connected_at if connection is not None else 0.0,
             sent_bytes=self._sent_bytes,
             unlogged_renewals=connection is not None and connection.accepted.result().unlogged_renewals,
+            secrets_differ=self._secrets_differ,
         )
 
     def set_addresses(self, addresses: tuple[Address, ...]) -> None:
@@ -165,6 +173,7 @@ class Link:
             self.present = False
             self._probes = 0
             self._disconnected("its address changed")
+            self._secrets_differ = False
         if self._task is None and addresses:
             # Queue immediately, because the messages of a new member's first election matter.
             self._connecting = True
@@ -269,6 +278,7 @@ class Link:
                     self._probe()  # unless the peer keeps accepting and then dropping us
             except (HandshakeRejected, OSError, WireError) as error:
                 why = explained(error, self._address)
+                self._secrets_differ = is_secret_mismatch(error)
                 attempt += 1
                 refusals = refusals + 1 if isinstance(error, ConnectionRefusedError) else 0
                 self._failed(error, why, refusals)
@@ -345,6 +355,7 @@ class Link:
         self._probes = 0
         self._connecting = False
         self._last_error = ""
+        self._secrets_differ = False
         _log.info("peer %s at %s: connected", self.name, self._address)
         self._on_connection(True, "")
         self._flush()

@@ -30,3 +30,5 @@ class PeerStatus(NamedTuple):
     """Connections from the peer that were closed because it sent invalid data."""
     unlogged_renewals: bool = False
     """Whether the peer is connected and supports lease renewals that bypass the Raft log."""
+    secrets_differ: bool = False
+    """Whether the latest attempt failed because the two members do not have the same secret."""

@@ -25,6 +25,7 @@ from oarlock.raft.backlog import HEARTBEATS, overtake
 from oarlock.raft.messages import AppendEntries, Message
 from oarlock.raft.types import Member, NodeId
 from oarlock.tls import Acceptor, stop_listening
+from oarlock.tls.secret import SecretContext
 from oarlock.transport.base import BaseTransport
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX
 from oarlock.transport.handshake import Handshaker
@@ -40,6 +41,7 @@ from oarlock.wire.handshake import (
     HelloRejected,
     Join,
     JoinResponse,
+    RejectionCode,
     encode_handshake,
 )
 from oarlock.wire.messages import encode_messages
@@ -279,7 +281,9 @@ class TcpTransport(BaseTransport[_Addresses]):
         for host, port, context in self._listen:
             accept: Callable[[], asyncio.Protocol] = self._inbound.accept
             if context is not None:
-                accept = acceptor = Acceptor(context, accept, HANDSHAKE_SECONDS_MAX, _rejection)
+                code = RejectionCode.SECRET if isinstance(context, SecretContext) else RejectionCode.OTHER
+                refusal = partial(_rejection, code)
+                accept = acceptor = Acceptor(context, accept, HANDSHAKE_SECONDS_MAX, refusal)
                 self._acceptors.append(acceptor)
             try:
                 server = await loop.create_server(accept, host, port, backlog=128)
@@ -426,8 +430,8 @@ class TcpTransport(BaseTransport[_Addresses]):
             await server.wait_closed()
 
 
-def _rejection(why: str) -> bytes:
-    return encode_handshake(HelloRejected(why))
+def _rejection(code: RejectionCode, why: str) -> bytes:
+    return encode_handshake(HelloRejected(why, code))
 
 
 def listen_problem(error: OSError) -> str:

@@ -70,6 +70,8 @@ class RejectionCode(enum.IntEnum):
     """The logs of the two members have different origins, or contain different committed entries."""
     NO_MEMBER = 9
     """The join request is valid, but names no member. Releases before 0.6 send OTHER instead."""
+    SECRET = 10
+    """The accepting member has a secret, and the connecting one has none."""
 
 
 class Origin(enum.IntEnum):
