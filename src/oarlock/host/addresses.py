@@ -11,8 +11,8 @@ from oarlock.errors import UsageError
 from oarlock.host.redaction import without_secrets
 
 
-class MandatoryTls(ssl.SSLContext):
-    """A TLS context that applies to every address, even if its URL begins with http://."""
+class MandatoryTls:
+    """Marks a TLS context that applies to every address, even if its URL begins with http://."""
 
 
 class Address(NamedTuple):

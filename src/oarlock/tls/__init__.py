@@ -2,7 +2,7 @@
 
 `contexts` creates contexts that reload renewed certificate files without a restart. `acceptor` performs the
 handshake for accepted connections, and `authority` creates certificates. `secret` creates contexts from a
-shared secret instead of files.
+shared secret instead of files. `sealed` keeps patches of `ssl` from changing whom a context trusts.
 """
 
 from __future__ import annotations

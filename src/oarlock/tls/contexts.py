@@ -22,6 +22,7 @@ from oarlock.tls.ciphers import for_openssl
 from oarlock.tls.error_messages import reason
 from oarlock.tls.names import common_name, matches_host
 from oarlock.tls.revocation import RevocationList
+from oarlock.tls.sealed import SealedContext
 
 _log = logging.getLogger(__name__)
 
@@ -185,15 +186,15 @@ def server_context(certificates: Certificates, protocols: Sequence[str] = ()) ->
     certificates = certificates.absolute()
 
     def make() -> ssl.SSLContext:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context = _create(ssl.PROTOCOL_TLS_SERVER, certificates, protocols, verifies=certificates.demanded)
         context.options |= ssl.OP_NO_RENEGOTIATION  # it costs the server more than the client
-        if certificates.demanded:
-            context.verify_mode = ssl.CERT_REQUIRED
         if certificates.crl_file:
             # Otherwise a rejected client could resume its session, which lacks the certificate chain.
             context.options |= ssl.OP_NO_TICKET
             context.num_tickets = 0
-        return _configure(context, certificates, protocols, ssl.Purpose.CLIENT_AUTH)
+        if certificates.demanded:
+            _require_certificate(context, certificates, ssl.Purpose.CLIENT_AUTH)
+        return context
 
     return RenewedContext.of(certificates, make)
 
@@ -206,18 +207,23 @@ def client_context(certificates: Certificates, protocols: Sequence[str] = ()) ->
     certificates = msgspec.structs.replace(certificates, crl_file="").absolute()
 
     def make() -> ssl.SSLContext:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        if not certificates.verify:
-            context.check_hostname = False
+        context = _create(ssl.PROTOCOL_TLS_CLIENT, certificates, protocols, verifies=certificates.verify)
+        context.check_hostname = certificates.verify
+        if certificates.verify:
+            _require_certificate(context, certificates, ssl.Purpose.SERVER_AUTH)
+        else:
             context.verify_mode = ssl.CERT_NONE
-        return _configure(context, certificates, protocols, ssl.Purpose.SERVER_AUTH)
+        return context
 
     return RenewedContext.of(certificates, make)
 
 
-def _configure(
-    context: ssl.SSLContext, certificates: Certificates, protocols: Sequence[str], purpose: ssl.Purpose
+def _create(
+    side: int, certificates: Certificates, protocols: Sequence[str], *, verifies: bool
 ) -> ssl.SSLContext:
+    # Where the system's authorities are wanted, a library such as truststore may say which those are.
+    trusts_system = verifies and not certificates.trusted_ca_file
+    context = ssl.SSLContext(side) if trusts_system else SealedContext(side)
     # By default, Python chooses the ciphers: forward secret, authenticated, no SHA-1.
     if chosen := for_openssl(certificates.ciphers):
         context.set_ciphers(chosen)
@@ -228,15 +234,17 @@ def _configure(
         context.set_alpn_protocols(list(protocols))
     if certificates.cert_file:
         _load_cert_chain(context, certificates.cert_file, certificates.key_file)
-    if context.verify_mode is ssl.CERT_NONE:
-        return context
+    return context
+
+
+def _require_certificate(context: ssl.SSLContext, certificates: Certificates, purpose: ssl.Purpose) -> None:
     # Trust intermediate certificates without their root, because Vault and cert-manager provide such files.
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
-    if not certificates.trusted_ca_file:
-        context.load_default_certs(purpose)
-    else:
+    if isinstance(context, SealedContext):
         _trust(context, certificates.trusted_ca_file)
-    return context
+    else:
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.load_default_certs(purpose)
 
 
 def _load_cert_chain(context: ssl.SSLContext, certificate_file: str, key_file: str) -> None:
@@ -250,13 +258,13 @@ def _load_cert_chain(context: ssl.SSLContext, certificate_file: str, key_file: s
             ) from None
 
 
-def _trust(context: ssl.SSLContext, file: str) -> None:
+def _trust(context: SealedContext, file: str) -> None:
     try:
         if isinstance(file, pem.Source):  # Its user may have no directory to write to.
-            context.load_verify_locations(cadata=pem.read(file, pem.AUTHORITIES).decode("ascii", "ignore"))
+            context.trust_only(cadata=pem.read(file, pem.AUTHORITIES).decode("ascii", "ignore"))
             return
         with pem.clean(file, pem.AUTHORITIES) as path:
-            context.load_verify_locations(path)
+            context.trust_only(cafile=path)
     except OSError as error:
         raise UsageError(f"{file} does not hold {pem.AUTHORITIES.what}: {reason(error)}") from None
 

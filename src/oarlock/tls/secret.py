@@ -19,6 +19,7 @@ from oarlock.errors import UsageError
 from oarlock.host import decode_text
 from oarlock.host.addresses import MandatoryTls
 from oarlock.tls import pem
+from oarlock.tls.sealed import SealedContext
 
 SECRET_LENGTHS = range(16, 1025)
 """Whoever can connect to a member can test guesses offline, so a secret must be long."""
@@ -85,9 +86,8 @@ class Secrets(msgspec.Struct, frozen=True):
             for context in (server, client):
                 context.minimum_version = ssl.TLSVersion.TLSv1_3
                 context.check_hostname = False  # only members have a certificate of this authority
-                context.verify_mode = ssl.CERT_REQUIRED
-                context.load_verify_locations(cadata=trusted)
                 context.load_cert_chain(path, password=password)
+                context.trust_only(cadata=trusted)
         return server, client
 
 
@@ -119,7 +119,7 @@ class _SecretConnection(ssl.SSLObject):
             raise
 
 
-class SecretContext(MandatoryTls):
+class SecretContext(SealedContext, MandatoryTls):
     """A TLS context that accepts only peers with the secret."""
 
     sslobject_class = _SecretConnection
