@@ -19,6 +19,8 @@ from oarlock.errors import UsageError
 from oarlock.tls import pem
 from oarlock.tls.secret import Secrets
 from oarlock.tls.secret_authority import authority_certificate, issue
+from oarlock.transport.dialing import HandshakeRejected, is_secret_mismatch
+from oarlock.wire.handshake import HelloRejected, RejectionCode
 
 SECRET = "3f9c1e7ab2d84c60-\u00e9"
 
@@ -69,6 +71,15 @@ def test_an_unusable_secret_is_refused_without_being_quoted(given: Any, complain
         Secrets.of(given)
     assert "3f9c1e7a" not in "".join(traceback.format_exception(raised.value))
     assert raised.value.__context__ is None
+
+
+def test_a_missing_secret_is_recognized_by_its_code_or_by_the_reply_of_release_0_5() -> None:
+    def recognizes(*fields: Any) -> bool:
+        return is_secret_mismatch(HandshakeRejected(HelloRejected(*fields)))
+
+    assert recognizes("any words", RejectionCode.SECRET)
+    assert recognizes("only one of the two members has a secret: give all members the same secret")
+    assert not recognizes("no member with the name 'give all members the same secret'")
 
 
 def test_no_representation_shows_a_secret() -> None:
