@@ -18,6 +18,7 @@ import warnings
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from importlib import import_module
+from io import FileIO
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -33,6 +34,7 @@ _CPU_SECONDS_MIN, _CPU_SECONDS_PER_BYTE = 60.0, 1e-6
 """A child is in an endless loop if it has computed for about twenty times as long as the work should take."""
 _REAP_SECONDS, _REAP_POLLS_MAX = 0.005, 400
 _LENGTH_BYTES = 8
+_PIPE_BYTES = 64 << 10
 _TRIM_BYTES = 4 << 20
 _PR_SET_PDEATHSIG = 1
 _FORBIDDEN_STATUS = 77
@@ -100,18 +102,29 @@ def _posix() -> Any:
     return import_module("posix")
 
 
-async def _receive(pipe: Any) -> list[bytes] | None:
-    reader, messages = asyncio.StreamReader(), []
-    transport, _ = await asyncio.get_running_loop().connect_read_pipe(
-        lambda: asyncio.StreamReaderProtocol(reader), pipe
-    )
+async def _receive(pipe: FileIO) -> list[bytes] | None:
+    loop, reader, messages = asyncio.get_running_loop(), asyncio.StreamReader(), []
+
+    def read() -> None:
+        try:
+            data = pipe.read(_PIPE_BYTES)
+        except OSError:
+            data = b""
+        if data:
+            reader.feed_data(data)
+        elif data is not None:
+            reader.feed_eof()
+
+    # uvloop's `connect_read_pipe` would close the descriptor twice, and it may be another thread's by then.
+    os.set_blocking(pipe.fileno(), False)
+    loop.add_reader(pipe.fileno(), read)
     try:
         while size := int.from_bytes(await reader.readexactly(_LENGTH_BYTES)):
             messages.append(await reader.readexactly(size))
-    except (asyncio.IncompleteReadError, OSError):
+    except asyncio.IncompleteReadError:
         return None
     finally:
-        transport.close()
+        loop.remove_reader(pipe.fileno())
     return messages
 
 
