@@ -11,6 +11,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 import urllib.request
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, closing, suppress
@@ -18,16 +19,19 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from tests.library.large_shop import LARGE, STAGES, Shop, faults
 from tests.polling import PATIENCE, insist, until
 
 import oarlock
-from oarlock.host import forked_work
+from oarlock.host import forked_work, native_threads
 from oarlock.library import large_captures
 from oarlock.library.backups import read_backup
 from oarlock.library.consistency import replica_check
+from oarlock.library.shared.messages import _different_field
 from oarlock.machine import CaptureFailed, MachineAdapter
+from oarlock.raft import snapshot_permits
 from oarlock.server.processes import PortReservation
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(sys.platform != "linux", reason="only Linux forks")]
@@ -57,6 +61,8 @@ async def start(tmp_path: Path, ports: PortReservation, children: list[int]) -> 
     async def start(cls: Any = Shop, names: str = "a", count: int = LARGE, **options: Any) -> list[Any]:
         urls = {name: f"http://127.0.0.1:{ports.take()}" for name in names}
         options |= {"initial_cluster": urls, "request_timeout": PATIENCE}
+        # Other tests may have left native threads in this process.
+        options.setdefault("snapshots", oarlock.SnapshotPolicy(fork=True))
         members = [oarlock.Replica(cls(), name=name, data_dir=tmp_path / name, **options) for name in names]
         await asyncio.gather(*map(stack.enter_async_context, members))
         await members[0].submit(cls.fill, count)
@@ -225,6 +231,123 @@ async def test_a_leader_that_may_not_fork_hands_over_but_not_each_time(
         await until(lambda: members[0].leader == members[1].leader is not None)
     first, second, third = leaders
     assert (first != second, third, members[0].leader, children) == (True, first, first, [])
+
+
+class SlowSteps:
+    """Keeps the captures that members run themselves from finishing, while `is_holding` is set."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.is_holding, self.running, self.most, self.ended = True, 0, 0, 0
+        run = large_captures.LargeCaptures._in_steps
+        monkeypatch.setattr(
+            large_captures.LargeCaptures,
+            "_in_steps",
+            lambda of, steps, cause: run(of, self._held(steps), cause),
+        )
+
+    def _held(self, steps: Any) -> Any:
+        self.running += 1
+        self.most = max(self.most, self.running)
+        try:
+            while self.is_holding:
+                time.sleep(0.001)
+                yield
+            return (yield from steps)
+        finally:
+            self.running -= 1
+            self.ended += 1
+
+
+@pytest.fixture
+def slow(start: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowSteps]:
+    yield (steps := SlowSteps(monkeypatch))
+    steps.is_holding = False
+
+
+async def test_members_take_turns_although_the_leader_hands_over(
+    start: Any, slow: SlowSteps, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(large_captures, "_HAND_OVER_FACTOR", 1)
+    monkeypatch.setattr("oarlock.runtime.snapshot_writer._PERMIT_RETRY_TIMEOUTS", 0.02)
+    members = await start(names="abc", snapshots=NO_FORK, election_timeout=2.0)
+    runtimes = [check_of(member)._runtime for member in members]
+    [leader] = [each for each in runtimes if each.leader_id == each.node_id]
+    term = leader.raft.term
+    leader._snapshots.take()
+    await until(lambda: slow.running)
+    assert leader.raft.term > term
+
+    decisions, decide = [], snapshot_permits.decide
+    monkeypatch.setattr(snapshot_permits, "decide", lambda *given: decisions.append(1) or decide(*given))
+    for runtime in runtimes:
+        if runtime is not leader:
+            runtime._snapshots.policy = oarlock.SnapshotPolicy(entries=1, ratio=0)
+            runtime._snapshots._request_if_due()
+    await until(lambda: len(decisions) > 10)
+    assert slow.most == 1
+    slow.is_holding = False
+    await until(lambda: all(each.raft.snapshots.newest for each in runtimes) and slow.ended >= 3)
+
+
+@pytest.mark.parametrize("kind", ["command", "query", "backlog"])
+async def test_checksums_give_way_before_a_call_fails(
+    kind: str, start: Any, slow: SlowSteps, caplog: pytest.LogCaptureFixture
+) -> None:
+    [member] = await start(snapshots=NO_FORK, limits=oarlock.RuntimeLimits(apply_lag_max=40))
+    check, patient = check_of(member), member.within(10 * PATIENCE)
+    runtime = check._runtime
+    check._capture_at(runtime.applied_index)
+    sale = asyncio.ensure_future(patient.submit(Shop.sell))
+    await until(lambda: slow.running and runtime.commit_index > runtime.applied_index)
+    async with asyncio.timeout(PATIENCE):
+        if kind == "command":
+            await member.within(3).submit(Shop.sell)
+        elif kind == "query":
+            await member.within(3).query(Shop.sizes)
+        else:
+            await asyncio.gather(*(patient.submit(Shop.sell) for _ in range(25)))
+    assert await sale == 2
+    await until(lambda: not check._summing)
+    assert (check._sums, caplog.text.count("skips the checksums")) == (None, 1)
+    assert check._cost >= large_captures._ABANDONED_COST
+
+    slow.is_holding = False
+    check._capture_at(runtime.applied_index)
+    await until(lambda: check._sums)
+
+
+async def test_without_proc_a_member_does_not_fork_and_says_so_once_if_calls_wait(
+    start: Any,
+    slow: SlowSteps,
+    children: list[int],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    monkeypatch.setattr(native_threads, "_TASKS", tmp_path / "missing")
+    monkeypatch.setattr(large_captures, "NOTICEABLE_SECONDS", 0.0)
+    monkeypatch.setattr(large_captures, "_LOOK_SECONDS", 0.0)
+    [member] = await start(snapshots=None)
+    slow.is_holding = False
+    await member.backup(tmp_path / "unnoticed")
+    assert "calls wait" not in caplog.text
+
+    slow.is_holding = True
+    writing = asyncio.ensure_future(member.snapshot())
+    await until(lambda: slow.running)
+    sale = asyncio.ensure_future(member.submit(Shop.sell))
+    await until(lambda: "calls wait" in caplog.text)
+    slow.is_holding = False
+    await asyncio.gather(writing, sale)
+    [message] = [each for each in caplog.messages if "calls wait" in each]
+    assert ("/proc" in message, "shared=True" in message, children) == (True, True, [])
+
+
+def test_the_default_policy_agrees_with_that_of_a_shared_member_of_0_5() -> None:
+    default = oarlock.SnapshotPolicy()
+    assert "fork" not in msgspec.to_builtins(default)
+    assert _different_field(default, oarlock.SnapshotPolicy(fork=True)) == ""
+    assert _different_field(default, NO_FORK) == "fork"
 
 
 async def test_a_child_that_would_not_fit_is_not_forked(

@@ -23,7 +23,9 @@ from oarlock.host import forked_work
 from oarlock.host.forked_work import ChildFailed, can_fork, shares_mapped_files
 from oarlock.host.malloc_tuning import return_freed_memory
 from oarlock.host.memory import available_bytes, resident_bytes
+from oarlock.host.native_threads import has_application_threads, native_thread
 from oarlock.host.pauses import Cause, activity
+from oarlock.library import type_reference
 from oarlock.machine import Capture, CaptureFailed, MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.ports import DeferredCapture
@@ -43,7 +45,22 @@ _HAND_OVER_FACTOR = 5
 """A capture is worth a change of the leader if the state is this many times as large as a large one."""
 _MEMORY_FACTOR, _MEMORY_FACTOR_IN_ONE_PIECE = 1.3, 4.0
 """What a child needs, as a multiple of the process's memory. Merely reading an object copies its page."""
+_PERMIT_SECONDS = 60.0
+"""How long a former leader waits for its turn. The holder of the permit may have died."""
+NOTICEABLE_SECONDS = 0.25
+"""If a call has waited this long for a capture, the member says why it has no child."""
+_LOOK_SECONDS = 0.01
+"""How often a capture in steps looks at the waiting calls, of which there may be thousands."""
+_ABANDONED_COST = 0.5
+"""Abandoned checksums count as at least so many CPU seconds, so that a leader does not ask again at once."""
 _LOGGED_MAX = 20
+
+
+class _CallsAtRisk(Exception):
+    """A capture for checksums was abandoned, so that no call fails."""
+
+    def __init__(self, cpu_seconds: float) -> None:
+        self.cpu_seconds = cpu_seconds
 
 
 class _Report(msgspec.Struct):
@@ -89,7 +106,7 @@ class LargeCaptures:
     """Runs the captures of one member's large state, one at a time.
 
     Args:
-        may_fork: Whether the settings allow a child.
+        may_fork: See `SnapshotPolicy.fork`.
         cpu_time: The clock that measures what the checksums cost.
 
     Attributes:
@@ -101,11 +118,12 @@ class LargeCaptures:
         runtime: Runtime,
         adapter: MachineAdapter,
         *,
-        may_fork: bool = False,
+        may_fork: bool | None = False,
         cpu_time: Callable[[], float] = time.thread_time,
     ) -> None:
         self._runtime, self._adapter = runtime, adapter
-        self._may_fork, self._cpu_time = may_fork and can_fork(), cpu_time
+        self._may_fork = None if may_fork is None else bool(may_fork)
+        self._cpu_time = cpu_time
         self.is_closing = False
         self._clock = asyncio.get_running_loop().time
         self._turn = asyncio.Lock()
@@ -114,6 +132,9 @@ class LargeCaptures:
         self._fork_after = self._hand_over_after = -math.inf
         self._has_failed = False
         """Whether the latest snapshot could not be captured."""
+        self._hazard = ""
+        """Why a fork was not safe for the latest capture, and the way out; or ""."""
+        self._has_explained = False
         self._logged: set[str] = set()
 
     @property
@@ -193,6 +214,14 @@ class LargeCaptures:
             self._hand_over_after = self._clock() + _HAND_OVER_SECONDS
             with suppress(OarlockError):  # A member that stays the leader still sends heartbeats.
                 await runtime.transfer_leadership()
+                await self._wait_for_permit()
+
+    async def _wait_for_permit(self) -> None:
+        """Wait for this member's turn again, because a new leader knows nothing of the old one's permits."""
+        runtime, deadline = self._runtime, self._clock() + _PERMIT_SECONDS
+        while runtime.leader_id and not self.is_closing and self._clock() < deadline:
+            if await runtime.renew_snapshot_permit():
+                return
 
     # ---- Checksums
 
@@ -238,7 +267,10 @@ class LargeCaptures:
         async with self._turn:
             # All members take their checksums at once, so another leader would not help.
             if not self._can_fork():
-                return await self._in_steps(steps, "checksum")
+                try:
+                    return await self._checksums_in_steps(steps)
+                finally:
+                    unpause()  # The waiting calls go before a snapshot that waits for its turn.
             asyncio.get_running_loop().call_soon(unpause)  # The child exists before anything else runs.
             if (result := await self._in_child(work, "checksum")) is None:
                 return None, 0.0  # The state has moved on, so only the next checksums can be taken.
@@ -249,10 +281,26 @@ class LargeCaptures:
         known = KnownSums(report.sums.copy, omissions=report.omissions, verified=report.verified)
         return known, report.cpu_seconds
 
+    async def _checksums_in_steps(self, steps: Stepwise[Checkable | None]) -> tuple[Checkable | None, float]:
+        try:
+            return await self._in_steps(steps, "checksum")
+        except _CallsAtRisk as abandoned:
+            self._explain_once()
+            self._warn_once(
+                "this member skips the checksums of its large state whenever they would make a call fail. "
+                "Until they finish in a quieter moment, only the results of its commands are compared"
+            )
+            return None, max(abandoned.cpu_seconds, _ABANDONED_COST)
+
     # ---- The two ways
 
     async def _in_steps(self, steps: Stepwise[T], cause: Cause) -> tuple[T, float]:
-        """Return the result of steps, and their CPU time. The caller has paused the member."""
+        """Return the result of steps, and their CPU time. The caller has paused the member.
+
+        Raises:
+            _CallsAtRisk: Only for checksums, which can be skipped, and for which all members wait at once.
+        """
+        paused_at = looked_at = self._clock()
         adapter, seconds = self._adapter, 0.0
         before = adapter.applied_index, adapter.replaced_at
         with closing(steps):
@@ -265,10 +313,37 @@ class LargeCaptures:
                     return cast("T", done.value), seconds + self._cpu_time() - began
                 seconds += self._cpu_time() - began
                 await asyncio.sleep(0)
+                if self._clock() >= looked_at + _LOOK_SECONDS:
+                    looked_at, calls = self._clock(), self._runtime.waiting_calls()
+                    if any(min(waited, looked_at - paused_at) >= NOTICEABLE_SECONDS for waited, _ in calls):
+                        self._explain_once()
+                    if cause == "checksum" and self._are_at_risk(calls):
+                        raise _CallsAtRisk(seconds)
         raise CaptureFailed("the state was replaced while it was being captured")
 
+    def _are_at_risk(self, calls: list[tuple[float, float]]) -> bool:
+        """Whether calls are halfway to a timeout or to `Busy`. The other half is for applying the backlog."""
+        runtime = self._runtime
+        if runtime.commit_index - runtime.applied_index > runtime.limits.apply_lag_max / 2:
+            return True
+        return any(waited >= timeout / 2 for waited, timeout in calls)
+
+    def _explain_once(self) -> None:
+        if self._hazard and not self._has_explained:
+            self._has_explained = True
+            _log.warning("calls wait while this member captures its large state, because %s", self._hazard)
+
+    def _is_fork_safe(self) -> bool:
+        if not can_fork():
+            self._hazard = "only on Linux can a forked child do that"
+        else:
+            self._hazard = "" if self._may_fork else _hazard_of_threads()
+        return not self._hazard
+
     def _can_fork(self) -> bool:
-        if not self._may_fork or self.is_closing or self._clock() < self._fork_after:
+        if self._may_fork is False or self.is_closing or self._clock() < self._fork_after:
+            return False
+        if not self._is_fork_safe():
             return False
         if obstacle := self._obstacle():
             self._warn_once(f"commands wait while this member captures its large state, because {obstacle}")
@@ -290,6 +365,8 @@ class LargeCaptures:
     ) -> tuple[list[bytes], _Report] | None:
         """Fork at once. Return the child's chunks and its report, or None if it has failed."""
         confined = has_own_methods(self._adapter.machine)
+        if not self._is_fork_safe():  # A library may have started its threads while the capture was prepared.
+            return None
         try:
             *chunks, last = await forked_work.run_in_child(
                 lambda: _with_report(work), cause, confined=confined
@@ -313,6 +390,26 @@ class LargeCaptures:
         if text not in self._logged and len(self._logged) < _LOGGED_MAX:
             self._logged.add(text)
             _log.warning("%s", text)
+
+
+def _hazard_of_threads() -> str:
+    """Return why this process's threads make a fork unsafe, and the way out; or ""."""
+    if not type_reference.in_member:
+        advice = "Pass shared=True to Replica, so that the member has a process of its own, which can fork"
+    elif has_application_threads():
+        advice = "With shared=True, the member's process imports your modules: start no thread on import"
+    else:
+        return ""  # Only commands and queries call other libraries here, and none runs during a fork.
+    try:
+        name = native_thread()
+    except OSError:
+        return f"it cannot tell without /proc whether a fork is safe. {advice}"
+    if name is None:
+        return ""
+    return (
+        "a fork is not safe beside the native threads of a library such as NumPy or gRPC "
+        f"(one is named {name!r}). {advice}"
+    )
 
 
 def _with_report(work: Callable[[_Report], Iterator[bytes]]) -> Iterator[bytes]:

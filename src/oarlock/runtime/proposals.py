@@ -338,6 +338,10 @@ class Proposals:
             if _QUEUED < bundle.sent_in <= term:
                 self._fail(tag, partial(OutcomeUnknown, "a snapshot may include the command"))
 
+    def deadlines(self) -> list[tuple[float, float]]:
+        """Return the deadline and the timeout of each pending group of proposals."""
+        return [(bundle.deadline, bundle.timeout) for bundle in self._waiting.values()]
+
     def close(self) -> None:
         """Fail all proposals, because the replica is stopping."""
         self._expiry.close()

@@ -106,6 +106,10 @@ class Reads:
             for waiter in waiters:
                 self._finish(waiter, None)
 
+    def deadlines(self) -> list[tuple[float, float]]:
+        """Return the deadline and the timeout of each pending read."""
+        return [(waiter.deadline, waiter.timeout) for waiter in self._all()]
+
     def close(self) -> None:
         self._expiry.close()
         self.fail_all(lambda: Stopped("the replica is stopping"))

@@ -513,6 +513,15 @@ class Runtime:
         self._applier.pause()
         return self._applier.unpause
 
+    def waiting_calls(self) -> list[tuple[float, float]]:
+        """Return for how long the pending commands and reads have waited, each with its timeout."""
+        now, pending = self._loop.time(), self._proposals.deadlines() + self._reads.deadlines()
+        return [(now - (deadline - timeout), timeout) for deadline, timeout in pending if timeout < math.inf]
+
+    async def renew_snapshot_permit(self) -> bool:
+        """Return whether a snapshot may go on under a new leader: see `SnapshotWriter.renew_permit`."""
+        return await self._snapshots.renew_permit()
+
     def end_batch_at(self, index: Index) -> None:
         """Apply the entries after an index in a later batch than that index, which a pause can hold back."""
         self._applier.end_batch_at(index)

@@ -53,7 +53,8 @@ class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Default timeout of a request, in seconds."""
 
 
-class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
+# compat-peer: 0.5. Its shared member cannot decode `fork=None`, so defaults are omitted.
+class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """When a member writes a snapshot, and how much of the log it then keeps.
 
     Raises:
@@ -75,9 +76,10 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """Maximum size of the entries that are kept in the log although a snapshot covers them."""
     retry_after: float = 5.0
     """Seconds until the next attempt after a failure. The delay doubles with each failure, up to a minute."""
-    fork: bool = True
+    fork: bool | None = None
     """Whether a forked child may capture a large state for a snapshot, a checksum or a backup. Otherwise, the
-    member applies no commands while it captures such a state itself."""
+    member applies no commands while it captures such a state itself. None forks only where that is safe:
+    not beside the native threads of a library such as NumPy or gRPC."""
 
     def __post_init__(self) -> None:
         for name in ("entries", "bytes", "bytes_max"):

@@ -103,6 +103,7 @@ class SnapshotWriter:
         self._writing: asyncio.Task[None] | None = None
         self._is_capturing = False
         """Whether `_writing` waits for a `DeferredCapture`, and can be cancelled."""
+        self._permitted = asyncio.Event()
         self._pruning: asyncio.Task[None] | None = None
         self._closed = False
         self._capacity = math.inf
@@ -204,6 +205,18 @@ class SnapshotWriter:
             self.raft.snapshots.request_permit(self._clock())
             self._set_timer(_PERMIT_RETRY_TIMEOUTS * self.raft.config.election_timeout)
 
+    async def renew_permit(self) -> bool:
+        """Ask a new leader once to permit the snapshot that has begun, and return whether it may go on."""
+        if self._writing is None or self._log_needs_space():
+            return True
+        self._permitted.clear()
+        self.raft.snapshots.request_permit(self._clock())
+        self.host.wake()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_PERMIT_RETRY_TIMEOUTS * self.raft.config.election_timeout):
+                await self._permitted.wait()
+        return self._permitted.is_set()
+
     def _log_needs_space(self) -> bool:
         """Return whether the log must be compacted immediately, and there is something to delete."""
         log = self.log_storage
@@ -259,6 +272,7 @@ class SnapshotWriter:
 
     def take(self) -> None:
         """Write a snapshot of the applied state, with the leader's permission or for a follower."""
+        self._permitted.set()
         if self._closed or self._writing is not None:
             return  # the one that is being written is enough
         now = self._clock()

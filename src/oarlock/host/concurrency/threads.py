@@ -25,6 +25,9 @@ Messenger = Callable[[Callable[[], object]], object]
 _WAIT_SECONDS_MAX = 0.2 if sys.platform == "win32" else 3600.0
 """On Windows, Ctrl-C does not interrupt the wait for a lock."""
 
+unlisted_threads: set[int] = set()
+"""The native IDs of the threads that `start_thread` runs under gevent, which `threading` does not list."""
+
 
 def unpatched(module: str, name: str) -> Any:
     """Return the original standard library function, even if gevent has monkey-patched it."""
@@ -40,8 +43,16 @@ def has_greenlets() -> bool:
 
 def start_thread(target: Callable[[], object], name: str) -> None:
     """Run a function in a native daemon thread."""
+
+    def run_unlisted() -> None:
+        unlisted_threads.add(threading.get_native_id())
+        try:
+            target()
+        finally:
+            unlisted_threads.discard(threading.get_native_id())
+
     if has_greenlets():
-        unpatched("_thread", "start_new_thread")(target, ())
+        unpatched("_thread", "start_new_thread")(run_unlisted, ())
     else:
         threading.Thread(target=target, name=name, daemon=True).start()
 

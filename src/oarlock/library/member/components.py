@@ -52,7 +52,7 @@ class Components:
         *,
         auto_upgrade: bool = True,
         serving: ServeSettings | None = None,
-        may_fork: bool = False,
+        may_fork: bool | None = False,
         cpu_time: Callable[[], float] = time.thread_time,
     ) -> None:
         self._data_dir = data_dir

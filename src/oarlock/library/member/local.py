@@ -159,7 +159,7 @@ class LocalAccess(MemberAccess):
             assembly.data_dir,
             auto_upgrade=assembly.auto_upgrade,
             serving=assembly.serving,
-            may_fork=assembly.policy is None or assembly.policy.fork,
+            may_fork=None if assembly.policy is None else assembly.policy.fork,
         )
         parts.callback(components.machine.close)
         try:

@@ -99,6 +99,8 @@ def _different_field(one: msgspec.Struct, other: msgspec.Struct) -> str:
         ours, theirs = getattr(one, name), getattr(other, name)
         if ours == theirs:
             continue
+        if name == "fork" and {ours, theirs} == {None, True}:  # compat-peer: 0.5, whose default is True
+            continue
         if isinstance(ours, msgspec.Struct) and type(ours) is type(theirs):
             return _different_field(ours, theirs)
         return name
