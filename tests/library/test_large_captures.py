@@ -283,7 +283,7 @@ async def test_members_take_turns_although_the_leader_hands_over(
         if runtime is not leader:
             runtime._snapshots.policy = oarlock.SnapshotPolicy(entries=1, ratio=0)
             runtime._snapshots._request_if_due()
-    await until(lambda: len(decisions) > 10)
+    await until(lambda: len(decisions) > 10 or slow.most > 1)
     assert slow.most == 1
     slow.is_holding = False
     await until(lambda: all(each.raft.snapshots.newest for each in runtimes) and slow.ended >= 3)
