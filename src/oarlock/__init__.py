@@ -20,6 +20,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily
+from oarlock._moved import register_former_modules
 
 if TYPE_CHECKING:
     from oarlock.errors import (
@@ -118,6 +119,8 @@ else:
             ".tls": "Certificates",
         },
     )
+
+register_former_modules(__name__)
 
 __version__ = "0.5.0"
 

@@ -20,7 +20,8 @@ app = celery.Celery(broker="oarlock://")
 app.amqp
 from kombu.serialization import registry
 
-assert {each for each in sys.modules if each.startswith("oarlock.")} == {"oarlock._exports", "oarlock._kombu"}
+loaded = {each for each in sys.modules if each.startswith("oarlock.") and sys.modules[each].__spec__.origin}
+assert loaded == {"oarlock._exports", "oarlock._kombu", "oarlock._moved"}
 assert "oarlock" not in registry._encoders
 app.send_task("greet")
 """
