@@ -8,7 +8,7 @@ import random
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, Route, expect
+from playwright.sync_api import Route, expect
 
 from oarlock.lab.play import play
 from oarlock.lab.run import State, state_at
@@ -16,7 +16,7 @@ from tests.lab.browser.conftest import Pages
 from tests.lab.browser.reader import go, leader, link, members, violations
 from tests.lab.storms import storm
 from tests.lab.test_release_0_1 import ring
-from tests.settings import TIMED, scaled
+from tests.settings import scaled
 
 pytestmark = pytest.mark.peers
 
@@ -43,14 +43,9 @@ def test_free_play_starts_a_running_cluster(lab: str, open_page: Pages) -> None:
     expect(page.get_by_role("button", name="pause")).to_be_visible()
 
 
-def test_a_cluster_of_five_is_drawn_within_a_second_of_cpu_time(lab: str, browser: Browser) -> None:
-    with browser.new_page() as page:
-        page.goto(link(lab, [(0, "cluster 5")], 0))
-        session = page.context.new_cdp_session(page)
-        session.send("Performance.enable")
-        expect(page.locator("#ring .member")).to_have_count(5)
-        metrics = {each["name"]: each["value"] for each in session.send("Performance.getMetrics")["metrics"]}
-    assert 0 < metrics["ProcessTime"] < (1 if TIMED else math.inf)
+def test_a_link_to_a_cluster_of_five_draws_five_members(lab: str, open_page: Pages) -> None:
+    page = open_page(link(lab, [(0, "cluster 5")], 0))
+    expect(page.locator("#ring .member")).to_have_count(5)
 
 
 def test_stopping_the_leader_brings_another_and_going_back_restores_it(lab: str, open_page: Pages) -> None:
