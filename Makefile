@@ -16,7 +16,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup compiled demo lint quick test test-faults test-peers wine celery airflow mutations coverage timings check package bench sim site site-check proto clean
+.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all wine celery airflow mutations coverage timings types check package bench sim site site-check proto clean
 
 help: ## Show the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -56,6 +56,10 @@ test-faults: compiled ## Run the slow tests, and those that kill, pause and dama
 test-peers: compiled ## Run the tests with etcd, earlier releases, a browser, namespaces and downloads.
 	$(PYTEST) -n $(JOBS) --tier peers
 
+# One run collects the tests only once, and lets some tests compute while others wait.
+test-all: compiled ## Run the three tiers above together.
+	$(PYTEST) -n $(JOBS) --durations 30 --tier first --tier faults --tier peers
+
 # Later versions of Python, cryptography and bcrypt use parts of Windows that Wine 8 lacks.
 $(WINDOWS)/.ready: $(READY)
 	rm -rf $(WINDOWS)
@@ -75,16 +79,20 @@ airflow: $(READY) ## Install Airflow, and run a DAG while the leader and a worke
 	$(BIN)/python scripts/airflow_trial.py
 
 mutations: $(READY) ## Test the tests: the simulator and the random schedules must find each planted bug.
-	$(PYTEST) -n 2 --tier mutations $$(grep -rl --include='test_*.py' 'mark.mutations' tests | sort)
+	$(PYTEST) -n 2 --durations 10 --tier mutations $$(grep -rl --include='test_*.py' 'mark.mutations' tests | sort)
 
 coverage: $(READY) ## Measure branch coverage, and write htmlcov/. TESTS=tests/raft runs a part.
 	$(PYTEST) -n $(JOBS) --timeout 1800 --cov --cov-report=term --cov-report=html $(TESTS)
 
 timings: $(READY) ## Check the time limits that depend on the machine. It has to be idle.
 	TIMED=1 $(PYTEST) $$(grep -rlE --include='test_*.py' 'comes_below|TIMED' tests | sort)
+	$(BIN)/python benchmarks/time_limits.py
 
-check: lint ## Lint, types (of the guides' programs, too), layering.
-	$(BIN)/python -m pytest -q tests/test_architecture.py tests/test_typing.py
+types: $(READY) ## Check the types of the guides' programs, with mypy and pyright.
+	$(BIN)/python -m pytest -q tests/test_typing.py
+
+check: lint types ## Lint, types (of the guides' programs, too), layering.
+	$(BIN)/python -m pytest -q tests/test_architecture.py
 
 package: $(READY) ## Build the wheel, and test it with the newest and with the lowest dependencies.
 	$(BIN)/python scripts/check_package.py

@@ -1,6 +1,6 @@
 """Compare the CPU time of a process's imports and first write with that of importing redis-py.
 
-The times include the start of Python, and the bytecode is cached. The goal is a ratio of at most 1.25.
+The times include the start of Python, and the bytecode is cached.
 
     .venv/bin/python benchmarks/client_start.py [--rounds 9] [--python /other/venv/bin/python]
 """

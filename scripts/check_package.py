@@ -3,7 +3,7 @@
 There are two lanes. One has the newest dependencies that pip resolves, and the other the lowest that
 pyproject.toml declares. Both run the demo, a growing store, and the tests of `make test` that a dependency
 can affect. The newest also runs the guides' programs with only the two dependencies that a replica needs, and
-`benchmarks/cliffs.py` beside the previous release.
+`benchmarks/cliffs.py`. It leaves out the tests if its versions are those on which `make test` runs anyway.
 """
 
 from __future__ import annotations
@@ -18,16 +18,17 @@ import tempfile
 import tomllib
 import zipfile
 from contextlib import closing
+from importlib.metadata import distributions
 from pathlib import Path
 
 from oarlock.server.processes import PortReservation
 
 ROOT = Path(__file__).resolve().parent.parent
+DEVELOPMENT_PACKAGES = Path(sysconfig.get_path("purelib"))
 LIGHT = ("msgspec", "google-crc32c")
 """The only dependencies of `Replica`, the batteries and `storm`, as listed in docs/guide/install.md."""
 EXTRAS = ("celery", "discovery", "django")
 IS_OLDEST_PYTHON = sys.version_info[:2] == (3, 11)
-PREVIOUS_RELEASE = "f21fb9fb"
 INDEPENDENT = ("lab", "linearizability", "model", "raft", "runtime", "sim", "test_architecture.py")
 """The lanes leave out these tests, whose code uses a dependency only in ways that the others cover."""
 FOREIGN_STUBS = ("integration/test_clients.py",)
@@ -158,6 +159,14 @@ def new_environment(directory: Path) -> Path:
     return directory / "bin/python"
 
 
+def packages_of(python: Path) -> Path:
+    return next(python.parent.parent.glob("lib/python*/site-packages"))
+
+
+def versions_in(packages: Path) -> set[str]:
+    return {f"{each.name} {each.version}" for each in distributions(path=[str(packages)])}
+
+
 def install(python: Path, *arguments: str | Path) -> None:
     options = ("--quiet", "--no-compile")  # Most modules of the dependencies are never imported.
     run(sys.executable, "-m", "pip", "--python", python, "install", *options, *arguments, cwd=python.parent)
@@ -177,8 +186,8 @@ def run_tests(python: Path) -> None:
     The test tools come from the development environment, which is last on the path. So it hides neither the
     wheel nor its dependencies.
     """
-    packages = next(python.parent.parent.glob("lib/python*/site-packages"))
-    (packages / "test_tools.pth").write_text(sysconfig.get_path("purelib"))
+    packages = packages_of(python)
+    (packages / "test_tools.pth").write_text(str(DEVELOPMENT_PACKAGES))
     imported = run(python, "-c", "import oarlock; print(oarlock.__file__)", cwd=ROOT)
     if not imported.startswith(str(packages)):
         sys.exit(f"the tests would import {imported.strip()} instead of the wheel")
@@ -197,14 +206,13 @@ def check_newest(wheel: Path, directory: Path) -> None:
     run(sys.executable, "-m", "pip", "--python", python, "check", cwd=directory)
     print(run(python.with_name("oarlock"), "version", cwd=directory), end="")
     try_server(python, trial, fast_checksums=IS_OLDEST_PYTHON)
-
-    previous = new_environment(directory / "previous")
-    install(previous, export(PREVIOUS_RELEASE, directory / "previous-source"))
-    cliffs = (ROOT / "benchmarks/cliffs.py", "--python", python, "--previous", previous)
-    print(run(sys.executable, *cliffs, cwd=directory), end="")
+    print(run(sys.executable, ROOT / "benchmarks/cliffs.py", "--python", python, cwd=directory), end="")
 
     install(python, f"{wheel}[{','.join(EXTRAS)}]")
-    run_tests(python)
+    newer = versions_in(packages_of(python)) - versions_in(DEVELOPMENT_PACKAGES)
+    print("Versions that the development environment lacks:", ", ".join(sorted(newer)) or "none")
+    if newer or not IS_OLDEST_PYTHON:  # On a later Python, no other lane runs the tests on the wheel.
+        run_tests(python)
 
 
 def check_lowest(wheel: Path, directory: Path) -> None:

@@ -8,7 +8,7 @@
 | `mutations` | `mutations` | `make mutations` |
 | `types` | `types` | `make check` |
 
-`pytest --tier NAME` runs one tier. A test fails if it needs more than its tier provides.
+`pytest --tier NAME` runs one tier, and can be repeated. A test fails if it needs more than its tier provides.
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ def tier_of(item: pytest.Item) -> str:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=sorted(set(_TIER_OF_MARKER.values())), help="run only this tier")
+    tiers = sorted(set(_TIER_OF_MARKER.values()))
+    parser.addoption("--tier", action="append", default=[], choices=tiers, help="run only the given tiers")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -79,9 +80,9 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if tier := config.getoption("--tier"):
-        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
-        items[:] = [item for item in items if tier_of(item) == tier]
+    if chosen := config.getoption("--tier"):
+        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in chosen])
+        items[:] = [item for item in items if tier_of(item) in chosen]
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -100,7 +101,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def _mistake(item: pytest.Item, report: pytest.TestReport) -> str:
     """Return how a test has broken the rules of its tier, or ""."""
     tier, chosen = tier_of(item), item.config.getoption("--tier")
-    if report.skipped and (chosen == "first" or (chosen == "peers" and os.environ.get("CI"))):
+    must_run = tier == "first" or (tier == "peers" and os.environ.get("CI"))
+    if report.skipped and must_run and tier in chosen:
         return f"no test of the tier {tier} may be skipped here: {report.longrepr}"
     if report.when != "call":
         return ""

@@ -19,7 +19,7 @@ jobs:
       matrix:
         include:
           - name: tests with new seeds
-            command: NIGHTLY=1 PYTEST_TIMEOUT=3600 make -k test test-faults test-peers mutations
+            command: NIGHTLY=1 PYTEST_TIMEOUT=3600 make -k test-all mutations
           - name: simulation
             command: oarlock sim run --seconds 7200 --keep-going
           - name: simulation of the recipes, with restores and rolling restarts
@@ -51,7 +51,7 @@ jobs:
       - name: Run
         run: |
           export SEED=$((GITHUB_RUN_ID % 1000000000))
-          export PATH="$PWD/.venv/bin:$PATH:/tmp/oarlock-kubernetes/bin"
+          export PATH="$PWD/.venv/bin:$PATH"
           echo "SEED=$SEED"
           ${{ matrix.command }}
       - uses: actions/upload-artifact@v5
