@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,19 +11,48 @@ import pytest
 
 SOURCE = Path(__file__).parents[1] / "src/oarlock"
 READERS_OF_TEXTS = {
-    "machine/error_texts.py": "our own, from older releases and cached outcomes",
-    "machine/values/gate.py": "msgspec's",
-    "machine/values/reader.py": "msgspec's",
-    "tls/error_messages.py": "OpenSSL's",
+    "client/watch.py": ["etcd's reason for cancelling a watch"],
+    "errors.py": ["shortens a quoted timeout, and decides nothing"],
+    "lab/live.py": ["edits HTML"],
+    "machine/error_texts.py": ["our own, from older releases and cached outcomes"],
+    "machine/values/gate.py": ["msgspec's"],
+    "machine/values/reader.py": ["msgspec's"],
+    "node/suspect_data.py": ["our own, as 0.1 has stored them"],
+    "tls/error_messages.py": ["OpenSSL's"],
+    "transport/joining.py": ["our own, from members of 0.4, which send no code"],
 }
+"""One reason for each line that may match a text, so that no exception covers a whole file."""
 SEARCHES = {"startswith", "endswith", "find", "index", "partition", "rpartition", "replace", "removeprefix"}
 PATTERN_SEARCHES = {"match", "fullmatch", "search", "findall", "sub"}
+MESSAGE_FIELDS = {"reason", "what", "why", "message", "details"}
+PHRASE = re.compile(r"[a-z]{2} [a-z]{2}")
 
 
 def text_matches(source: str) -> Iterator[int]:
-    """Yield the lines that search the text of an exception, or compare it with a fixed text."""
+    """Yield the lines that search a message or compare it with a fixed text, or that search for a phrase."""
     nodes = list(ast.walk(ast.parse(source)))
     errors = {"error", "failure", *(each.name for each in nodes if isinstance(each, ast.ExceptHandler))}
+    constants = {
+        each.targets[0].id: each.value
+        for each in nodes
+        if isinstance(each, ast.Assign) and isinstance(each.targets[0], ast.Name) and each.col_offset == 0
+    }
+
+    def is_phrase(node: ast.expr) -> bool:
+        match node:
+            case ast.Constant(str(text)):
+                return bool(PHRASE.search(text))
+            case ast.Name(name) if name in constants:
+                return is_phrase(constants[name])
+            case ast.JoinedStr(parts) | ast.Tuple(parts):
+                return any(map(is_phrase, parts))
+        return False
+
+    def is_searched(haystack: ast.expr, needle: ast.expr) -> bool:
+        if isinstance(needle, ast.Constant) and needle.value in (".", "?"):
+            return False  # Punctuation identifies no message.
+        is_field = isinstance(haystack, ast.Attribute) and haystack.attr in MESSAGE_FIELDS
+        return is_text(haystack) or is_field or is_phrase(needle)
 
     def is_text(node: ast.expr) -> bool:
         match node:
@@ -42,13 +72,14 @@ def text_matches(source: str) -> Iterator[int]:
 
     for node in nodes:
         match node:
-            case ast.Compare(_, [ast.In() | ast.NotIn()], [right]) if is_text(right):
+            case ast.Compare(left, [ast.In() | ast.NotIn()], [right]) if is_searched(right, left):
                 yield node.lineno
             case ast.Compare(left, _, [right]) if is_text(left) or is_text(right):
                 if is_fixed(left) or is_fixed(right):  # Otherwise, it only avoids repeating a message.
                     yield node.lineno
-            case ast.Call(ast.Attribute(owner, method)) if method in SEARCHES and is_text(owner):
-                yield node.lineno
+            case ast.Call(ast.Attribute(owner, method), [needle, *_]) if method in SEARCHES:
+                if is_searched(owner, needle):
+                    yield node.lineno
             case ast.Call(ast.Attribute(_, method), arguments) if method in PATTERN_SEARCHES:
                 if any(map(is_text, arguments)):
                     yield node.lineno
@@ -65,6 +96,10 @@ def text_matches(source: str) -> Iterator[int]:
         '"full" in f"{error.__cause__}".lower()',
         're.search("Full", str(error))',
         'try: pass\nexcept OSError as other: "Full" in repr(other)',
+        '_WAY_OUT = "give all members the same secret"\n_WAY_OUT in text',
+        "rejection.reason.startswith(UNKNOWN)",
+        '"would become" in description',
+        'line.endswith(("is full", "is closed"))',
     ],
 )
 def test_a_match_on_the_text_is_detected(code: str) -> None:
@@ -72,12 +107,13 @@ def test_a_match_on_the_text_is_detected(code: str) -> None:
 
 
 @pytest.mark.slow
-def test_only_one_module_recognizes_our_errors_by_their_text() -> None:
+def test_only_the_listed_lines_match_a_text() -> None:
     found = {
         path.relative_to(SOURCE).as_posix(): lines
         for path in SOURCE.rglob("*.py")
-        if "error" in (source := path.read_text()) or "except" in source
-        if (lines := list(text_matches(source)))
+        if (lines := sorted(set(text_matches(path.read_text()))))
     }
-    assert {name: lines for name, lines in found.items() if name not in READERS_OF_TEXTS} == {}
+    assert {
+        name: lines for name, lines in found.items() if len(lines) != len(READERS_OF_TEXTS.get(name, ()))
+    } == {}
     assert found.keys() == READERS_OF_TEXTS.keys()
