@@ -38,7 +38,10 @@ PRELOADED = (
     *("oarlock.cli.etcd.kv", "oarlock.cli.etcd.maintenance", "oarlock.cli.tools.inspect"),
     *("oarlock.cli.serve", "oarlock.cli.kv", "oarlock.cli.maintenance", "oarlock.cli.inspect"),  # until 0.4
     *("oarlock.batteries", "oarlock.sync", "email.parser"),
+    *("oarlock.cli.replica.commands", "oarlock.ready.member"),
 )
+ALSO_PRELOAD = "PYTHON_FORK_SERVER_IMPORTS"
+"""An environment variable that names more modules. Like Python's own variables, it selects a server."""
 SEGMENT_BYTES = 4 << 20
 """The size of log segments, as on a small disk. Reading 64 MiB would be half the cost of a restart."""
 _POLL_SECONDS = 0.005
@@ -302,7 +305,7 @@ def _run(arguments: list[str], environment: dict[str, str], directory: str, stre
 
 if __name__ == "__main__":
     gc.disable()
-    for name in PRELOADED:
+    for name in (*PRELOADED, *os.environ.get(ALSO_PRELOAD, "").split()):
         with suppress(ModuleNotFoundError):  # earlier releases have other modules
             importlib.import_module(name)
     if "PYTHONPATH" not in os.environ:  # earlier releases keep their defaults

@@ -22,7 +22,9 @@ from tests.polling import PATIENCE, have_started, insist
 
 NAMES = "abc"
 _context = multiprocessing.get_context("forkserver")
-_context.set_forkserver_preload([__name__, "tests.deployments.banks", "email.parser", "encodings.idna"])
+# A member imports the module of its class, which may import pytest and Pydantic.
+_CLASSES = "tests.deployments.banks", "tests.deployments.test_plain_object"
+_context.set_forkserver_preload([__name__, *_CLASSES, "email.parser", "encodings.idna"])
 
 
 class Refusal(Exception):

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests import tiers
+from tests.fork_server import ALSO_PRELOAD
 from tests.polling import PATIENCE, insist
 from tests.settings import download_failed
 
@@ -29,7 +30,8 @@ class Framework(NamedTuple):
     path: str = ""
 
     def environment(self) -> dict[str, str]:
-        return {**os.environ, "FRAMEWORK": self.package, "PYTHONPATH": self.path}
+        modules = "django.core.management django.urls django.utils.log django.views.debug"
+        return {**os.environ, "FRAMEWORK": self.package, "PYTHONPATH": self.path, ALSO_PRELOAD: modules}
 
 
 BACKPORT = Framework("django_tasks")

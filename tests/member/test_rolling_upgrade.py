@@ -24,6 +24,8 @@ from tests.older_release import PEER_RELEASES, RELEASE_0_3, RELEASE_0_4, environ
 from tests.polling import PATIENCE, comes_true, eventually, until
 from tests.ready.test_member import edit
 
+pytestmark = pytest.mark.usefixtures("fork_programs")
+
 MEMBERS, CLIENTS = ("a", "b", "c"), ("old client", "new client")
 NEW: dict[str, str] = {}
 
@@ -46,7 +48,7 @@ class Cluster:
         self.peer, self.serve, self.monitor = ({name: ports.take() for name in MEMBERS} for _ in range(3))
 
     async def start(self, name, release):
-        command = sys.executable, "-P", depot.__file__, *map(str, self.arguments(name))
+        command = sys.executable, depot.__file__, *map(str, self.arguments(name))
         with (self.directory / f"{name}.log").open("a") as log:
             self.running[name] = await asyncio.create_subprocess_exec(
                 *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=os.environ | release
