@@ -11,19 +11,18 @@ machines are down.
 
 from __future__ import annotations
 
-import asyncio
 import sys
 import time
 
-import oarlock
 from oarlock.batteries import Dict
+from oarlock.sync import Replica, ReplicaLeadership
 
 JOBS = {"mail": 60, "report": 3600}
 """The interval of each job, in seconds."""
 
 
 def work(job: str, token: int) -> None:
-    """Run one job. Put your own code here; it runs in a thread, so it may block.
+    """Run one job. Put your own code here; it may block.
 
     The fencing token increases with each new leader. Pass it to the database or service that you write to,
     and reject lower tokens there, so that a leader that was paused in the middle of a job cannot do harm
@@ -33,23 +32,24 @@ def work(job: str, token: int) -> None:
         log.write(f"{token} {job}\n")
 
 
-async def main(name: str, peers: str) -> None:
+def main(name: str, peers: str) -> None:
     started = Dict[str, float]()  # the last start time of each job, replicated
-    replica = oarlock.Replica(started, name=name, data_dir=f"scheduler-{name}", initial_cluster=peers)
+    replica = Replica(started, name=name, data_dir=f"scheduler-{name}", initial_cluster=peers)
 
-    async def schedule(leading: oarlock.ReplicaLeadership) -> None:
+    def schedule(leading: ReplicaLeadership) -> None:
         """Start the jobs that are due, until this member loses leadership."""
         print(f"{name} works, with token {leading.token}", flush=True)
         while True:
             for job, seconds in JOBS.items():
-                if time.time() >= (await replica.query(Dict.get, job) or 0) + seconds:
-                    await replica.submit(Dict.set, job, time.time())  # before the job, so it never runs twice
-                    await asyncio.to_thread(work, job, leading.token)
-            await asyncio.sleep(1)
+                leading.check()
+                if time.time() >= (replica.query(Dict.get, job) or 0) + seconds:
+                    replica.submit(Dict.set, job, time.time())  # before the job, so it never runs twice
+                    work(job, leading.token)
+            time.sleep(1)
 
-    async with replica:
-        await replica.leadership().run(schedule)
+    with replica:
+        replica.leadership().run(schedule)
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    main(*sys.argv[1:])

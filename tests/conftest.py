@@ -75,6 +75,7 @@ def _no_disk_is_slow(request: pytest.FixtureRequest) -> Iterator[None]:
         if not any(request.path.is_relative_to(_TESTS / each) for each in ("runtime", "sim")):
             patch.setattr(doctor, "_SLOW_WRITE_SHARE", math.inf)
         patch.setattr(pause_findings, "RECENT_SECONDS", 0.0)  # A busy machine also pauses processes.
+        patch.setattr("oarlock.runtime.pauses._STARVED_SECONDS", math.inf)
         yield
 
 

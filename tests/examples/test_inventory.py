@@ -39,7 +39,7 @@ RUN_BY = {
     "docs/guide/library/from-pysyncobj.md": [OTHER_LIBRARY, GUIDES] * 3 + [LIBRARY] * 2,
     "docs/guide/library/jobs.md": ["named/test_jobs.py"] * 3,
     "docs/guide/library/large-states.md": [LIBRARY],
-    "docs/guide/library/leader.md": [LIBRARY] * 2,
+    "docs/guide/library/leader.md": [LIBRARY] * 3,
     "docs/guide/library/membership.md": [LIBRARY] * 6,
     "docs/guide/library/read-and-watch.md": [LIBRARY] * 2,
     "docs/guide/library/recipes.md": [REMOTE] * 6,

@@ -115,10 +115,13 @@ async def test_the_leader_runs_its_function_and_is_announced(reader: Reader, cap
     async def send_next_reminder(fencing_token: int) -> None:
         raise LookupError(f"no reminder for token {fencing_token}")
 
-    schedule, listen = examples("guide/library/leader")
+    schedule, report, listen = examples("guide/library/leader")
     with pytest.raises(LookupError, match=r"token [1-9]"):
         await reader.run(schedule, send_next_reminder=send_next_reminder)
     async with reader.member(None):
+        months = []
+        await reader.run(report, build_report=lambda month, fencing_token: months.append(month))
+        assert months == list(range(1, 13))
         listening = asyncio.create_task(reader.run(listen))
         await until(lambda: "the leader is a\n" in capsys.readouterr().out)
         listening.cancel()

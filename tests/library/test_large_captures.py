@@ -350,6 +350,15 @@ def test_the_default_policy_agrees_with_that_of_a_shared_member_of_0_5() -> None
     assert _different_field(default, NO_FORK) == "fork"
 
 
+async def test_a_snapshot_does_not_interrupt_the_job_of_the_leader(start: Any) -> None:
+    members = await start(names="ab", count=5 * LARGE, snapshots=NO_FORK, election_timeout=2.0)
+    leader = next(each for each in members if each.is_leader)
+    async with leader.leadership() as leading:
+        await leader.submit(Shop.sell)
+        await leader.snapshot()
+        leading.check()
+
+
 async def test_a_child_that_would_not_fit_is_not_forked(
     start: Any, children: list[int], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -399,7 +399,7 @@ EXTENSIONS = (
     Mutation(
         "preferred_member_ignored",
         "a member of higher priority that keeps up leads in the end",
-        transfer._preferred,
+        transfer.preferred_leader,
         "return -max(candidates)[2] if candidates else NOBODY",
         "return NOBODY",
         profile="transfers",

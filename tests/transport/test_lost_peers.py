@@ -19,7 +19,7 @@ from oarlock.raft.types import Member
 from oarlock.testing.transport_suite import GROUP, CallRecorder, Inbox, probe
 from oarlock.transport import TcpTransport, dialing, outbound
 from oarlock.wire import Hello, HelloAccepted, HelloRejected, encode_handshake
-from tests.polling import until
+from tests.polling import comes_true, until
 from tests.transport.test_tcp import closing, member_of, started, status_with
 
 PROGRAM = Path(__file__).with_name("peer_process.py")
@@ -359,3 +359,21 @@ async def test_a_name_is_refused_if_all_its_usable_addresses_refuse(
             await connect_to_first([known[each] for each in addresses], 0.2)
     assert isinstance(raised.value, ConnectionRefusedError) == refused
     assert ("no answer within 0.2 s" in str(raised.value)) == (SILENT in addresses)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("megabytes", [0, 40], ids=["idle", "with full buffers"])
+async def test_probes_tell_a_paused_process_from_a_running_and_a_dead_one(megabytes: int) -> None:
+    async def keeps_reporting(is_paused: bool, times: int) -> None:
+        for _ in range(times):
+            await asyncio.sleep(0.1)
+            assert one.probe(2) is is_paused
+
+    async with one_with_calls() as (one, _), peer_process(one) as peer:
+        await comes_true(lambda: keeps_reporting(False, 3))
+        peer.signal(signal.SIGSTOP)
+        for number in range(megabytes):
+            one.send(GROUP, [Propose(term=1, sender=1, to=2, batch=number, commands=(bytes(1 << 20),))])
+        await comes_true(lambda: keeps_reporting(True, 10))
+        peer.signal(signal.SIGKILL)
+        await comes_true(lambda: keeps_reporting(False, 3))

@@ -16,7 +16,7 @@ from typing import Literal, NamedTuple
 
 from oarlock.host.clock import monotonic
 
-Cause = Literal["snapshot", "checksum", "loading", "command", "garbage_collection", "application"]
+Cause = Literal["snapshot", "checksum", "loading", "command", "garbage_collection", "threads", "application"]
 
 _NOTED_SECONDS = 0.005
 """Shorter work is forgotten, so that it does not evict the work that explains a pause."""

@@ -210,7 +210,8 @@ class LargeCaptures:
         runtime = self._runtime
         if self.is_closing or runtime.leader_id != runtime.node_id or self._clock() < self._hand_over_after:
             return
-        if self._is_larger(_HAND_OVER_FACTOR):
+        # A job that is interrupted by every snapshot might never finish.
+        if self._is_larger(_HAND_OVER_FACTOR) and not runtime.jobs.are_running:
             self._hand_over_after = self._clock() + _HAND_OVER_SECONDS
             with suppress(OarlockError):  # A member that stays the leader still sends heartbeats.
                 await runtime.transfer_leadership()

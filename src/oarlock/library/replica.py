@@ -44,7 +44,7 @@ from oarlock.runtime import (
     Status,
 )
 from oarlock.runtime.leaving import leave
-from oarlock.runtime.settings import CLOCK_INTERVAL
+from oarlock.runtime.settings import CLOCK_INTERVAL, ELECTION_TIMEOUT, PAUSE_TOLERANCE
 from oarlock.tls import Certificates
 from oarlock.tls.secret import SecretArgument, Secrets
 from oarlock.transport import parse_peer_url
@@ -101,7 +101,8 @@ class Replica(ClusterHandle[M]):
             verify each other. With neither, anyone who can connect to the port can pose as a member.
         cluster_token: A name that distinguishes clusters whose members have the same names. It is no secret.
         election_timeout: Seconds without a leader before a member starts an election. The election timeout
-            should be at least ten times the network round trip plus the fsync latency.
+            should be at least ten times the network round trip plus the fsync latency. By default, it is
+            half a second, plus up to six seconds for a leader whose process is only busy or suspended.
         heartbeat_interval: Seconds between a leader's heartbeats, at most a fifth of the election timeout.
         request_timeout: The timeout in seconds for each request. Use `within` to override the timeout for
             individual requests.
@@ -163,7 +164,7 @@ class Replica(ClusterHandle[M]):
         secret: SecretArgument | None = None,
         tls: Certificates | None = None,
         token: str = "oarlock",
-        election_timeout: float = 0.5,
+        election_timeout: float | None = None,
         heartbeat_interval: float = 0.05,
         request_timeout: float = 5.0,
         priority: int | None = None,
@@ -208,7 +209,8 @@ class Replica(ClusterHandle[M]):
             certificates=(tls or Certificates()).absolute(),
             config=Config(
                 id=1,
-                election_timeout=election_timeout,
+                election_timeout=ELECTION_TIMEOUT if election_timeout is None else election_timeout,
+                pause_tolerance=PAUSE_TOLERANCE if election_timeout is None else 0.0,
                 heartbeat_interval=heartbeat_interval,
                 commit_delay=COMMIT_DELAY,
                 clock_interval=CLOCK_INTERVAL,
@@ -271,8 +273,9 @@ class Replica(ClusterHandle[M]):
     async def close(self) -> None:
         """Shut down. Pending requests fail with `Stopped`. The stored data is kept. Idempotent.
 
-        A leader first transfers its leadership, so that the cluster need not wait for an election. The member
-        then writes a snapshot, so that a restart with new code does not have to replay old commands.
+        A leader first stops its job and transfers its leadership, so that the cluster need not wait for an
+        election. The member then writes a snapshot, so that a restart with new code does not have to replay
+        old commands.
         """
         await self._close()
 
@@ -406,6 +409,8 @@ class Replica(ClusterHandle[M]):
 
     async def transfer_leadership(self, to: str | int | None = None) -> str:
         """Transfer leadership from this member to another one, and return the new leader's name.
+
+        The job of `leadership` is stopped first, and gets up to the request timeout to end.
 
         Args:
             to: The name or ID of the new leader. By default, the most up-to-date member is chosen.

@@ -1,15 +1,18 @@
-"""The findings of `oarlock doctor` about members whose event loop has paused."""
+"""Explains the pauses of a member's event loop, in its log and in the findings of `oarlock doctor`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import logging
+from collections.abc import Callable, Iterator
 
 from oarlock.monitoring.findings import Finding, warning
 from oarlock.runtime.status import Status
 
+_log = logging.getLogger("oarlock.runtime")
+
 RECENT_SECONDS = 300.0
 """For how long a pause is reported."""
-_SMALLER = "keep the state smaller, or raise the election timeout on all members"
+_SMALLER = "keep the state smaller, or if this causes elections, raise the election timeout on all members"
 _CAUSES = {
     "snapshot": ("a snapshot", _SMALLER),
     "checksum": ("a checksum of its state", _SMALLER),
@@ -19,26 +22,51 @@ _CAUSES = {
         "Python's garbage collector",
         f"{_SMALLER}. A program of your own can also call gc.freeze() once its objects are loaded",
     ),
+    "threads": (
+        "other threads of its process, which held the GIL",
+        "pass shared=True to Replica, so that the member has a process of its own, or compute in other "
+        "processes. sys.setswitchinterval(0.0005) shortens the waits for threads that run Python code",
+    ),
     "application": (
-        "the application's own code, unless the system had suspended the process",
+        "the application's own code, which blocked the event loop, unless "
+        "the system had suspended the process",
         "move blocking calls and long computations to a thread. If there are none, check the machine for "
         "swapping and for a limit on its processor time",
     ),
 }
 """The description of each cause, and the advice."""
 _CAUSES_WITHOUT_A_CLASS = _CAUSES | {
+    "threads": ("its own background work", _SMALLER),
     "application": (
         "probably an overloaded machine",
         "check the machine for other busy processes, for swapping and for a limit on its processor time",
-    )
+    ),
 }
 """A member with the named structures runs no code of an application."""
+
+
+def _causes_for(status: Status) -> dict[str, tuple[str, str]]:
+    return _CAUSES_WITHOUT_A_CLASS if status.ready and status.ready.usage else _CAUSES
+
+
+class StarvationLog:
+    """Warns that a member is starved, once for each cause."""
+
+    def __init__(self, status: Callable[[], Status]) -> None:
+        self._status = status
+        self._reported: set[str] = set()
+
+    def report(self, cause: str, seconds: float) -> None:
+        if cause not in self._reported:
+            self._reported.add(cause)
+            text = "this member could not run for %.1f s, which delays its calls. The cause was %s: %s"
+            _log.warning(text, seconds, *_causes_for(self._status())[cause])
 
 
 def pause_findings(status: Status, name: str) -> Iterator[Finding]:
     """Yield a finding for each cause that has recently paused a member."""
     recent = [pause for pause in status.measured.recent_pauses if pause.age < RECENT_SECONDS]
-    causes = _CAUSES_WITHOUT_A_CLASS if status.ready and status.ready.usage else _CAUSES
+    causes = _causes_for(status)
     for cause in dict.fromkeys(pause.cause for pause in recent):
         pauses = [pause for pause in recent if pause.cause == cause]
         longest = max(pause.seconds for pause in pauses)

@@ -39,9 +39,9 @@ Figure 2 of the paper, rule by rule::
                    commit what a majority has stored           leader.advance_commit
 
 Each extension has its own module: `pre_vote`, `reads`, `transfer`, `reconfiguration`, `snapshots`,
-`buffered_entries`, `backlog`, `send_policy` and `apply_policy`. The `step` function of each role dispatches
-each message to the right module. An extension may run before or after a rule: `Raft.campaign`, for example,
-holds a pre-vote before it starts an election.
+`buffered_entries`, `backlog`, `pauses`, `send_policy` and `apply_policy`. The `step` function of each role
+dispatches each message to the right module. An extension may run before or after a rule: `Raft.campaign`, for
+example, holds a pre-vote before it starts an election.
 """
 
 from __future__ import annotations

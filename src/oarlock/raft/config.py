@@ -95,6 +95,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     A restart of all members sets the cluster clock back by at most this interval, or by 1 % of the time for
     which the cluster was idle if that is more.
     """
+    pause_tolerance: float = 0.0
+    """Seconds of silence that do not count towards the election timeout if a process is only paused: see
+    `oarlock.raft.pauses`."""
 
     @property
     def stall_timeout(self) -> float:
@@ -109,7 +112,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
                 f"heartbeat_interval ({self.heartbeat_interval} s) must be above 0 and below "
                 f"election_timeout ({self.election_timeout} s)"
             )
-        for name in ("commit_delay", "spare_interval", "unwatched_interval", "clock_interval"):
+        for name in (
+            "commit_delay",
+            "spare_interval",
+            "unwatched_interval",
+            "clock_interval",
+            "pause_tolerance",
+        ):
             if not getattr(self, name) >= 0:
                 raise UsageError(f"{name} must be at least 0 s, not {getattr(self, name)}")
         for name in (

@@ -102,6 +102,11 @@ class Durability:
         """Whether the disk is full, or the oldest write has exceeded the stall timeout."""
         return self.disk_full or (bool(self._writes) and now - self._writes[0].since >= self._stall_timeout)
 
+    def excuse(self, seconds: float, now: float) -> None:
+        """Give the pending writes more time, because the thread that writes was paused with its process."""
+        for write in self._writes:
+            write.since = min(write.since + seconds, now)
+
     def truncated(self, index: Index) -> None:
         """Record that the log was truncated from `index` on.
 

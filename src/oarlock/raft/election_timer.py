@@ -39,6 +39,8 @@ class ElectionTimer:
         """When this member last heard from the current leader."""
         self.leader_active_at = -math.inf
         """When part of a message from the leader last arrived: see `oarlock.raft.backlog`."""
+        self.excused_until = -math.inf
+        """Until when the leader's silence is explained by a pause: see `oarlock.raft.pauses`."""
         self._leader_lost_at = -math.inf
         """When the driver reported the leader as down."""
         self._retry_soon_until = -math.inf
@@ -53,6 +55,16 @@ class ElectionTimer:
     def contact_at(self) -> float:
         """When the leader last showed a sign of life."""
         return max(self.heard_leader_at, self.leader_active_at)
+
+    @property
+    def silent_since(self) -> float:
+        """When the leader's silence began, not counting the part that is excused."""
+        return max(self.contact_at, self.excused_until)
+
+    def excuse(self, until: float) -> None:
+        """Postpone both timeouts as if the leader had been heard at this time."""
+        self.deadline += max(until - self.silent_since, 0.0)
+        self.excused_until = until
 
     def begin(self, now: float, may_stand: bool) -> None:
         """Start the first election timeout.
@@ -73,7 +85,7 @@ class ElectionTimer:
 
     def lost_leader(self, now: float, may_stand: bool) -> None:
         """Record that the leader appears to be down, and shorten the timeout."""
-        self.heard_leader_at = self.leader_active_at = -math.inf
+        self.heard_leader_at = self.leader_active_at = self.excused_until = -math.inf
         self._leader_lost_at = now
         self._retry_soon_until = now + self._config.election_timeout
         if may_stand:

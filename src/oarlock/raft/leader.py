@@ -139,7 +139,10 @@ def timeout(raft: Raft) -> None:
         raft.become_follower(raft.term, NOBODY, Reason.QUORUM_LOST)
         return
     stamp(raft)
-    raft.clock.led_at = _quorum_active_at(raft)
+    active_at = _quorum_active_at(raft)
+    leading.awaits_paused_quorum = raft.now - active_at >= raft.config.election_timeout
+    # After a pause, `stamp` has resumed the clock, and must not subtract the same period again.
+    raft.clock.led_at = max(raft.clock.led_at, active_at)
     if tick_heartbeat(raft):
         snapshot_sources.seek(raft)
         _tick_clock(raft)
@@ -322,8 +325,9 @@ def _new_entries(raft: Raft, first: Index, term: Term, commands: Sequence[bytes]
 
 
 def has_quorum(raft: Raft) -> bool:
-    """Whether a quorum has shown a sign of life within the last election timeout."""
-    return raft.now - _quorum_active_at(raft) < raft.config.election_timeout
+    """Whether a quorum has shown a sign of life within the last election timeout, not counting pauses."""
+    silent_since = {peer: progress.silent_since for peer, progress in leading_of(raft).progress.items()}
+    return raft.now - _latest_of_quorum(raft, silent_since) < raft.config.election_timeout
 
 
 def quorum_has_replied(raft: Raft) -> bool:

@@ -85,6 +85,8 @@ class LeaderState:
         """When this leader was elected, or last tried a transfer to a member with a higher priority."""
         self.permits: dict[NodeId, float] = {}
         """The members that the leader has permitted to write a snapshot, and when each permit expires."""
+        self.awaits_paused_quorum = False
+        """Whether this member only remains the leader because a pause excuses its followers' silence."""
         self.clock_index: Index = 0
         """The last entry that this leader appended only for its timestamp."""
         self.idle_since: Milliseconds = 0
@@ -132,6 +134,8 @@ def stamp(raft: Raft) -> Milliseconds:
     """Return the cluster time for entries that the leader appends now."""
     if raft.now - raft.clock.led_at >= raft.config.election_timeout:
         raft.clock.resume(raft.now)  # this process was paused, and the cluster had no leader in the meantime
+    elif raft.leading is not None and raft.leading.awaits_paused_quorum:
+        raft.clock.resume(raft.now)  # Nobody can renew a lease, so the clock stands still.
     log = raft.log
     if log.commit_index < log.last_index and raft.has_backlog(raft.now):
         # Renewals wait behind the oldest uncommitted entry, so leases must not run out meanwhile.

@@ -81,13 +81,18 @@ def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason 
     is_draining = message.sender == raft.presumed_leader and raft.has_backlog(raft.now)
     if has_live_leader(raft) and not is_draining:
         return Reason.LEADER_ALIVE
+    is_excused = raft.now - raft.timer.excused_until < raft.config.election_timeout
+    if is_excused and message.sender != raft.leader_id:  # A leader that campaigns has stepped down.
+        return Reason.LEADER_ALIVE
     return Reason.LEASE_HELD if raft.now < raft.timer.lease_granted_until else None
 
 
 def has_live_leader(raft: Raft) -> bool:
     """Whether this member heard from a leader within an election timeout, or is a leader with a quorum."""
     if raft.role is Role.LEADER:
-        return leader.has_quorum(raft)
+        # Requests that arrived during a pause are read before the driver can report that pause. A leader that
+        # has really lost its quorum steps down at its next heartbeat.
+        return bool(raft.config.pause_tolerance) or leader.has_quorum(raft)
     return raft.now - raft.timer.contact_at < raft.config.election_timeout
 
 

@@ -101,6 +101,8 @@ class Progress:
         """When the follower last replied in this term."""
         self.active_at = now
         """When the follower last replied, or part of a message from it arrived: see `backlog`."""
+        self.excused_until = -math.inf
+        """Until when the follower's silence is explained by a pause: see `pauses`."""
         self.backlog_since = self.backlog_at = -math.inf
         """The first and the latest sign of the last backlog to or from the follower, for the status."""
         self.awaited_index: Index = 0
@@ -116,6 +118,11 @@ class Progress:
         self.inflight_bytes = 0
         self._inflight: deque[tuple[Index, int]] = deque()
         """Last index and size of each unacknowledged message."""
+
+    @property
+    def silent_since(self) -> float:
+        """When the follower's silence began, not counting the part that is excused."""
+        return max(self.active_at, self.excused_until)
 
     def acknowledged(self, match_index: Index) -> bool:
         """Record that the follower has stored everything up to `match_index`. Return whether it advanced."""

@@ -162,6 +162,9 @@ class Raft:
         """When the commands that this member forwards to the leader have been slow to arrive."""
         self.handed_over_at = -math.inf
         """When this member last began a leadership transfer because its commits were slow."""
+        self.follows_priorities = True
+        """Whether a leader starts the transfer to a member with a higher priority. A driver that has to
+        prepare for transfers turns this off, and calls `transfer.preferred_leader` itself."""
         self.answered_round = 0
         """The current leader's latest heartbeat round that this member has acknowledged."""
         self.forwarded_reads: dict[int, float] = {}
@@ -631,7 +634,7 @@ class Raft:
             self._last_leader = self.term, leader_id
         self.leader_id = leader_id
         self.answered_round = 0
-        self.timer.heard_leader_at = self.timer.leader_active_at = -math.inf
+        self.timer.heard_leader_at = self.timer.leader_active_at = self.timer.excused_until = -math.inf
         reads.reject_forwarded(self)
 
     # ---- Helpers for the roles

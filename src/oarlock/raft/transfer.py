@@ -57,6 +57,16 @@ def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_sta
             ChangeReason.IN_PROGRESS,
             f"the leader is already transferring leadership to {leading.transfer.target:x}",
         )
+    target = choose_target(raft, target, gone)
+    leading.transfer = LeadershipTransfer(target, raft.now + raft.config.election_timeout, disk_stalled)
+    raft.tell(trace.TransferBegan(raft.id, target))
+    advance(raft)
+    return target
+
+
+def choose_target(raft: Raft, target: NodeId, gone: Collection[NodeId]) -> NodeId:
+    """Return the member to which `begin` would transfer, or raise `ChangeRefused` if none is suitable."""
+    leading = leading_of(raft)
     if target == NOBODY:
         target = best_target(raft, gone)
         if target == NOBODY:
@@ -67,9 +77,6 @@ def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_sta
         raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is not a voter")
     elif not responsive(raft, leading.progress[target]):
         raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is not responding to the leader")
-    leading.transfer = LeadershipTransfer(target, raft.now + raft.config.election_timeout, disk_stalled)
-    raft.tell(trace.TransferBegan(raft.id, target))
-    advance(raft)
     return target
 
 
@@ -115,8 +122,8 @@ def timeout(raft: Raft) -> None:
             begin(raft, target, disk_stalled=True)
     elif raft.slow_commits.persist(raft.now):
         _hand_over_slow_commits(raft)
-    elif raft.now - leading.preferred_at >= _PREFERENCE_TIMEOUTS * raft.config.election_timeout:
-        target = _preferred(raft)
+    elif raft.follows_priorities:
+        target = preferred_leader(raft)
         if target != NOBODY:
             leading.preferred_at = raft.now
             begin(raft, target)
@@ -192,8 +199,10 @@ def best_target(raft: Raft, gone: Collection[NodeId] = ()) -> NodeId:
     return -max(candidates)[2] if candidates else NOBODY
 
 
-def _preferred(raft: Raft) -> NodeId:
-    """Return an up-to-date voter with a higher priority than this member's, or `NOBODY`."""
+def preferred_leader(raft: Raft) -> NodeId:
+    """Return an up-to-date voter that should take over now because of its priority, or `NOBODY`."""
+    if raft.now - leading_of(raft).preferred_at < _PREFERENCE_TIMEOUTS * raft.config.election_timeout:
+        return NOBODY
     if raft.commit_index < raft.configuration_index or raft.configuration.joint:
         return NOBODY
     own = _priority(raft, raft.id)

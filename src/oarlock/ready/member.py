@@ -31,6 +31,7 @@ from oarlock.ready.metrics import state_metrics
 from oarlock.ready.own_file import OwnFile
 from oarlock.ready.upkeep import Upkeep
 from oarlock.runtime import Runtime, Status
+from oarlock.runtime.settings import ELECTION_TIMEOUT
 from oarlock.tls import Certificates
 
 _log = logging.getLogger("oarlock.library")
@@ -60,6 +61,8 @@ def run(config: Path | None, machine: str | None, data_dir: Path | None, log_lev
         data_dir = data_dir or data_path(own.first.data_dir, config.parent)
     arguments["data_dir"] = os.path.abspath(data_dir or arguments["data_dir"])
     create = load_machine(machine, ", or pass a member's file with --config") if machine else Structures
+    if not machine:  # No application keeps this process busy, so a silent leader is not worth waiting for.
+        arguments.setdefault("election_timeout", ELECTION_TIMEOUT)
     member = ReadyMember(create, arguments | overrides, own, widens_monitor="monitor" in overrides)
     rejoin = f"delete {arguments['data_dir']} and run `oarlock replica add`"
     return run_process(supervise(member, arguments["name"], rejoin, _log), log_level)

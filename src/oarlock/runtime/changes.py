@@ -23,6 +23,7 @@ from oarlock.errors import ChangeReason, ChangeRefused, NotLeader, RequestError,
 from oarlock.host.timeouts import wait_for
 from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
+from oarlock.raft.transfer import choose_target
 from oarlock.raft.types import NOBODY, Change, Member
 from oarlock.runtime.addresses import PeerAddresses, move
 from oarlock.runtime.conditions import ConditionWaiters
@@ -233,6 +234,12 @@ class ChangeRequests:
                     "stepped down for a leadership transfer, but no leader was elected within %.3g s", timeout
                 )
         return NOBODY
+
+    def check_transfer(self, target: NodeId, gone: Collection[NodeId]) -> None:
+        """Raise `NotLeader` or `ChangeRefused` if `transfer` would find no target."""
+        if self.raft.role is not Role.LEADER:
+            raise NotLeader(self.raft.leader_id)
+        choose_target(self.raft, target, gone)
 
     async def transfer(
         self,

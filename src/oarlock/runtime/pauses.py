@@ -1,11 +1,12 @@
-"""Notices when a member's event loop pauses for so long that the other members may soon elect a leader."""
+"""Notices when a member's event loop pauses, or keeps waiting for other threads, and finds the cause."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
-from oarlock.host.clock import monotonic
-from oarlock.host.pauses import cause_of_pause, watching_collections
+from oarlock.host.contention import ThreadUsage, has_waited_for_gil
+from oarlock.host.pauses import Cause, cause_of_pause, watching_collections
 from oarlock.runtime.runtime import Runtime
 
 _TIMEOUT_SHARE = 0.5
@@ -14,15 +15,48 @@ _SECONDS_MIN = 0.25
 """A shorter pause never counts, because any busy machine has those."""
 _CHECKS = 5
 """How often the loop is checked during the shortest pause that counts."""
+_STARVED_SECONDS = 1.0
+"""A member is starved if a pause takes this long, and at least an election timeout."""
+PERIOD_SECONDS = 5.0
+_STARVED_SHARE = 0.25
+"""A member is also starved if shorter waits for other threads add up to this share of a period."""
+
+OnStarved = Callable[[Cause, float], None]
+"""Called with the cause, and with the seconds that the event loop has lost."""
 
 
-async def watch_pauses(runtime: Runtime) -> None:
+async def watch_pauses(runtime: Runtime, on_starved: OnStarved = lambda cause, seconds: None) -> None:
     """Record the long pauses of the running loop, each with its cause. Runs until it is cancelled."""
-    shortest = max(_TIMEOUT_SHARE * runtime.raft.config.election_timeout, _SECONDS_MIN)
     with watching_collections():
         while True:
-            began = monotonic()
-            await asyncio.sleep(shortest / _CHECKS)
-            ended = monotonic()
-            if ended - began >= shortest:
-                runtime.observations.paused(cause_of_pause(began, ended), ended - began, ended)
+            await _watch_period(runtime, on_starved)
+
+
+async def _watch_period(runtime: Runtime, on_starved: OnStarved) -> None:
+    timeout = runtime.raft.config.election_timeout
+    shortest = max(_TIMEOUT_SHARE * timeout, _SECONDS_MIN)
+    interval = shortest / _CHECKS
+    short_delays = []
+    first = before = ThreadUsage.now()
+    while before.at < first.at + PERIOD_SECONDS:
+        await asyncio.sleep(interval)
+        after = ThreadUsage.now()
+        if (seconds := after.at - before.at) < shortest:
+            short_delays.append(seconds - interval)
+        else:
+            cause = _cause(before, after, seconds - interval)
+            runtime.observations.paused(cause, seconds, after.at)
+            if seconds >= max(timeout, _STARVED_SECONDS):
+                on_starved(cause, seconds)
+            elif cause == "threads":
+                short_delays.append(seconds - interval)
+        before = after
+    delay = sum(short_delays)
+    if delay >= _STARVED_SHARE * PERIOD_SECONDS and _cause(first, before, delay) == "threads":
+        runtime.observations.paused("threads", interval + max(short_delays), before.at)
+        on_starved("threads", delay)
+
+
+def _cause(before: ThreadUsage, after: ThreadUsage, delay: float) -> Cause:
+    cause = cause_of_pause(before.at, after.at)
+    return "threads" if cause == "application" and has_waited_for_gil(before, after, delay) else cause

@@ -229,7 +229,8 @@ class Transport(Protocol):
     cannot be reached. All queues are bounded.
 
     A transport over slow links may also have a list `progress_observers`, and call these with a peer's ID
-    while a message from that peer is arriving: see `oarlock.raft.backlog`.
+    while a message from that peer is arriving: see `oarlock.raft.backlog`. One that can tell a paused process
+    from a dead one may have a method `probe`, like `TcpTransport`.
     """
 
     connection_observers: list[Callable[[NodeId, bool, str], None]]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -21,7 +21,9 @@ from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
 from oarlock.runtime.conditions import ConditionWaiters
+from oarlock.runtime.failure_detector import FailureDetector
 from oarlock.runtime.leader_changes import member_name
+from oarlock.runtime.leader_jobs import LeaderJobs, follow_priorities
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.out_of_band import OutOfBandChannel
 from oarlock.runtime.ports import AdmissionCheck, LogStorage, SnapshotStorage, Transport
@@ -81,6 +83,7 @@ class Runtime:
         is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
             entries in larger batches.
         on_overdue: called with the `request` and the term of a command that was sent, but has timed out.
+        jobs: the work that the application does as the leader, which stops before a planned handover.
         has_requests: whether this member was given a client's command since its start.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
     """
@@ -148,9 +151,12 @@ class Runtime:
         self._moving: asyncio.Task[None] | None = None
         self._publishing: asyncio.Task[None] | None = None
         self._replacing: asyncio.Task[None] | None = None
+        self._following_priorities: asyncio.Task[None] | None = None
+        self._failure_detector: FailureDetector | None = None
         self._closed = False
         self.out_of_band = OutOfBandChannel(transport, group, config.id)
         self._conditions = ConditionWaiters()
+        self.jobs = LeaderJobs(self._conditions, on_first=self._follow_priorities)
         self.observations = RuntimeMetrics()
         """Measurements since the start, for metrics."""
         self._events = ClusterEvents(config.id, lambda member_id: member_name(self.raft, member_id))
@@ -240,6 +246,9 @@ class Runtime:
         self.raft.begin(self._clock())
         self._register(self._running().receive, self._on_lost)
         self._progress_observers.append(self._on_progress)
+        if self._config.pause_tolerance and self._failure_detector is None:
+            probe = getattr(self._transport, "probe", lambda peer: False)
+            self._failure_detector = FailureDetector(self.raft, self._clock, probe)
         self.out_of_band.open()
         self._wake()
 
@@ -345,9 +354,11 @@ class Runtime:
                 await self._admission.close()
             if self._on_progress in self._progress_observers:
                 self._progress_observers.remove(self._on_progress)
+            if self._failure_detector is not None:
+                self._failure_detector.stop()
             await self._ready_loop.close()
             self._addresses.close()
-            for task in (self._replacing, self._moving, self._publishing):
+            for task in (self._replacing, self._moving, self._publishing, self._following_priorities):
                 if task is not None:
                     task.cancel()
                     await asyncio.wait([task])
@@ -570,7 +581,11 @@ class Runtime:
             Stopped: the member is not running.
         """
         self._running()
-        return await self._changes.change(change, self._seconds(timeout))
+        seconds = self._seconds(timeout)
+        if self.node_id not in (*change.remove, *change.demote) or self.raft.alone:
+            return await self._changes.change(change, seconds)
+        async with self._handing_over(seconds):
+            return await self._changes.change(change, seconds)
 
     async def transfer_leadership(self, target: NodeId = NOBODY, timeout: float | None = None) -> NodeId:
         """Transfer this member's leadership (3.10), and return the new leader.
@@ -589,7 +604,13 @@ class Runtime:
             Stopped: the member is not running.
         """
         self._running()
-        return await self._changes.transfer(target, self._seconds(timeout), self._disconnected())
+        seconds = self._seconds(timeout)
+        if self.jobs.are_running and self.role is Role.LEADER:
+            # A transfer that is refused anyway must not interrupt them.
+            await self._hear_from_voters()
+            self._changes.check_transfer(target, self._disconnected())
+        async with self._handing_over(seconds):
+            return await self._changes.transfer(target, seconds, self._disconnected())
 
     async def hand_over(self, timeout: float | None = None) -> NodeId:
         """Before a shutdown, transfer leadership to the most up-to-date voter, if this member leads.
@@ -605,7 +626,34 @@ class Runtime:
         if self._ready_loop is None:
             return NOBODY
         await self._log_time(seconds)
-        return await self._changes.hand_over(seconds, self._disconnected)
+        with suppress(Stopped):
+            async with self._handing_over(self.limits.request_timeout):
+                return await self._changes.hand_over(seconds, self._disconnected)
+        return NOBODY
+
+    @asynccontextmanager
+    async def _handing_over(self, seconds: float) -> AsyncIterator[None]:
+        """Keep the leader's jobs stopped in a block, after waiting up to `seconds` for them."""
+        had_jobs = self.jobs.are_running
+        async with self.jobs.stopped(seconds if self.role is Role.LEADER else 0.0):
+            if had_jobs:
+                await self._hear_from_voters()
+            yield
+
+    async def _hear_from_voters(self) -> None:
+        """Wait briefly for the followers' replies, all of which are outdated if a job has held the GIL."""
+        raft = self.raft
+
+        def have_replied() -> bool:
+            since = self._clock() - self._config.election_timeout / 2
+            awaited = {*raft.other_voters} - {*self._disconnected()}
+            return all(each.heard_at > since for peer, each in raft.progress.items() if peer in awaited)
+
+        with suppress(TimeoutError):
+            await self._conditions.until(have_replied, self._config.election_timeout)
+
+    def _follow_priorities(self) -> None:
+        self._following_priorities = self.spawn(follow_priorities(self.raft, self.transfer_leadership))
 
     async def _log_time(self, seconds: float) -> None:
         """Store the cluster time if there is no other voter that would remember it."""
@@ -757,6 +805,20 @@ class Runtime:
     def leads(self, term: Term) -> bool:
         """Whether this member is the leader of `term`, has a quorum, and has no transfer in progress."""
         return self.raft.term == term and self.raft.leads(self._clock())
+
+    async def confirm_leadership(self, term: Term) -> None:
+        """Wait until `leads` is true or will stay false, which is open after a pause. Raises `Stopped`."""
+        raft, began = self.raft, self._clock()
+
+        def is_settled() -> bool:
+            if raft.leading is None or raft.term != term or raft.transferring:
+                return True
+            # Overdue heartbeats go out first, because the caller may be about to pause the process again.
+            return raft.leading.heartbeat_due > began and self.leads(term)
+
+        await self.until(is_settled)
+        while not is_settled():  # The process was paused again before this task could continue.
+            await self.until(is_settled)
 
     @property
     def has_backlog(self) -> bool:

@@ -23,6 +23,9 @@ fifty entries.
 """
 UNWATCHED_INTERVAL = 0.025
 """The value that members with network clients use for `Config.unwatched_interval`."""
+ELECTION_TIMEOUT = 0.5
+PAUSE_TOLERANCE = 6.0
+"""Covers a pause of five seconds, and the time that a busy process then needs to send a heartbeat."""
 CLOCK_INTERVAL = 10.0
 """The value that the library uses for `Config.clock_interval`."""
 SERVER_CLOCK_INTERVAL = 60.0

@@ -159,7 +159,7 @@ class Pause(msgspec.Struct, frozen=True):
     """A period in which a member's event loop did not run, and that came near the election timeout."""
 
     cause: str
-    """One of: snapshot, checksum, loading, command, garbage_collection or application."""
+    """One of: snapshot, checksum, loading, command, garbage_collection, threads or application."""
     seconds: float
     age: float
 

@@ -97,6 +97,8 @@ _AGAINST_NEWCOMERS: tuple[FaultKind, ...] = (
     "old_copy",
     "leave",
 )
+_TOLERATED_TIMEOUTS = 12
+"""The ratio of the library's pause tolerance to its election timeout."""
 _SHOWN_MAX = 40
 """Maximum number of faults listed in a description."""
 
@@ -173,6 +175,8 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     election_timeout: Interval = 0.5
     heartbeat_interval: Interval = 0.05
     lease_reads: bool = False
+    pause_tolerance: Seconds = 0.0
+    """See `Config.pause_tolerance`."""
     link: LinkQuality = LinkQuality()
     disk: DiskQuality = DiskQuality()
     segment_bytes: Annotated[int, Meta(ge=4096, le=1 << 30)] = 64 * 1024
@@ -214,9 +218,23 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 def draw(seed: int, *, workload: str | None = None) -> Plan:
     """Generate the random parameters and fault schedule for a seed."""
     plan = _draw_plan(seed, workload or _RECIPES.get(seed % 16))
+    if workload is None and seed % 5 == 4:
+        plan = _with_pauses(plan, random.Random(f"{seed}/plan/pauses"))
     if workload is None and seed % 4 == 3:  # a fixed rule leaves the other seeds' plans alone
         return _with_fleet(plan, random.Random(f"{seed}/plan/fleet"))
     return plan
+
+
+def _with_pauses(plan: Plan, rng: random.Random) -> Plan:
+    """Let the members tolerate pauses as the library's do, and add pauses on both sides of that limit."""
+    tolerance = _TOLERATED_TIMEOUTS * plan.parameters.election_timeout
+    parameters = msgspec.structs.replace(plan.parameters, pause_tolerance=tolerance)
+    more = []
+    for _ in range(rng.randint(1, 4)):
+        fault = _draw_fault("pause", rng.uniform(0.0, parameters.safety_seconds), parameters, rng)
+        more.append(msgspec.structs.replace(fault, seconds=rng.uniform(0.0, 1.3 * tolerance)))
+    faults = tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at))
+    return msgspec.structs.replace(plan, parameters=parameters, faults=faults)
 
 
 def _with_fleet(plan: Plan, rng: random.Random) -> Plan:

@@ -6,7 +6,8 @@ clients, the state of single members is damaged too, and has to be repaired.
 
 **Liveness phase.** All faults end, and all members that can start are started. Within a time limit, a leader
 must be elected, every member must apply all committed entries, and requests must succeed. In runs with
-a large command, the links keep their bandwidth, and that command must commit without an election.
+a large command, the links keep their bandwidth, and that command must commit without an election. Members
+that tolerate pauses are paused once more, which must not cause an election either.
 
 **Verdict.** The combined history of all clients must be linearizable.
 
@@ -27,6 +28,7 @@ from oarlock.runtime.startup import Step
 from oarlock.sim.checks.checkers import Checkers
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.checks.large_command import LargeCommandCheck
+from oarlock.sim.checks.pauses import PauseCheck
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.context import Observer, SimContext
 from oarlock.sim.engine.event_log import NOBODY, EventLog
@@ -254,6 +256,8 @@ class Simulation:
         if parameters.large_command_timeouts and self._large_command is not None:
             check = LargeCommandCheck(cluster, self._end_with, self._run_until, self._demand)
             check.run(self._large_command, self._has_recovered)
+        if parameters.pause_tolerance:
+            PauseCheck(cluster, self._end_with, self._run_until, self._demand).run(self._has_recovered)
         final = Client(cluster, self.recorder, parameters.clients, "final")
         self._task(self._workload.final(final))
         # The workload only sets `drained` once its task runs, so the attribute is looked up at each call.

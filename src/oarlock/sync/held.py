@@ -201,6 +201,7 @@ class Held(Block):
         except Exception as error:
             if self._entered.is_set():
                 self._lose(error)
+                await self._after_loss()
             else:
                 self._failure = error
                 self._entered.set()
@@ -208,6 +209,9 @@ class Held(Block):
             if self._poll is not None:
                 self._poll.cancel()  # The timer would keep waking the background thread after the release.
             self._released.set()
+
+    async def _after_loss(self) -> None:
+        """Do what remains once the resource is lost, while the block may still be running."""
 
     def _poll_exit(self, method: weakref.ref[MethodType]) -> None:
         if method() is None:

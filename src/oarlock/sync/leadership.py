@@ -13,15 +13,19 @@
 from __future__ import annotations
 
 import time
+import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from types import MethodType
 from typing import Any, TypeVar
 
 from oarlock.errors import LeadershipLost
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking
-from oarlock.library.recipes.leadership import PAUSE_SECONDS, is_interruption
+from oarlock.library.recipes.leadership import PAUSE_SECONDS
 from oarlock.library.recipes.leadership import ReplicaLeadership as AsyncReplicaLeadership
+from oarlock.library.recipes.running import is_interruption
 from oarlock.library.replica import Replica as AsyncReplica
+from oarlock.runtime.leader_jobs import current_job
 from oarlock.sync.background import wait
 from oarlock.sync.held import Held, OnLost
 
@@ -67,14 +71,23 @@ class ReplicaLeadership(Held):
         """Raise `LeadershipLost` if this member has lost the leadership, or may have. This sends no message.
 
         The leadership can be lost right after a successful check, so also protect writes with the fencing
-        token.
+        token. After a pause of the process, this method waits until the followers have replied again.
         """
         super().check()
+        wait(self._leading._confirm, self._instead, self._replica._timeout)
 
-        async def ask() -> None:
-            self._leading.check()
+    def _enter(self, method: weakref.ref[MethodType] | None) -> None:
+        super()._enter(method)
+        current_job.set(self._leading._job)
 
-        wait(ask, self._instead, self._replica._timeout)
+    async def _after_loss(self) -> None:
+        """Keep a handover waiting until the thread has left the block, too."""
+        jobs, job = self._leading._runtime.jobs, self._leading._job
+        jobs.begin(job)
+        try:
+            await self._left.wait()
+        finally:
+            jobs.end(job)
 
     @asynccontextmanager
     async def _holding(self) -> AsyncIterator[None]:

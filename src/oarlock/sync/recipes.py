@@ -17,8 +17,8 @@ from oarlock.host.concurrency.callbacks import call_blocking, require_blocking, 
 from oarlock.host.concurrency.termination import postponing_sigterm
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job as AsyncJob
-from oarlock.library.recipes.leadership import is_interruption
 from oarlock.library.recipes.lock import Lock as AsyncLock
+from oarlock.library.recipes.running import is_interruption
 from oarlock.library.recipes.watch import PAUSE_SECONDS
 from oarlock.library.recipes.watch import Watch as AsyncWatch
 from oarlock.sync.background import unless_allowed, wait

@@ -66,7 +66,7 @@ class Replica(ClusterHandle[M]):
         secret: SecretArgument | None = None,
         tls: Certificates | None = None,
         token: str = "oarlock",
-        election_timeout: float = 0.5,
+        election_timeout: float | None = None,
         heartbeat_interval: float = 0.05,
         request_timeout: float = 5.0,
         priority: int | None = None,

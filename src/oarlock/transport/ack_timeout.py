@@ -12,12 +12,21 @@ import asyncio
 import socket
 import struct
 from collections.abc import Callable
+from typing import NamedTuple
 
-_INFO = struct.Struct("@24xI28xI")
-"""Two fields of Linux's `struct tcp_info`: the number of unacknowledged segments, and the milliseconds since
-the latest acknowledgement."""
+_INFO = struct.Struct("@3xBB19xI28xI")
+"""The fields of Linux's `struct tcp_info` that `_TcpInfo` has."""
+_TICK_SECONDS = 0.01
+"""The resolution of the kernel's times."""
 _CHECKS = 4
 """Number of polls per timeout period."""
+
+
+class _TcpInfo(NamedTuple):
+    unanswered_window_probes: int
+    backoff: int
+    unacknowledged_segments: int
+    milliseconds_since_ack: int
 
 
 class AckTimeout:
@@ -47,6 +56,14 @@ class AckTimeout:
         """Start the timeout again, because acknowledgements may be waiting behind the peer's own data."""
         self._since = None
 
+    def host_has_answered(self, seconds: float) -> bool:
+        """Return whether the peer's host is known to have acknowledged anything within this time."""
+        if (info := self._info()) is None:
+            return False
+        # A host whose receive buffer is full gets only window probes, at growing intervals.
+        is_full = info.backoff > 0 and not info.unacknowledged_segments and not info.unanswered_window_probes
+        return is_full or info.milliseconds_since_ack / 1000 <= seconds + _TICK_SECONDS
+
     def _check_later(self) -> None:
         self._timer = self._loop.call_later(self._seconds / _CHECKS, self._check)
 
@@ -64,10 +81,12 @@ class AckTimeout:
 
     def _state(self, now: float) -> tuple[bool, float]:
         """Return whether data is unacknowledged, and when the latest acknowledgement arrived."""
-        if self._raw is None or self._raw.fileno() < 0:
+        if (info := self._info()) is None:
             return False, now
+        return info.unacknowledged_segments > 0, now - info.milliseconds_since_ack / 1000
+
+    def _info(self) -> _TcpInfo | None:
+        if self._raw is None or self._raw.fileno() < 0 or not hasattr(socket, "TCP_INFO"):
+            return None
         info = self._raw.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
-        if len(info) < _INFO.size:
-            return False, now
-        waiting, milliseconds = _INFO.unpack(info)
-        return waiting > 0, now - milliseconds / 1000
+        return _TcpInfo(*_INFO.unpack(info)) if len(info) == _INFO.size else None

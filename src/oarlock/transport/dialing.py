@@ -139,6 +139,15 @@ class OutboundConnection(asyncio.Protocol):
         if self._rtt_probe is not None:
             self._rtt_probe.written(len(data))
 
+    def probe(self) -> bool:
+        """Ping the peer, and return whether the previous ping has reached its host, but not its process."""
+        if self._rtt_probe is None or self._ack_timeout is None or self.closing:
+            return False
+        age = self._rtt_probe.ping_age
+        is_paused = age is not None and self._ack_timeout.host_has_answered(age)
+        self._rtt_probe.ping()
+        return is_paused
+
     def expect_late_acknowledgements(self) -> None:
         if self._ack_timeout is not None:
             self._ack_timeout.postpone()

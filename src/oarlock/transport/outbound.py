@@ -201,6 +201,10 @@ class Link:
         if self._connection is not None:
             self._connection.expect_late_acknowledgements()
 
+    def probe(self) -> bool:
+        """Return whether the peer's process is paused: see `TcpTransport.probe`."""
+        return self._connection is not None and self._connection.probe()
+
     def inbound_lost(self) -> None:
         """Handle the loss of the peer's inbound connection.
 

@@ -3,12 +3,15 @@
 A member sends a small *echo* frame, which the peer sends back. The measurement includes queueing behind
 earlier messages and the peer's event loop delay, but never disk latency. Unlike the size of a write buffer,
 it also covers the queues in the kernel, in routers and in proxies.
+
+A *ping* is an echo that is not measured. It only asks whether the peer's process is running.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+from collections import deque
 from collections.abc import Callable
 
 from oarlock.errors import WireError
@@ -25,13 +28,15 @@ BURST_BYTES = 16 << 10
 _PAUSE_SECONDS = 0.02
 """Minimum interval between the echoes after small bursts, which keeps their cost negligible under load."""
 _LARGE_BURST_BYTES = 16 * BURST_BYTES
+_UNANSWERED_MAX = 64
+"""This many pings last for the longest pause that is tolerated."""
 ECHO = encode_frame(FrameKind.ECHO, 0, b"")
 
 OnRoundTrip = Callable[[float], None]
 
 
 class RttProbe:
-    """Measures the round-trip time of one connection, with one echo in flight at a time.
+    """Measures the round-trip time of one connection, with one measured echo in flight at a time.
 
     Args:
         write: sends bytes on the connection.
@@ -46,6 +51,9 @@ class RttProbe:
         """Fires when the next sample for the metrics is due; None while one is due."""
         self._sent_at = -math.inf
         self._in_flight = False
+        self._unanswered: deque[bool] = deque()
+        """For each echo that has not returned, oldest first: whether it is a ping."""
+        self._pinged_at = -math.inf
         self._unmeasured_bytes = 0
         """Bytes that were written after the last echo."""
         self._shortest = math.inf
@@ -70,10 +78,25 @@ class RttProbe:
         if self._unmeasured_bytes >= _LARGE_BURST_BYTES or monotonic() >= self._sent_at + _PAUSE_SECONDS:
             self._send_echo()
 
+    def ping(self) -> None:
+        """Send an echo that is not measured, unless too many are unanswered."""
+        self._pinged_at = monotonic()
+        if len(self._unanswered) < _UNANSWERED_MAX:
+            self._unanswered.append(True)
+            self._write(ECHO)
+
+    @property
+    def ping_age(self) -> float | None:
+        """The seconds since the latest ping, or None if all pings have been answered."""
+        return monotonic() - self._pinged_at if any(self._unanswered) else None
+
     def answered(self) -> None:
         """Handle an echo that the peer sent back. Raises `WireError` if no echo is outstanding."""
-        if not self._in_flight:
+        if not self._unanswered:
             raise WireError("the peer returned an echo that was not sent")
+        is_ping = self._unanswered.popleft()
+        if is_ping:
+            return
         seconds = monotonic() - self._sent_at
         self._in_flight, self._shortest = False, min(self._shortest, seconds)
         if self._timer is None:
@@ -94,5 +117,6 @@ class RttProbe:
 
     def _send_echo(self) -> None:
         self._in_flight, self._unmeasured_bytes = True, 0
+        self._unanswered.append(False)
         self._sent_at = monotonic()  # the loop's time may date from the start of this iteration
         self._write(ECHO)

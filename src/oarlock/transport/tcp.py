@@ -154,6 +154,13 @@ class TcpTransport(BaseTransport[_Addresses]):
             return status
         return status._replace(snapshot_sent=sending.sent, snapshot_size=sending.size)
 
+    def probe(self, peer: NodeId) -> bool:
+        """Ping a peer, and return whether the previous ping has shown that its process is paused.
+
+        The kernel of a paused process acknowledges a ping, but the process does not answer it.
+        """
+        return peer in self._links and self._links[peer].probe()
+
     def unregister(self, group: int) -> None:
         known = group in self._members
         super().unregister(group)

@@ -30,9 +30,14 @@ def require_blocking(function: object, instead: str = "") -> None:
         instead: The asynchronous API that the error message recommends, if there is one.
     """
     require_runnable(function)
-    if _is(inspect.iscoroutinefunction, function):
+    if is_async(function):
         other = f", or use {instead}" if instead else ""
         raise UsageError(f"{_name(function)} is async, so it would never run: pass a plain `def`{other}")
+
+
+def is_async(function: object) -> bool:
+    """Return whether this is a coroutine function, or an object whose `__call__` is one."""
+    return _is(inspect.iscoroutinefunction, function)
 
 
 def require_finished(result: object) -> None:

@@ -26,6 +26,7 @@ from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
+from oarlock.monitoring.pause_findings import StarvationLog
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.node.self_adding import Callers
@@ -228,7 +229,8 @@ class _Embedded(Application):
         self._check_identity(runtime)
         loop = asyncio.get_running_loop()
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
-        parts.callback(runtime.spawn(watch_pauses(runtime)).cancel)
+        starvation = StarvationLog(runtime.status)
+        parts.callback(runtime.spawn(watch_pauses(runtime, starvation.report)).cancel)
         if self._assembly.tie_breaker:
             parts.callback(runtime.spawn(pass_leadership_on(runtime)).cancel)
 

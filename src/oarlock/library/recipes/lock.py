@@ -14,17 +14,17 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 from weakref import WeakKeyDictionary
 
 from oarlock.batteries.locks import Locks
-from oarlock.errors import LockHeld, OarlockError, RequestTimeout, UsageError
-from oarlock.host.concurrency.callbacks import call_async
+from oarlock.errors import LockHeld, LockLost, OarlockError, RequestTimeout, UsageError
+from oarlock.host.concurrency.threads import CrossThreadCall
 from oarlock.library.access import Access
 from oarlock.library.durations import Duration
 from oarlock.library.long_polls import EARLY
-from oarlock.library.recipes.leadership import is_interruption
 from oarlock.library.recipes.lease import ABANDON_SECONDS, RENEW_AFTER, Handle, Lease
+from oarlock.library.recipes.running import is_interruption, run_job
 from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS, pause_after
 from oarlock.machine.built_in.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
 
@@ -39,6 +39,10 @@ Any other holder learns of a revocation from its next renewal.
 _WATCH_AFTER_SECONDS = 0.5
 """A shorter block sends no request for a watch."""
 _REWATCH_SECONDS = 0.5
+_LONG_STEP_SECONDS = 0.25
+"""If this much time lies between two checks, the holder may have kept the event loop from running."""
+_CATCH_UP_SECONDS = 1.0
+_CATCH_UP_POLL_SECONDS = 0.005
 _watched: WeakKeyDictionary[Access, set[str]] = WeakKeyDictionary()
 """The owners that watch their locks."""
 
@@ -72,15 +76,25 @@ class Lock(Lease):
         self._kind: Any = LockTable if isinstance(table.machine, LockTable) else Locks
         self._permits = permits
         self._maybe_queued = False
-        self._acquired_at = 0.0
+        self._is_cancelled = False
+        self._acquired_at = self._checked_at = 0.0
         self._watching: asyncio.Task[None] | None = None
 
-    async def run(self, job: Callable[[Lock], Awaitable[R]]) -> R:
+    @overload
+    async def run(self, job: Callable[[Lock], Awaitable[R]]) -> R: ...
+
+    @overload
+    async def run(self, job: Callable[[Lock], R]) -> R: ...
+
+    async def run(self, job: Callable[[Lock], Any]) -> Any:
         """Run a job while holding the lock, and return its result.
 
         The job is cancelled if the lock is lost, and restarted when this process has the lock again. The job
         is also restarted if it raises `RequestTimeout`, `OutcomeUnknown` or `Busy`. Any other exception
         propagates.
+
+        A blocking function runs in a thread, which cannot be cancelled: it has to call `check` before each
+        step. This method neither releases the lock nor starts the job again before that thread has ended.
 
         Raises:
             LockHeld: Others held the lock for longer than the lock's `timeout`.
@@ -90,11 +104,36 @@ class Lock(Lease):
             lock = self._another()
             try:
                 async with lock:
-                    return await call_async(job, lock)
+                    return await run_job(job, lock, lock._cancel)
             except Exception as error:
                 if not (lock.token and is_interruption(error)):
                     raise
             await asyncio.sleep(PAUSE_SECONDS)
+
+    def check(self) -> None:
+        """Raise `LockLost` if the lock is lost or may have expired, or if its job was cancelled.
+
+        This sends no request. The `async with` block can only be cancelled at an `await`, so call `check`
+        after a long computation. In another thread, it then briefly waits for a renewal that is overdue.
+        """
+        if not self._ended and asyncio._get_running_loop() is None and self._loop.is_running():
+            if self._loop.time() - max(self._checked_at, self._acquired_at) >= _LONG_STEP_SECONDS:
+                CrossThreadCall(self._loop, self._catch_up).start().wait(_CATCH_UP_SECONDS)
+            self._checked_at = self._loop.time()
+        super().check()
+        if self._is_cancelled:
+            raise LockLost(f"{self._what} is about to be released: its job was cancelled")
+
+    async def _catch_up(self) -> None:
+        """Give overdue heartbeats and renewals their turn, because the next step may hold the GIL."""
+        deadline = self._loop.time() + _CATCH_UP_SECONDS
+        while self._loop.time() < deadline:
+            await asyncio.sleep(_CATCH_UP_POLL_SECONDS)
+            if self._until_renewal() > 0 or self._why_lost():
+                return
+
+    def _cancel(self) -> None:
+        self._is_cancelled = True
 
     def _another(self) -> Lock:
         return Lock(self._handle, self.name, self._permits, self._ttl, self._timeout, self._new_owner)

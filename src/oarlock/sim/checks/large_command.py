@@ -9,39 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from oarlock.raft.backlog import SLOW_TIMEOUTS
-from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.checks.healthy_cluster import HealthyClusterCheck
 from oarlock.sim.engine.faults import LARGE_BYTES, propose_on
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.transport import OVERTAKING_PORT
 
-_SETTLE_TIMEOUTS = SLOW_TIMEOUTS + 1
-"""Election timeouts for which the leader must have stayed, so that no earlier fault explains an election."""
 _READ_TIMEOUTS = 3
 """Election timeouts in which a read must complete. One of them may pass before its request is repeated."""
 
 
-class LargeCommandCheck:
-    """Sends one large command through a healthy cluster with narrow links.
-
-    Args:
-        fail: ends the simulation with this text.
-        run_until: runs the simulation until a condition holds or some seconds pass, and returns which it was.
-        demand: runs the simulation until a condition holds, or fails it with the given text.
-    """
-
-    def __init__(
-        self,
-        cluster: Cluster,
-        fail: Callable[[str], None],
-        run_until: Callable[[Callable[[], bool], float], bool],
-        demand: Callable[[Callable[[], bool], Callable[[], str]], None],
-    ) -> None:
-        self._cluster = cluster
-        self._fail = fail
-        self._run_until = run_until
-        self._demand = demand
-        self._timeout = cluster.parameters.election_timeout
+class LargeCommandCheck(HealthyClusterCheck):
+    """Sends one large command through a healthy cluster with narrow links."""
 
     def run(self, command: bytes, has_recovered: Callable[[], bool]) -> None:
         cluster, network = self._cluster, self._cluster.network
@@ -61,19 +39,6 @@ class LargeCommandCheck:
         elif errors[0] is not None:
             self._fail(f"a large command from {proposer.name} failed on a slow link: {errors[0]}")
         network.narrow(0.0)
-
-    def _term(self) -> int:
-        return max(each.runtime.term for each in self._cluster.participants() if each.runtime is not None)
-
-    def _settle(self, has_recovered: Callable[[], bool]) -> int:
-        """Wait until the operator's last requests have had their effects, and return the term."""
-        settled = False
-        while not settled:
-            self._demand(has_recovered, lambda: "the cluster has not recovered")
-            before = self._term(), self._cluster.configuration()
-            self._run_until(lambda: False, _SETTLE_TIMEOUTS * self._timeout)
-            settled = has_recovered() and before == (self._term(), self._cluster.configuration())
-        return self._term()
 
     def _check_reads(self) -> None:
         waiting = {member.name: member for member in self._cluster.participants()}

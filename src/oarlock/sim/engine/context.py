@@ -76,6 +76,7 @@ class SimContext(NamedTuple):
             unwatched_interval=UNWATCHED_INTERVAL,
             early_bytes_max=EARLY_BYTES_MAX,
             lease_reads=self.parameters.lease_reads,
+            pause_tolerance=self.parameters.pause_tolerance,
         )
 
     @property

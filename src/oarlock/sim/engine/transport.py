@@ -233,6 +233,15 @@ class SimTransport(BaseTransport[str]):
             )
         return found
 
+    def probe(self, peer: NodeId) -> bool:
+        """Return whether a peer's process is paused, while its host would acknowledge packets."""
+        network, here, there = self._network, self._host.name, self._host_of(peer)
+        if peer not in self._present or there not in network.hosts:
+            return False
+        host = network.hosts[there]
+        is_paused = host.alive and host.process is not None and host.process.paused
+        return is_paused and network.connected(here, there) and network.connected(there, here)
+
     def ask_founders(self, incarnation: int) -> None:
         """Repeat the handshake with all peers, to announce this member's data directory ID at bootstrap."""
         self.handshaker.incarnation = incarnation

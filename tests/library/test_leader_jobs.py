@@ -1,0 +1,241 @@
+"""Blocking jobs run in a thread, one at a time, and a planned handover waits for the job."""
+
+import asyncio
+import random
+import threading
+import time
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+from tests.library import test_replica
+from tests.library.test_leadership import hand_over
+from tests.library.test_replica import Counter
+from tests.polling import PATIENCE, comes_true, until
+from tests.settings import scaled
+
+import oarlock
+from oarlock import sync
+from oarlock.raft import transfer
+
+_skip_disk_syncs = test_replica._skip_disk_syncs
+team = test_replica.team
+
+RECIPES = [lambda replica: replica.leadership(), lambda replica: replica.lock("job")]
+
+
+class Jobs:
+    """A job that needs some time to stop, and a record of its runs."""
+
+    def __init__(self, stop_seconds=0.3):
+        self.stop_seconds = stop_seconds
+        self.running, self.tokens, self.overlaps = [], [], 0
+
+    def begin(self, leading):
+        self.overlaps += len(self.running)
+        self.running.append(leading)
+        self.tokens.append(leading.token)
+
+    def blocking(self, leading):
+        self.begin(leading)
+        try:
+            while True:
+                leading.check()
+                time.sleep(0.01)
+        finally:
+            time.sleep(self.stop_seconds)
+            self.running.remove(leading)
+
+    async def coroutine(self, leading):
+        self.begin(leading)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(self.stop_seconds)
+            self.running.remove(leading)
+
+
+@asynccontextmanager
+async def offered(job, replicas):
+    tasks = [asyncio.create_task(each.leadership().run(job)) for each in replicas]
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+        for task in tasks:
+            with suppress(asyncio.CancelledError, oarlock.Stopped):
+                await task
+
+
+@pytest.fixture
+async def alone(team):
+    return await team.start("a", initial_cluster={"a": team.peers["a"]})
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+async def test_a_blocking_job_leaves_the_event_loop_free(alone, recipe):
+    loop = asyncio.get_running_loop()
+
+    def job(holder):
+        holder.check()
+        return asyncio.run_coroutine_threadsafe(alone.submit(Counter.add, 5), loop).result(PATIENCE)
+
+    assert await recipe(alone).run(job) == 5
+    with pytest.raises(ZeroDivisionError):
+        await recipe(alone).run(lambda holder: 1 / 0)
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+async def test_a_plain_function_may_return_any_awaitable(alone, recipe):
+    assert await recipe(alone).run(lambda _: alone.submit(Counter.add, 1)) == 1
+    assert await recipe(alone).run(lambda _: asyncio.gather(alone.submit(Counter.add, 1))) == [2]
+    assert await recipe(alone).run(lambda _: asyncio.create_task(alone.submit(Counter.add, 1))) == 3
+    amounts = iter([10, 20])
+    results = await recipe(alone).run(
+        lambda _: asyncio.gather(*(alone.submit(Counter.add, n) for n in amounts))
+    )
+    assert results == [13, 33]
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+async def test_a_cancelled_run_stops_its_thread_and_waits_for_it(alone, recipe):
+    jobs = Jobs(0.05)
+    task = asyncio.create_task(recipe(alone).run(jobs.blocking))
+    await until(lambda: jobs.running)
+    await until(lambda: not task.cancel())
+    assert task.cancelled()
+    assert (jobs.running, len(jobs.tokens)) == ([], 1)
+
+
+async def test_a_refused_handover_does_not_interrupt_the_job(alone):
+    jobs = Jobs(0)
+    async with offered(jobs.coroutine, [alone]):
+        await until(lambda: jobs.running)
+        (leading,) = jobs.running
+        for request in (alone.transfer_leadership, alone.leave):
+            with pytest.raises(oarlock.ChangeRefused):
+                await request()
+        leading.check()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["blocking", "coroutine"])
+@pytest.mark.parametrize("way", ["transfer_leadership", "leave", "close"])
+async def test_the_next_job_begins_after_the_last_has_ended(team, kind, way):
+    await team.start("a", "b", "c")
+    jobs = Jobs()
+    async with offered(getattr(jobs, kind), team.members.values()):
+        await until(lambda: jobs.running)
+        with suppress(oarlock.ChangeRefused):  # A busy machine may abort a transfer.
+            await getattr(await team.leader(), way)()
+        await until(lambda: len(jobs.tokens) > 1)
+    assert not jobs.overlaps
+
+
+@pytest.mark.slow
+async def test_a_member_with_a_higher_priority_waits_for_the_job(team):
+    await team.start("a", "b", "c")
+    await team.members.pop("c").close()
+    jobs = Jobs()
+    async with offered(jobs.blocking, team.members.values()):
+        await until(lambda: jobs.running)
+        preferred = await team.start("c", priority=5)
+        async with offered(jobs.blocking, [preferred]):
+            await until(lambda: preferred.is_leader and len(jobs.tokens) > 1)
+    assert not jobs.overlaps
+
+
+@pytest.mark.slow
+async def test_no_jobs_overlap_in_many_handovers_of_which_some_fail(team, monkeypatch):
+    await team.start("a", "b", "c")
+    jobs, chance, take_over, failures = Jobs(0.15), random.Random(1), transfer.take_over, 0
+    async with offered(jobs.blocking, team.members.values()):
+        for number in range(scaled(5, nightly=100)):
+            await until(lambda number=number: len(jobs.tokens) > number)
+            is_ignored = chance.random() < 0.25
+            monkeypatch.setattr(transfer, "take_over", (lambda *_: None) if is_ignored else take_over)
+            try:
+                await (await team.leader()).transfer_leadership()
+            except oarlock.ChangeRefused:
+                failures += 1
+    print(f"{len(jobs.tokens)} runs, {failures} failed handovers, {jobs.overlaps} overlaps")
+    assert failures
+    assert not jobs.overlaps
+
+
+@pytest.mark.slow
+async def test_a_job_can_submit_commands_while_it_stops(team):
+    await team.start("a", "b", "c")
+    leader, began, leaders = await team.leader(), asyncio.Event(), []
+
+    async def job(leading):
+        began.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await leader.submit(Counter.add, 1)
+            leaders.append(leader.leader)
+
+    async with offered(job, [leader]):
+        await began.wait()
+        with suppress(oarlock.ChangeRefused):
+            await leader.transfer_leadership()
+        assert leaders == [leader.name]
+
+
+@pytest.mark.slow
+async def test_a_handover_waits_only_for_the_request_timeout(team, caplog):
+    await team.start("a", "b", "c")
+    leader, release, runs = await team.leader(), threading.Event(), []
+
+    def stubborn(leading):
+        runs.append(leading)
+        release.wait(PATIENCE)
+
+    async with offered(stubborn, [leader]):
+        await until(lambda: runs)
+        with suppress(oarlock.RequestTimeout, oarlock.ChangeRefused):
+            await leader._access.transfer_leadership(0, 0.2)
+        assert "has not stopped within 0.2 s" in caplog.text
+        await hand_over(team, leader.name)
+        await leader.submit(Counter.add, 1)
+        assert len(runs) == 1
+        release.set()
+        await until(lambda: len(runs) == 2)
+
+
+@pytest.mark.slow
+async def test_a_handover_waits_for_a_blocking_block_unless_that_has_requested_it(team, caplog):
+    jobs = Jobs()
+    replica = sync.Replica(
+        Counter(),
+        name="a",
+        data_dir=team.directory / "a",
+        initial_cluster=team.peers,
+        request_timeout=PATIENCE,
+    )
+
+    def lead(work):
+        with suppress(oarlock.LeadershipLost, oarlock.ChangeRefused), replica.leadership() as leading:
+            work(leading)
+
+    async def elect():
+        for other in team.members.values():
+            with suppress(oarlock.NotLeader, oarlock.ChangeRefused):
+                await other.transfer_leadership("a")
+        assert replica.is_leader
+
+    await asyncio.gather(asyncio.to_thread(replica.start), team.start("b", "c"))
+    try:
+        await comes_true(elect)
+        await asyncio.to_thread(lead, lambda leading: replica.transfer_leadership())
+        assert "has not stopped" not in caplog.text
+        await comes_true(elect)
+        leading = asyncio.create_task(asyncio.to_thread(lead, jobs.blocking))
+        await until(lambda: jobs.running)
+        with suppress(oarlock.ChangeRefused):
+            await asyncio.to_thread(replica.transfer_leadership)
+        assert not jobs.running
+        await leading
+    finally:
+        await asyncio.to_thread(replica.close)
