@@ -81,6 +81,18 @@ def test_greenlets_share_a_replica(shared: bool, peers: str, tmp_path: Path) -> 
     assert output_of(GEVENT + GREEN_REPLICA, tmp_path, peers, str(shared)) == ["True True"]
 
 
+GREEN_WORKER = """
+import asyncio, time
+from oarlock.host.concurrency.background import post
+
+print(post(lambda: asyncio.to_thread(time.sleep, 0.01)).wait(30))
+"""
+
+
+def test_a_worker_in_a_greenlet_wakes_the_background_loop(tmp_path: Path) -> None:
+    assert output_of(GEVENT + GREEN_WORKER, tmp_path) == ["True"]
+
+
 FORK_IN_C = """
 import ctypes, os, signal, sys
 from oarlock.sync import Client

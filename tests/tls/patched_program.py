@@ -25,6 +25,7 @@ from contextlib import AsyncExitStack, closing
 
 from oarlock import Certificates, Replica, connect
 from oarlock.batteries import Counter
+from oarlock.host.concurrency.background import post
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.tls import client_context, server_context
 from oarlock.tls.secret import Secrets
@@ -97,4 +98,7 @@ async def main():
         await check(stack.enter_context(closing(PortReservation())), stack)
 
 
-asyncio.run(main())
+# This is the loop of `oarlock.sync`. In Python 3.14, a standard loop hangs under gevent.
+call = post(main)
+call.wait(None)
+call.result()

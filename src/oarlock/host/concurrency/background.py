@@ -55,6 +55,8 @@ class _Loop(asyncio.SelectorEventLoop):
                     result.set_result(func(*args))
                 except BaseException as error:
                     result.set_exception(error)
+                # Under gevent this is a greenlet in the loop's thread, so Python 3.14 does not wake the loop.
+                self.call_soon_threadsafe(lambda: None)
 
         try:
             threading.Thread(target=work, name="oarlock.sync.worker", daemon=True).start()
