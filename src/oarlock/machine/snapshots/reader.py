@@ -266,13 +266,13 @@ class StateReader:
 
     def _as_stored(self, state: Any, encoded: bytes | msgspec.Raw, details: Details | None) -> Any:
         """Undo what validators have changed in a decoded state. Raises `IncompatibleCode`."""
-        if not (field := rewritten_field(encoded, self.methods.encode_state(state))):
+        if not (field := rewritten_field(self.methods.codec.tree, encoded, self.methods.encode_state(state))):
             return state
         where = f"{self.methods.path}.{field}".strip(".")[:100]
         with suppress(Incomplete, *DECODE_ERRORS):
             state = self.methods.codec.rebuild(encoded)
             state = with_details(state, placed(details, state, encoded))
-            if not rewritten_field(encoded, self.methods.encode_state(state)):
+            if not rewritten_field(self.methods.codec.tree, encoded, self.methods.encode_state(state)):
                 warn_once(self, f"{where} keeps its stored value, although its class would now change it")
                 return state
         raise IncompatibleCode(

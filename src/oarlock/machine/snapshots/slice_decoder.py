@@ -66,7 +66,7 @@ class _Type:
         may_round = was_validated or (is_changed and schema.converts)
         if may_round and rounding_in(encoded, lambda: self._encode(value)):
             raise NeedsOnePiece
-        if was_validated and rewritten_field(encoded, self._encode(value)):
+        if was_validated and rewritten_field(self.codec.tree, encoded, self._encode(value)):
             raise NeedsOnePiece
         return value
 

@@ -6,6 +6,7 @@ Pydantic is not a dependency.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime
@@ -37,6 +38,7 @@ def is_serialized(model: Any, name: str) -> bool:
 def fields_of(value: Any) -> Any:
     """Return the fields of a model as plain data. Raises `TypeError` for any other object."""
     if not is_model(type(value)):
+        _check_release(type(value))
         raise TypeError(
             f"{type(value).__name__} cannot be stored: use plain data, a dataclass, a msgspec.Struct or a "
             "Pydantic model"
@@ -57,9 +59,32 @@ encode_value = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 def from_fields(kind: Any, value: Any) -> Any:
     """Build a model from its fields. If `kind` is not a model class, return the value unchanged."""
     if not is_model(kind):
+        _check_release(kind)
         return value
     # Go through JSON: strict models accept dates and decimals as strings only in JSON mode.
-    return kind.model_validate_json(msgspec.json.encode(value), by_alias=False, by_name=True)
+    try:
+        return kind.model_validate_json(msgspec.json.encode(value), by_alias=False, by_name=True)
+    except TypeError:
+        _check_release(kind)
+        raise
+
+
+def _check_release(kind: Any) -> None:
+    """Raise `TypeError` if a class is a model of a Pydantic that is too old."""
+    modules = {base.__module__ for base in getattr(kind, "__mro__", ())}
+    if "pydantic.v1.main" in modules:
+        raise TypeError(
+            f"{kind.__name__} is a model of pydantic.v1, which Oarlock does not support: derive it from "
+            "pydantic.BaseModel"
+        )
+    if "pydantic.main" in modules:
+        from pydantic import VERSION  # It is installed, because it has made the model.
+
+        if tuple(map(int, re.findall(r"\d+", VERSION)[:2])) < (2, 11):
+            raise TypeError(
+                f"{kind.__name__} is a model of Pydantic {VERSION}, but Oarlock needs 2.11 or later: run "
+                'pip install --upgrade "pydantic>=2.11"'
+            )
 
 
 def validate(kind: Any, plain: dict[str, Any], built: dict[str, Any]) -> Any:
@@ -67,14 +92,25 @@ def validate(kind: Any, plain: dict[str, Any], built: dict[str, Any]) -> Any:
     if not built:
         return from_fields(kind, plain["root"] if kind.__pydantic_root_model__ else plain)
     fields = built["root"] if kind.__pydantic_root_model__ else plain | built
-    return kind.model_validate(fields, strict=False, by_alias=False, by_name=True)
+    try:
+        return kind.model_validate(fields, strict=False, by_alias=False, by_name=True)
+    except TypeError:
+        _check_release(kind)
+        raise
 
 
-def rebuild(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Callable[[str], Any]) -> Any:
+def rebuild(
+    kind: Any,
+    plain: dict[str, Any],
+    built: dict[str, Any],
+    read: Callable[[str], Any],
+    respell: Callable[[str, Any], Any],
+) -> Any:
     """Like `validate`, but the fields keep their stored values, even if a validator changes or rejects them.
 
     Args:
         read: Decodes a stored field without the model's validators.
+        respell: Gives the plain data of a field the current `Spelling`.
     """
     try:
         model = validate(kind, plain, built)
@@ -82,10 +118,10 @@ def rebuild(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Calla
         raise
     except Exception as error:
         model = _construct(kind, plain, built, read)
-        if model is None or _changed_fields(model, plain):
+        if model is None or _changed_fields(model, plain, respell):
             raise Incomplete from error
         return model
-    for name in _changed_fields(model, plain):
+    for name in _changed_fields(model, plain, respell):
         with suppress(
             ValueError, msgspec.ValidationError
         ):  # A validator converts the field from an older type.
@@ -108,12 +144,17 @@ def _construct(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Ca
     return model
 
 
-def _changed_fields(model: Any, stored: dict[str, Any]) -> list[str]:
+def _changed_fields(model: Any, stored: dict[str, Any], respell: Callable[[str, Any], Any]) -> list[str]:
     """Return the stored fields of a model that would now be stored with other values."""
     fields = fields_of(model)
     fields = {"root": fields} if type(model).__pydantic_root_model__ else fields
     known = [name for name in stored if name in type(model).model_fields and name in fields]
-    return [name for name in known if not _is_alike(fields[name], stored[name], getattr(model, name))]
+    return [
+        name
+        for name in known
+        if fields[name] != stored[name]
+        and not _is_alike(respell(name, fields[name]), respell(name, stored[name]), getattr(model, name))
+    ]
 
 
 def _is_alike(new: Any, stored: Any, value: Any) -> bool:

@@ -20,6 +20,7 @@ from oarlock.machine.values import pydantic_models
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.pydantic_models import encode_value, from_fields
 from oarlock.machine.values.records import Style
+from oarlock.machine.values.spelling import Spelling
 from oarlock.machine.values.tags import COLLECTIONS, LITERALS, TAG, VALUE, name_of
 from oarlock.machine.values.type_tree import Kind, Tree, leaves_of, tree_of
 
@@ -161,7 +162,10 @@ class Reader:
         def read(key: str) -> Any:
             return inside.read(tree.fields[key][1], parts[key], f"{path}.{key}")
 
-        return pydantic_models.rebuild(tree.cls, plain, built, read)
+        def respell(key: str, value: Any) -> Any:
+            return Spelling(tree.fields[key][1]).current(value)
+
+        return pydantic_models.rebuild(tree.cls, plain, built, read, respell)
 
     def _inside(self, model: Any) -> Reader:
         """Return the reader for a model's fields: those that Pydantic has encoded, or (None) the others."""
