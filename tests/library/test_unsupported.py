@@ -4,14 +4,16 @@ import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 import pydantic
 import pytest
 
 import oarlock
 from oarlock.batteries import Counter, List
 from oarlock.client import Client
-from oarlock.machine.snapshots.methods import SnapshotMethods
+from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import spec_of
+from oarlock.machine.values.codec import Codec
 
 if TYPE_CHECKING:
     from decimal import Decimal
@@ -36,11 +38,40 @@ def test_a_field_whose_type_only_type_checkers_import_is_explained() -> None:
     class Till(oarlock.StateMachine):
         total: "Decimal"
 
-    with pytest.raises(oarlock.UsageError, match="outside `if TYPE_CHECKING`"):
-        SnapshotMethods.derive(Till())
+    assert "outside `if TYPE_CHECKING`" in MachineAdapter(Till()).backend.no_snapshots
 
 
-@pytest.mark.slow
+def test_a_parameter_whose_type_only_type_checkers_import_is_explained() -> None:
+    annotation = "Decimal" if sys.version_info >= (3, 14) else "'Decimal'"
+    names: dict[str, Any] = {}
+    exec(f"def pay(self, amount: {annotation}): ...", names)
+    till = type("Till", (oarlock.StateMachine,), {"pay": oarlock.command(names["pay"])})
+    with pytest.raises(oarlock.UsageError, match=r"pay: .*'Decimal'.*outside `if TYPE_CHECKING`"):
+        replica(till())
+
+
+@pytest.mark.filterwarnings("ignore:Core Pydantic V1")
+def test_a_model_of_pydantic_1_is_explained() -> None:
+    from pydantic import v1
+
+    model = v1.create_model("Old")
+    with pytest.raises(TypeError, match=r"Old is a model of pydantic\.v1"):
+        Codec(model).encode(model())
+    with pytest.raises(msgspec.ValidationError, match=r"Old is a model of pydantic\.v1"):
+        Codec(model).load(b"\x80")
+
+
+def test_a_model_of_an_early_pydantic_2_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Old(pydantic.BaseModel):
+        @classmethod
+        def model_validate_json(cls, json_data, *, strict=None, context=None):  # as in 2.10
+            return super().model_validate_json(json_data, strict=strict, context=context)
+
+    monkeypatch.setattr(pydantic, "VERSION", "2.10.6")
+    with pytest.raises(msgspec.ValidationError, match=r"Pydantic 2\.10\.6, but Oarlock needs 2\.11"):
+        Codec(Old).decode(b"\x80")
+
+
 @pytest.mark.slow
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the `type` statement")
 def test_a_recursive_alias_is_explained_and_works_in_a_model() -> None:

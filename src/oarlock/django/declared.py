@@ -11,6 +11,7 @@ from typing import Any
 from django.apps import apps
 
 from oarlock.django.framework import InvalidTask, Task
+from oarlock.machine.values.annotations import signature_of
 
 
 def find_task(module: str, name: str) -> Any:
@@ -29,7 +30,7 @@ def check_arguments(task: Any, args: Sequence[object], kwargs: Mapping[str, obje
     context = [None] if task.takes_context else []
     try:
         # A decorator may take other arguments than the function that it wraps.
-        inspect.signature(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
+        signature_of(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
     except TypeError as error:
         raise TypeError(f"{task.module_path}(): {error}") from None
 

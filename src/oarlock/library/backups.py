@@ -15,7 +15,6 @@ from oarlock.host.clock import monotonic
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, MachineAdapter
 from oarlock.machine.snapshots.census import Stepwise
-from oarlock.machine.snapshots.writer import OMISSION_ADVICE
 from oarlock.raft.types import Snapshot
 from oarlock.runtime import Runtime
 from oarlock.runtime.pacing import throttled
@@ -45,7 +44,7 @@ async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path, large: 
     except CaptureFailed as error:
         raise StorageError(f"{path}: cannot write the backup: {error}") from error
     for each in getattr(capture, "omissions", ()):
-        _log.warning("%s: the backup is incomplete: %s. %s", path, each, OMISSION_ADVICE)
+        _log.warning("%s: the backup is incomplete: %s", path, each)
     return snapshot.index
 
 

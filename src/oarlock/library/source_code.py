@@ -10,6 +10,7 @@ from types import FunctionType, ModuleType
 from zlib import crc32
 
 from oarlock.machine import MachineAdapter
+from oarlock.machine.snapshots.contents import file_of, globals_of, is_installed, package_of
 
 _NOT_FOLLOWED = {"oarlock", *sys.stdlib_module_names} - {"__main__"}
 """Packages whose modules are ignored unless they define a class of the state machine."""
@@ -28,27 +29,22 @@ def source_files(machine: MachineAdapter) -> list[Path]:
     """Return the files of the program's modules that a state machine uses."""
     kinds = [kind for each in (machine.backend.machine, *machine.parts) for kind in type(each).__mro__]
     defining = {kind.__module__ for kind in kinds}
-    packages = {_package(name) for name in defining}
+    packages = {package_of(name) for name in defining}
     found: dict[str, Path] = {}
     left = [*defining]
     while left:
         name = left.pop()
-        module = sys.modules.get(name)
-        file = getattr(module, "__file__", None)
+        file = file_of(name)
         if name in found or not file:
             continue
-        installed = _package(name) not in packages and "site-packages" in Path(file).parts
-        if name not in defining and (installed or _package(name) in _NOT_FOLLOWED):
+        installed = package_of(name) not in packages and is_installed(file)
+        if name not in defining and (installed or package_of(name) in _NOT_FOLLOWED):
             continue
         found[name] = Path(file)
-        if _package(name) not in _NOT_FOLLOWED:
-            for value in [*vars(module).values()]:
-                if isinstance(value, ModuleType):
-                    left.append(value.__name__)
-                elif isinstance(value, type | FunctionType):
-                    left.append(str(value.__module__))
+        if package_of(name) not in _NOT_FOLLOWED:
+            for value in [*globals_of(sys.modules.get(name)).values()]:
+                if issubclass(type(value), ModuleType):  # `isinstance` would wake a lazy proxy.
+                    left.append(str(globals_of(value).get("__name__")))
+                elif issubclass(type(value), type | FunctionType):
+                    left.append(str(getattr(value, "__module__", "")))
     return list(found.values())
-
-
-def _package(module: str) -> str:
-    return module.partition(".")[0]

@@ -8,7 +8,6 @@ imports the program under another name, as `multiprocessing` does, so the code b
 from __future__ import annotations
 
 import importlib
-import inspect
 import os
 import sys
 import types
@@ -21,6 +20,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.machine import Machine, StateMachine
+from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.atoms import ATOMS
 
 _MAIN, _MAIN_ELSEWHERE = "__main__", "__mp_main__"
@@ -67,7 +67,7 @@ class TypeReference(msgspec.Struct, frozen=True):
             )
         try:
             if not isinstance(machine, StateMachine):  # its constructor would open the member's files
-                inspect.signature(kind).bind()
+                signature_of(kind).bind()
                 return blueprint
             initial = kind()
         except Exception as error:

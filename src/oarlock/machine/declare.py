@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, TypeVar, overload
 from oarlock.errors import UsageError
 from oarlock.machine.context import note_context
 from oarlock.machine.direct_calls import original_function, wrap_commands
+from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.versions import check_version, declare
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -132,7 +133,7 @@ def upgrade(to: int) -> Callable[[Function], Function]:
 
     def mark(function: Function) -> Function:
         setattr(_mark(function, "upgrade"), _OPTIONS, CommandOptions(to))
-        if len(inspect.signature(function).parameters) != 1:
+        if len(signature_of(function).parameters) != 1:
             raise UsageError(f"{function.__qualname__}: an upgrade takes no arguments besides self")
         return function
 
@@ -151,7 +152,7 @@ def after_restore(function: Function) -> Function:
     snapshots are verified, so it must not change anything outside its object either.
     """
     _mark(function, "hook")
-    if len(inspect.signature(function).parameters) != 1:
+    if len(signature_of(function).parameters) != 1:
         raise UsageError(f"{function.__qualname__}: a hook takes no arguments besides self")
     return function
 
@@ -197,7 +198,11 @@ def _mark(function: Function, kind: str) -> Function:
 
 def kind_of(function: object) -> str | None:
     """Return "command", "query", "upgrade", "hook", or None for anything else."""
-    return getattr(function, _KIND, None)
+    try:
+        kind = getattr(function, _KIND, None) if callable(function) else None
+    except Exception:  # A class may hold a lazy proxy, whose target does not exist yet.
+        return None
+    return kind if type(kind) is str else None
 
 
 def options_of(function: object) -> CommandOptions:
@@ -228,6 +233,8 @@ def commands_of(machine: type) -> dict[str, Callable[..., Any]]:
     found = {}
     for name in dir(machine):
         defined = [base.__dict__[name] for base in machine.__mro__ if name in base.__dict__]
+        if "command" not in map(kind_of, defined):
+            continue
         # compat-api: 0.1. A subclass may already use the name of a method that its battery has gained since.
         marked = {kind_of(each) for each in defined if each is defined[0] or not hasattr(each, _EXTENSION)}
         if "command" not in marked:
@@ -254,7 +261,7 @@ def queries_of(machine: type) -> list[Callable[..., Any]]:
 def hooks_of(machine: type) -> list[str]:
     """Return the names of the methods with `after_restore`, first those of base classes."""
     members = (item for base in reversed(machine.__mro__) for item in vars(base).items())
-    marked = (name for name, each in members if inspect.isfunction(each) and kind_of(each) == "hook")
+    marked = (name for name, each in members if kind_of(each) == "hook" and inspect.isfunction(each))
     return [*dict.fromkeys(marked)]
 
 

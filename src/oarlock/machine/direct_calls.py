@@ -115,7 +115,7 @@ def wrap_commands(machine: type, is_command: Callable[[object], bool]) -> None:
     """Wrap each command of a class and its base classes in a `GuardedCommand`."""
     for base in machine.__mro__:
         for name, value in list(vars(base).items()):
-            if inspect.isfunction(value) and is_command(value):
+            if is_command(value) and inspect.isfunction(value):
                 setattr(base, name, GuardedCommand(value))
 
 

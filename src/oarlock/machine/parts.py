@@ -64,11 +64,10 @@ def parts_of(machine: object) -> dict[str, Any]:
     For a subclass of `Parts`, the result includes every attribute that is a state machine. For classes that
     do not inherit from `Parts`, the result includes only the built-in data structures (`oarlock.batteries`).
     """
-    return {
-        name: each
-        for name, each in getattr(machine, "__dict__", {}).items()
-        if isinstance(each, StateMachine) and (isinstance(machine, Parts) or isinstance(each, GenericMachine))
-    }
+    own = getattr(machine, "__dict__", {})
+    if not isinstance(machine, Parts):  # `isinstance` would wake an attribute that is a lazy proxy.
+        own = {name: each for name, each in own.items() if issubclass(type(each), GenericMachine)}
+    return {name: each for name, each in own.items() if isinstance(each, StateMachine)}
 
 
 def parts_by_path(machine: object, *outer: object) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from typing import Any
 from oarlock.errors import UsageError
 from oarlock.machine.declare import Function
 from oarlock.machine.parts import parts_of
+from oarlock.machine.values.annotations import signature_of
 
 TopicsOf = Callable[[Any, Sequence[Any]], Sequence[Hashable] | None]
 """Returns the topics of a call, given the state machine and the arguments. None stands for all topics."""
@@ -28,7 +29,7 @@ def topic(parameter: str) -> Callable[[Function], Function]:
     """
 
     def declare(function: Function) -> Function:
-        names = list(inspect.signature(function).parameters)[1:]
+        names = list(signature_of(function).parameters)[1:]
         if parameter not in names:
             raise UsageError(f"{function.__qualname__}: a topic names a parameter, and it has {names}")
         place = names.index(parameter)
@@ -53,7 +54,7 @@ def topics(topics_of: TopicsOf) -> Callable[[Function], Function]:
 
 def supplies(function: Function) -> Function:
     """Declare that a command adds one item for workers, immediately unless it is given a `delay`."""
-    return _marked(function, _SUPPLIES, list(inspect.signature(function).parameters).index("delay") - 1)
+    return _marked(function, _SUPPLIES, list(signature_of(function).parameters).index("delay") - 1)
 
 
 def claims(function: Function) -> Function:

@@ -451,13 +451,22 @@ class Iterating(Written):
         self.counts, self.changed = {}, iter([1])
 
 
-class Underivable(Written):
+class PartlyTyped(Written):
     later: Undefined  # noqa: F821
+
+
+class Underivable(Written):
+    counts: ClassVar[Any]
 
 
 def test_a_new_restore_does_not_take_the_attributes_for_its_own_data() -> None:
     (source := member(Tally())).machine.counts["a"] = 1
-    for cls, counts in ((Written, {"a": 1}), (Iterating, {"a": 1}), (Migrating, {"A": 1})):
+    for cls, counts in (
+        (Written, {"a": 1}),
+        (PartlyTyped, {"a": 1}),
+        (Iterating, {"a": 1}),
+        (Migrating, {"A": 1}),
+    ):
         copied(source, member(tally := cls()))
         assert tally.counts == counts
     with pytest.raises(IncompatibleCode, match="accept a dictionary of attributes"):

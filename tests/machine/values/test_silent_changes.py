@@ -92,7 +92,8 @@ def test_a_deleted_attribute_of_a_battery_is_an_omission() -> None:
 
     adapter = enabled(prices := Prices())
     del prices.offer
-    assert adapter.capture().omissions == ["in the attribute offer, a deleted value would return"]
+    [omission] = adapter.capture().omissions
+    assert omission.startswith("in the attribute offer, a deleted value would return. To keep")
 
 
 # ---- Identity

@@ -32,7 +32,6 @@ from oarlock.machine.ports import Steps, TakesLong, UnreadableSnapshot, run_step
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.cursor import Chunks
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
-from oarlock.machine.snapshots.writer import OMISSION_ADVICE
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.runtime.pacing import with_rests
@@ -145,12 +144,9 @@ class CheckedMachine:
         then = (
             "so none is written"
             if self.adapter.backend.is_derived
-            else "and a restart or a backup would lose that"
+            else "so a restart or a backup would lose some state"
         )
-        omitted = (
-            f"a snapshot does not restore {label}: {each}, {then}. {OMISSION_ADVICE}"
-            for each in self.omissions
-        )
+        omitted = (f"a snapshot does not restore {label}, {then}: {each}" for each in self.omissions)
         return (
             *omitted,
             *filter(None, [self._outside_state.problem]),

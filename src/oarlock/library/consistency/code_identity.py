@@ -16,7 +16,7 @@ import msgspec
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.snapshots.contents import Program, is_known_library, package_of
+from oarlock.machine.snapshots.contents import describe, file_of, is_known_library, package_of
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 
@@ -90,9 +90,16 @@ class _Reach:
         given = [cls for each in adapter.commands.by_name.values() for cls in each.spec.classes]
         machines = [adapter.backend.machine, *adapter.parts]
         classes = [*map(type, machines), *adapter.backend.classes(), *given]
-        self.is_own = Program(classes).has
+        self._packages = {package_of(each.__module__) for each in classes}
+        self._surprises = adapter.backend.surprises
         self._classes = [each for each in dict.fromkeys(classes) if self.is_own(each.__module__)]
         self._read: dict[CodeType, tuple[str, list[str]]] = {}
+
+    def is_own(self, module: str) -> bool:
+        # compat-data: 0.5. Unlike `Program`, this follows libraries elsewhere. Otherwise, an upgrade would
+        # look like a change of the commands that use them, and a replay could be refused.
+        is_installed = "site-packages" in file_of(module)
+        return not is_known_library(module) and (not is_installed or package_of(module) in self._packages)
 
     def checksum(self, function: Any, machine: object) -> int:
         texts = set[str]()
@@ -111,11 +118,17 @@ class _Reach:
         looked_up = set[tuple[int, str]]()
         while left:
             name, value = left.pop()
-            value = _unwrapped(value)
-            if not issubclass(type(value), FunctionType | type | ModuleType):  # `isinstance` wakes proxies
-                yield name, value
-            elif seen.setdefault(id(value), marker := [value]) is marker:
-                left += self._follow(value, texts, names, scopes)
+            try:
+                value = _unwrapped(value)
+                if not issubclass(type(value), FunctionType | type | ModuleType):
+                    yield name, value
+                elif seen.setdefault(id(value), marker := [value]) is marker:
+                    left += self._follow(value, texts, names, scopes)
+            except Exception as error:  # For example, a lazy import fails.
+                self._surprises[f"code of {name}"] = (
+                    f"the code of {name or 'a method'} could not be checked ({describe(error)}), so a replay "
+                    "only notices a change of it by the results and the state"
+                )
             if not left:
                 new = {(place, each) for place, scope in enumerate(scopes) for each in names if each in scope}
                 left = [(each, scopes[place][each]) for place, each in new - looked_up]
@@ -164,7 +177,10 @@ class _Reach:
 
 
 def _is_leaf(value: Any) -> bool:
-    return layout(type(value)).kind is LEAF
+    try:
+        return layout(type(value)).kind is LEAF
+    except Exception:  # Its class refuses to be examined, which no leaf's does.
+        return False
 
 
 def _unwrapped(value: Any) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import gc
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, lru_cache, partial
@@ -13,10 +13,12 @@ from typing import Any
 
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import weight
 from oarlock.machine.snapshots.contents import (
     Program,
     all_attributes,
+    describe,
     is_collection,
     is_immutable,
     is_machine,
@@ -59,6 +61,15 @@ class OutsideState:
         if not (isinstance(backend, ObjectBackend) and backend.is_derived and backend.methods.derived):
             return
         self._pair: DerivedPair = backend.methods.derived
+        self._initial: dict[str, set[object]] | None = None
+        backend.veto = self.check
+        try:
+            self._note_initial_state()
+        except Exception as error:  # Looking at an object can run any code of its class.
+            self.problem = self._unchecked("", describe(error))
+
+    def _note_initial_state(self) -> None:
+        adapter, backend = self._adapter, self._adapter.backend
         commands = adapter.commands.by_name.values()
         classes = [type(each) for each in (backend.machine, *adapter.parts)]
         classes += [*backend.classes(), *(cls for each in commands for cls in each.spec.classes)]
@@ -73,40 +84,75 @@ class OutsideState:
         methods = [*(each.method for each in commands), *(each for _, each in adapter.commands.upgrades)]
         self._roots = [*methods, *classes, *Reach(self._program, helpers.values()).code()]
         self._initial = self._describe(self._reach())
-        backend.veto = self.check
 
     def _reach(self) -> Reach:
         """Follow the commands. An attribute that has grown large only adds the code that it had at first."""
         own = all_attributes(self._adapter.backend.machine)
-        helpers = [each for name, each in own.items() if id(each) == self._helpers.get(name)]
-        return Reach(self._program, [*self._roots, *filter(_is_small, helpers)])
+        helpers = [
+            (name, each)
+            for name, each in own.items()
+            if id(each) == self._helpers.get(name) and _is_small(each)
+        ]
+        return Reach(self._program, self._roots, helpers)
 
     def check(self) -> Callable[[], str]:
         """Look for changes. Return a function that also looks for sentinels, and returns `problem`.
 
         That function may walk the whole state, so it is left to the child that captures a large one.
         """
-        reach = self._reach()
-        now = self._describe(reach)
-        changed = [name for name in self._initial if now.get(name) != self._initial[name]]
-        for name in [*changed, *self._new_state(reach, now)][:1]:
+        if self._initial is None:
+            return lambda: self.problem
+        try:
+            reach = self._reach()
+            now = self._describe(reach)
+            changed = [name for name in self._initial if now.get(name) != self._initial[name]]
+            changed += self._new_state(reach, self._initial, now)
+        except Exception as error:
+            self.problem = self._unchecked("", describe(error))
+            return lambda: self.problem
+        for name in changed[:1]:
             self._changed = (
                 f"commands use {name}, which is no attribute of {self._adapter.commands.label}, but changes "
-                "or cannot be checked, so no snapshot is written: make it an annotated attribute, "
-                f'or declare caches=["{name}"] if it is not state'
+                "or cannot be checked, so no snapshot is written. If it is state, make it an annotated "
+                f"attribute. {self._as_cache(name)}"
             )
-        self.problem = self._changed or self.problem
+        unchecked = (
+            self._unchecked(*each) for each in reach.unchecked.items() if each[0] not in self._caches
+        )
+        if problem := next(unchecked, self._changed):
+            self.problem = problem
+            return lambda: problem
         return partial(self._conclude, reach)
 
     def _conclude(self, reach: Reach) -> str:
-        self.problem = self._changed or self._sentinel_problem(reach)
+        try:
+            self.problem = self._sentinel_problem(reach)
+        except MemoryError:
+            raise
+        except Exception as error:
+            self.problem = self._unchecked("", describe(error))
         return self.problem
 
-    def _new_state(self, reach: Reach, now: dict[str, set[object]]) -> Iterator[str]:
+    def _unchecked(self, name: str, error: str) -> str:
+        """Describe a failure to examine what a name refers to, or the commands as a whole."""
+        outcome = f"could not be checked ({error}), so no snapshot is written"
+        if name:
+            return f"commands use {name}, which {outcome}. {self._as_cache(name)}"
+        return (
+            f"whether commands keep state outside {self._adapter.commands.label} {outcome}: give it the "
+            "methods `snapshot` and `restore`"
+        )
+
+    def _as_cache(self, name: str) -> str:
+        return f"If it is not state, {declare_cache(type(self._adapter.backend.machine), name)}"
+
+    def _new_state(
+        self, reach: Reach, initial: Collection[str], now: dict[str, set[object]]
+    ) -> Iterator[str]:
         """Yield the names that did not exist at the start, unless they are constants of a late import."""
         uses = reach.uses()
         for name, value in reach.data:
-            if name not in self._initial and not now.get(name, set()) <= {None, False}:
+            if name not in initial and not now.get(name, set()) <= {None, False}:
                 is_assigned = name in uses.assigned or name in uses.assigned_globals
                 if is_assigned or not uses.only_reads(name, value):
                     yield name
@@ -114,7 +160,7 @@ class OutsideState:
     def _describe(self, reach: Reach) -> dict[str, set[object]]:
         uses, found = reach.uses(), dict[str, set[object]]()
         for name, value in reach.data:
-            if name not in self._caches:
+            if name not in self._caches and name not in reach.unchecked:
                 found.setdefault(name, set()).add(self._fingerprint(name, value, uses))
         return found
 
@@ -135,7 +181,7 @@ class OutsideState:
         ):
             return object()
         if layout(type(value)).kind is OBJECT and not self._program.has(type(value).__module__):
-            is_random = "random" in type(value).__module__.split(".")
+            is_random = "random" in str(type(value).__module__).split(".")
             if not (is_random or (is_collection(value) and uses.consults(name))):
                 return None  # a client or a metric of some library
         return _checksum(value)
@@ -153,7 +199,8 @@ class OutsideState:
             if name in pair.settings | pair.constants
         ]
         state = {name: each for name, each in pair.snapshot(machine).items() if name not in pair.settings}
-        sentinels = dict(self._sentinels([*reach.data, *own], reach.uses()))
+        data = [(name, each) for name, each in reach.data if name not in reach.unchecked]
+        sentinels = dict(self._sentinels([*data, *own], reach.uses()))
         for attribute, value in state.items() if sentinels else ():
             for holder in walk([[value]]):
                 for name in filter(None, map(sentinels.get, map(id, items_of(holder)))):

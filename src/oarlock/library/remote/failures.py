@@ -51,7 +51,7 @@ def known_to(machines: Collection[object]) -> FindClass:
     scopes += [vars(sys.modules[name]) for name in sorted(modules) if name in sys.modules]
     candidates = [*vars(builtins).values(), *vars(errors).values()]
     candidates += [value for scope in scopes for value in scope.values()]
-    kinds = [each for each in candidates if isinstance(each, type)]
+    kinds = [each for each in candidates if issubclass(type(each), type)]  # `isinstance` wakes proxies.
 
     def find(module: str, name: str) -> type | None:
         named = {module_of(kind): kind for kind in kinds if kind.__qualname__ == name and _is_accepted(kind)}

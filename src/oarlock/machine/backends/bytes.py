@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from inspect import signature
 from itertools import chain, groupby
 from typing import Any, cast
 
@@ -36,6 +35,7 @@ from oarlock.machine.ports import (
 )
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, KnownSums, StateSums
+from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.calls import decode_call
 
 Dispatch = Callable[[Sequence[Command], int], list[Any]]
@@ -82,7 +82,7 @@ class BytesBackend(Backend):
         if (
             not callable(self._checksum)
             or kind_of(self._checksum)
-            or [*signature(self._checksum).parameters] != ["capture"]
+            or [*signature_of(self._checksum).parameters] != ["capture"]
         ):
             self._checksum = None  # the class has its own use for this name
         self._results: dict[int, Any] = {}

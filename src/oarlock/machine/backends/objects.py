@@ -15,6 +15,7 @@ from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import Capture, CaptureFailed
+from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import Stepwise, finish
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.methods import SnapshotMethods
@@ -61,6 +62,12 @@ class ObjectBackend(Backend):
                 self.no_snapshots = str(error)
         if methods is not None and methods.derived is not None:
             self.no_snapshots = methods.derived.doubt
+        for initial in methods.initial_states() if methods is not None else ():
+            if initial.problem:
+                self.surprises[initial.problem] = (
+                    f"{initial.problem}, so snapshots are not verified, and loading one does not reset the "
+                    "caches: rebuild them in a method with @oarlock.after_restore"
+                )
         self._loader = None if methods is None else StateReader(methods)
         self._writer = None if self._loader is None or self.no_snapshots else StateWriter(self._loader)
         self._methods = None if self._writer is None else methods
@@ -131,8 +138,8 @@ class ObjectBackend(Backend):
                 self._local.setdefault(path, set()).add(name)
                 self.surprises[f"{path}.{name}"] = (
                     f"a query changes the attribute {f'{path}.{name}'.lstrip('.')}, so the members do not "
-                    "compare it: let queries only read it (a defaultdict with `get`), or declare "
-                    f'caches=["{name}"]'
+                    "compare it: let queries only read it (a defaultdict with `get`), or "
+                    f"{declare_cache(type(self._owners[path]), name)}"
                 )
 
     def without_local(self, sums: StateSums) -> StateSums:
@@ -208,7 +215,7 @@ class ObjectBackend(Backend):
         for name in self.loader.outdated_settings(prepared):
             self.surprises[f".{name}"] = (
                 f"the attribute {name} has a new initial value, but keeps the stored one: if it is a "
-                f'setting, declare caches=["{name}"]'
+                f"setting, {declare_cache(type(self.machine), name)}"
             )
         stale = self.loader.restore(prepared, used=used or self._queried)
         self._has_loaded |= bool(applied_index)
@@ -252,7 +259,7 @@ def _outline(machine: StateMachine) -> dict[str, Any]:
     """Return what is cheap to see of each attribute: its size, or its value if it is a scalar."""
     return {
         name: len(each)
-        if isinstance(each, (dict, list, set))
+        if issubclass(type(each), (dict, list, set))  # `isinstance` would wake a lazy proxy.
         else each
         if type(each) in ATOMS
         else type(each)

@@ -118,10 +118,15 @@ class Anchors:
 
 
 def _steps(value: Any) -> dict[Any, Any]:
-    kind = layout(type(value)).kind
-    if kind is OBJECT:
-        return {} if isinstance(value, CopyOnWriteMachine) else attributes(value)
-    return value if kind is MAP else dict(enumerate(value)) if kind is SEQUENCE else {}
+    try:
+        kind = layout(type(value)).kind
+        if kind is OBJECT:
+            return {} if issubclass(type(value), CopyOnWriteMachine) else attributes(value)
+        return value if kind is MAP else dict(enumerate(value)) if kind is SEQUENCE else {}
+    except MemoryError:
+        raise
+    except Exception:  # No snapshot stores what cannot be read, so there is no anchor in it.
+        return {}
 
 
 def _held(cache: Any, targets: Collection[int]) -> list[int]:
@@ -173,10 +178,15 @@ def replace_all(machine: Any, replacements: dict[int, Any]) -> None:
     """Replace each reference to some objects, because the loaded state may share them."""
 
     def inside(value: Any) -> list[Any]:
-        kind = layout(type(value)).kind
-        if isinstance(value, CopyOnWriteMachine) and value is not machine:
+        if issubclass(type(value), CopyOnWriteMachine) and value is not machine:
             return []
-        steps = all_attributes(value) if kind is OBJECT else _steps(value)
+        try:
+            kind = layout(type(value)).kind
+            steps = all_attributes(value) if kind is OBJECT else _steps(value)
+        except MemoryError:
+            raise
+        except Exception:  # An unbound proxy holds nothing of the loaded state.
+            return []
         for step in [step for step, each in steps.items() if id(each) in replacements]:
             if kind is OBJECT:
                 set_attribute(value, step, replacements[id(steps[step])])

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import site
 import sys
+import sysconfig
 from collections.abc import Callable, Iterable, Iterator, Sized
+from functools import cache
 from itertools import accumulate, count
+from textwrap import shorten
 from types import (
     BuiltinFunctionType,
     FunctionType,
@@ -36,8 +41,41 @@ class Program:
         self._packages = {package_of(each.__module__) for each in classes}
 
     def has(self, module: str) -> bool:
-        installed = "site-packages" in (getattr(sys.modules.get(module), "__file__", None) or "")
-        return not is_known_library(module) and (not installed or package_of(module) in self._packages)
+        # The `__module__` of a proxy's class, or of a Cython function's, is a descriptor.
+        if not isinstance(module, str) or is_known_library(module):
+            return False
+        return package_of(module) in self._packages or not is_installed(file_of(module))
+
+
+def globals_of(module: Any) -> dict[str, Any]:
+    """Return the namespace of a module. Unlike `vars`, this does not execute a lazily imported one."""
+    try:
+        namespace: dict[str, Any] = object.__getattribute__(module, "__dict__")
+    except Exception:  # `sys.modules` may hold any object.
+        return {}
+    return namespace
+
+
+def file_of(module: str) -> str:
+    """Return the file of a loaded module, or ""."""
+    return str(globals_of(sys.modules.get(module)).get("__file__") or "")
+
+
+def is_installed(file: str) -> bool:
+    """Whether a file is among this interpreter's libraries, or among another's that are on the path."""
+    return file.startswith(_library_directories()) or "site-packages" in file or "dist-packages" in file
+
+
+@cache
+def _library_directories() -> tuple[str, ...]:
+    found = {*site.getsitepackages(), site.USER_SITE, *map(sysconfig.get_path, ("purelib", "platlib"))}
+    # On Windows, `site` also lists the root of the environment, where the application may be.
+    return tuple(os.path.join(each, "") for each in found if each and each != sys.prefix)
+
+
+def describe(error: BaseException) -> str:
+    """Describe on one line why an analysis has failed."""
+    return f"{type(error).__name__}: {shorten(str(error), 200)}"
 
 
 def package_of(module: str) -> str:
@@ -64,7 +102,20 @@ def owner_of(value: Any) -> Any:
 
 
 def items_of(value: Any) -> list[Any]:
-    """Return what a value holds directly: its keys, items and attributes, or the owner of a method."""
+    """Return what a value holds directly: its keys, items and attributes, or the owner of a method.
+
+    An object that refuses to be read, like an unbound proxy, has no items and is not `is_self_contained`.
+    """
+    try:
+        return read_items(value)
+    except MemoryError:
+        raise
+    except Exception:
+        return []
+
+
+def read_items(value: Any) -> list[Any]:
+    """Like `items_of`, but raise what the object raises."""
     kind = layout(type(value)).kind
     if kind is LEAF:
         return [] if (owner := owner_of(value)) is None else [owner]
@@ -115,23 +166,36 @@ def is_fixed(value: Any) -> bool:
 def is_mutable(value: Any) -> bool:
     """Whether an object itself can change."""
     cls = type(value)
-    if layout(cls).kind is not LEAF:
-        return layout(cls).mutable
+    try:
+        kind, mutable, _ = layout(cls)
+    except Exception:  # Its class refuses to be examined.
+        return True
+    if kind is not LEAF:
+        return mutable
     return issubclass(cls, bytearray | count) or (is_resource(cls) and not is_stateless(value))
 
 
 def is_collection(value: Any) -> bool:
     """Whether an object of a library is known to hold data, like a `SortedList` or a random generator."""
     cls = type(value)
-    if cls is SimpleNamespace or "random" in cls.__module__.split("."):
+    if cls is SimpleNamespace or "random" in str(cls.__module__).split("."):
         return True
     return issubclass(cls, Sized) and cls.__module__ != "os" and not hasattr(cls, "close")
 
 
 def is_self_contained(value: Any, program: Program) -> bool:
     """Whether a value holds only data and references to state machines: no resource and no callback."""
+    try:
+        return _holds_only_data(value, program)
+    except MemoryError:
+        raise
+    except Exception:
+        return False
+
+
+def _holds_only_data(value: Any, program: Program) -> bool:
     keys: list[Any] = []  # functions such as the `key` of a sorted collection
-    for each in walk([value], outside_machines):
+    for each in walk([value], lambda holder: [] if is_machine(holder) else read_items(holder)):
         cls, kind = type(each), layout(type(each)).kind
         if is_machine(each) or issubclass(cls, type):
             continue

@@ -14,11 +14,20 @@ from typing import Any
 import msgspec
 
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.snapshots.advice import annotate, declare_cache
 from oarlock.machine.snapshots.chance import drawn_attributes
-from oarlock.machine.snapshots.contents import Program, all_attributes, is_self_contained
-from oarlock.machine.snapshots.copies import count_arguments
+from oarlock.machine.snapshots.contents import (
+    Program,
+    all_attributes,
+    describe,
+    is_machine,
+    is_self_contained,
+    owner_of,
+)
+from oarlock.machine.snapshots.copies import copy_of, count_arguments
 from oarlock.machine.snapshots.initial import InitialState
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, mutable_ids
+from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE, attribute_hints
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.generics import hints_of
@@ -38,11 +47,14 @@ class DerivedPair:
     a *constant*, which is never stored. The trial restore finds a constant that has changed nevertheless.
 
     What the bytecode says never decides whether a snapshot can be loaded, because a harmless deployment or
-    another Python may change that verdict. It only decides what is written.
+    another Python may change that verdict. It only decides what is written, and if the analysis fails,
+    nothing is written.
 
     Attributes:
         type: The type of the state: a `TypedDict` of the attributes.
         settings, constants: The names of those attributes.
+        unstorable: Why an annotated attribute cannot be stored, by its name.
+        untyped: Those of them whose annotation is at fault, so that they may well be state.
         doubt: Why a snapshot might lose state, so that none may be written, or "".
         stored_settings: The settings that stay state, because an earlier snapshot has them.
         checksums: The checksum of each setting, and of each constant that commands could read.
@@ -56,17 +68,53 @@ class DerivedPair:
 
     def __init__(self, machine: StateMachine) -> None:
         cls, own = type(machine), attributes(machine)
-        hints = _annotations_of(cls)
-        changes = Changes(machine, COMMANDS, _classes_in(hints.values()))
+        annotated = _annotations_of(cls)
         parts = {name: each for name, each in own.items() if _is_part(each)}
-        hints |= {name: hints_of(each.snapshot, each).get("return", Any) for name, each in parts.items()}
-        unstored = _unstored_among({name: own[name] for name in own if name not in parts}, hints)
-        self.constants = frozenset(unstored)
-        hints = {name: each for name, each in hints.items() if name not in unstored}
-        doubtful, shared = _doubtful_among(own, self.constants, changes), _class_values(machine)
-        doubts = [*(unstored[name] for name in doubtful), *_doubts_about(cls, shared, changes)]
-        self.settings = _settings_among(machine, (own.keys() & hints.keys()) - parts.keys(), changes)
+        hints = annotated | {
+            name: hints_of(each.snapshot, each).get("return", Any) for name, each in parts.items()
+        }
+        errors = {
+            name: _error_of_storing(each, own, name) for name, each in hints.items() if name not in parts
+        }
+        self.unstorable = {name: error for name, error in errors.items() if error}
+        self.untyped = [
+            name for name in self.unstorable if name not in own or isinstance(hints[name], Exception)
+        ]
+        hints = {name: each for name, each in hints.items() if name not in self.unstorable}
+        self.constants = frozenset(own.keys() - hints.keys())
+        self._machine, self._names = machine, list(hints)
+        self.type = typing.cast(Any, typing.TypedDict)(cls.__name__, hints, total=False)
+
+        self.settings: frozenset[str] = frozenset()
         self.stored_settings: frozenset[str] = frozenset()
+        self.inputs: list[str] = []
+        self.checksums: dict[str, int] = {}
+        self.popped_sets: list[str] = []
+        self.is_new = True
+        self._properties: list[str] = []
+        """The cached properties that commands may fill. Oarlock 0.3 has kept them, along with the log."""
+        try:
+            doubtful, doubts = self._analyze(annotated)
+        except Exception as error:  # Looking at an object can run any code of its class.
+            doubtful = [*self.constants]
+            doubts = [
+                f"what its commands change could not be checked ({describe(error)}): give it the methods "
+                "`snapshot` and `restore`"
+            ]
+        self.initial = InitialState(machine, self.constants, doubtful)
+        self.doubt = doubts[0] if doubts else _doubt_about_copies(cls, self.initial)
+        self._blank: dict[str, Any] = {}
+        """The initial state, if the state machine as a whole cannot be copied."""
+        if self.initial.copy is None:
+            self._blank = copy_of({name: own[name] for name in hints if name in own}, [(machine, machine)])
+
+    def _analyze(self, annotated: dict[str, Any]) -> tuple[list[str], list[str]]:
+        """Read the commands' code. Return the constants that they could change, and the reasons for doubt."""
+        machine, cls, own = self._machine, type(self._machine), attributes(self._machine)
+        changes = Changes(machine, COMMANDS, _classes_in(annotated.values()))
+        doubtful, shared = _doubtful_among(own, self.constants, changes), _class_values(machine)
+        plain = {name for name in self._names if name in own and not _is_part(own[name])}
+        self.settings = _settings_among(machine, plain, changes)
         unchanged = self.settings | self.constants.difference(doubtful)
         self.inputs = sorted(filter(changes.could_read, unchanged))
         self.checksums = {
@@ -76,13 +124,31 @@ class DerivedPair:
         self.is_new = bool(shared or self.constants) or _has_state_as_cache(machine)
         properties = caches_of(cls) - declared_by(cls).caches
         self._properties = sorted(filter(changes.could_read, properties)) if self.is_new else []
-        """The cached properties that commands may fill. Oarlock 0.3 has kept them, along with the log."""
-        self._machine, self._names = machine, list(hints)
-        self.initial = InitialState(machine, self.constants, doubtful)
-        if not self.initial.has_twins:
-            doubts.append("it holds a resource that is not one of its caches")
-        self.doubt = doubts[0] if doubts else ""
-        self.type = typing.cast(Any, typing.TypedDict)(cls.__name__, hints, total=False)
+        return doubtful, [
+            *map(self._doubt_about, [*self.untyped, *doubtful]),
+            *_doubts_about(cls, shared, changes),
+        ]
+
+    def _doubt_about(self, name: str) -> str:
+        """Describe an attribute that may be state but is not stored, with the declarations that settle it."""
+        cls = type(self._machine)
+        as_cache = f"If it is not state, {declare_cache(cls, name)}"
+        if name in self.unstorable:
+            return f"the attribute {name} cannot be stored: {self.unstorable[name]}. {as_cache}"
+        as_state = "store it in `snapshot` and `restore`"
+        if self.lacks_annotation(name):
+            as_state = annotate(cls, name, attributes(self._machine)[name])
+        return (
+            f"the attribute {name} is neither annotated in its body nor one of its caches, and commands "
+            f"could change it. If it is state, {as_state}. {as_cache}"
+        )
+
+    def lacks_annotation(self, name: str) -> bool:
+        """Whether an attribute has no annotation, and could be stored with one."""
+        own = attributes(self._machine)
+        if name not in own or name in self._names or name in self.unstorable:
+            return False
+        return not _error_of_storing(_storable(type(own[name])), own, name)
 
     def snapshot(self, machine: Any) -> dict[str, Any]:
         own = attributes(machine)
@@ -99,7 +165,8 @@ class DerivedPair:
         }
 
     def _is_initial(self, name: str, value: Any) -> bool:
-        return not Comparison().differences(value, _stored(attributes(self.initial.copy)[name]))
+        initial = self._blank or attributes(self.initial.copy)
+        return not Comparison().differences(value, _stored(initial[name]))
 
     def changed_settings(self, stored: dict[str, int]) -> list[str]:
         """Return the attributes whose checksum a snapshot has in place of a value, and that have another."""
@@ -137,7 +204,8 @@ class DerivedPair:
         return twin
 
     def restore(self, machine: Any, state: dict[str, Any]) -> None:
-        initial, own = self.initial.attributes_for(machine), dict(attributes(machine))
+        initial = self.initial.attributes_for(machine) or copy_of(self._blank, [(machine, machine)])
+        own = dict(attributes(machine))
         if machine is self._machine:
             self.stored_settings = self.settings.intersection(state)
         for name in self._names:
@@ -155,10 +223,10 @@ class DerivedPair:
 
 
 def _annotations_of(cls: type) -> dict[str, Any]:
-    """Return the types of the attributes that a class annotates, except for caches. Raises `TypeError`."""
+    """Return the `attribute_hints` of a class, except for caches. Raises `TypeError`."""
     hints = {
         name: _storable(hint)
-        for name, hint in typing.get_type_hints(cls, include_extras=True).items()
+        for name, hint in attribute_hints(cls).items()
         if (typing.get_origin(hint) or hint) is not typing.ClassVar and name not in caches_of(cls)
     }
     if not hints:
@@ -175,18 +243,14 @@ def _classes_in(hints: Iterable[Any]) -> list[type]:
     return found
 
 
-def _unstored_among(own: dict[str, Any], hints: dict[str, Any]) -> dict[str, str]:
-    """Return the attributes that cannot be stored, each with the reason why it must not be state."""
-    reasons = {}
-    for name, value in own.items():
-        if name not in hints:
-            reasons[name] = (
-                f"the attribute {name} is neither annotated in its body nor one of its caches, and commands "
-                "could change it: annotate it if it is state, and list it only if it is not"
-            )
-        elif error := _error_of_storing(hints[name], _stored(value)):
-            reasons[name] = f"commands could change the attribute {name}, which cannot be stored: {error}"
-    return reasons
+def _doubt_about_copies(cls: type, initial: InitialState) -> str:
+    """Say why there can be no trial restore, or return ""."""
+    if initial.resources:
+        names = ", ".join(initial.resources)
+        return f"{names} cannot be copied. If that is not state, {declare_cache(cls, *initial.resources)}"
+    if hasattr(cls, "__del__"):
+        return "its `__del__` would also run for the copies that verify a snapshot: remove that method"
+    return "" if initial.has_twins else initial.problem or "it cannot be copied to verify a snapshot"
 
 
 def _doubtful_among(own: dict[str, Any], constants: frozenset[str], changes: Changes) -> list[str]:
@@ -195,13 +259,18 @@ def _doubtful_among(own: dict[str, Any], constants: frozenset[str], changes: Cha
     return [name for name in own if name in constants and not changes.is_constant(name, own[name], state)]
 
 
-def _error_of_storing(hint: Any, value: Any) -> str:
+def _error_of_storing(hint: Any, own: dict[str, Any], name: str) -> str:
+    """Say why an attribute, which may have no value yet, cannot be stored as a type, or return ""."""
+
     def fields(each: Any) -> Any:
         return list(each) if type(each) is deque else fields_of(each)
 
+    if isinstance(hint, Exception):
+        return f"{hint}: {TYPE_CHECKING_ADVICE}" if isinstance(hint, NameError) else describe(hint)
     try:
         codec = Codec(hint, pinned=True)
-        codec.load(msgspec.msgpack.encode(codec.tagged(value, tags=True), enc_hook=fields))
+        if name in own:
+            codec.load(msgspec.msgpack.encode(codec.tagged(_stored(own[name]), tags=True), enc_hook=fields))
     except Exception as error:
         return f"{type(error).__name__}: {error}"
     return ""
@@ -224,7 +293,8 @@ def _popped_sets(own: dict[str, Any], changes: Changes) -> list[str]:
 def _has_state_as_cache(machine: StateMachine) -> bool:  # compat-level: 2
     """Whether a cache is an object of the state, or a method of one."""
     caches = (each for name, each in all_attributes(machine).items() if name in caches_of(type(machine)))
-    return any(holds(attributes(machine), getattr(each, "__self__", each)) for each in caches)
+    targets = (each if (owner := owner_of(each)) is None else owner for each in caches)
+    return any(holds(attributes(machine), each) for each in targets)
 
 
 def _class_values(machine: StateMachine) -> list[str]:
@@ -242,11 +312,14 @@ def _class_values(machine: StateMachine) -> list[str]:
 def _doubts_about(cls: type, names: list[str], changes: Changes) -> Iterator[str]:
     for name in names:
         if not changes.is_setting(name, inspect.getattr_static(cls, name)):
-            yield f"the value of {name} belongs to the class: assign it in __init__"
+            yield (
+                f"the value of {name} belongs to the class. If it is state, assign it in __init__. If it is "
+                f"not state, {declare_cache(cls, name)}"
+            )
 
 
 def _is_part(value: Any) -> bool:
-    return isinstance(value, StateMachine) and hasattr(value, "snapshot") and hasattr(value, "restore")
+    return is_machine(value) and hasattr(value, "snapshot") and hasattr(value, "restore")
 
 
 def _storable(hint: Any) -> Any:

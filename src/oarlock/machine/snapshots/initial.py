@@ -16,6 +16,7 @@ from oarlock.machine.snapshots.anchors import Anchors, set_attributes
 from oarlock.machine.snapshots.contents import (
     Program,
     all_attributes,
+    describe,
     is_immutable,
     is_larger,
     is_machine,
@@ -44,6 +45,8 @@ class InitialState:
     Attributes:
         copy: A copy of the state machine, which nothing may change. It shares what cannot be copied.
         has_twins: Whether the state machine holds no resource other than its caches.
+        resources: The attributes that hold such resources.
+        problem: Why the attributes could not be examined or copied, or "". The caches are then never reset.
     """
 
     def __init__(
@@ -59,20 +62,37 @@ class InitialState:
         self._program = Program([type(machine)])
         self._anchors = Anchors(machine, {*self._caches, *constants})
         self._live_anchors = self._anchors.of(machine)
-        own = all_attributes(machine)
-        self._initial_names = {*own}
+        self._initial_names = {*all_attributes(machine)}
+        self._untouched: dict[str, Any] = {}
+        """The large caches that a twin does not need a copy of."""
+        self._tables: set[str] = set()
+        """The large caches that nothing changes, such as a catalogue."""
+        self._connections: list[Any] = []
+        """The objects in caches that belong to this process, and are never copied."""
+        self._shared: list[Any] = []
+        self.copy: Any = None
+        self.has_twins, self._is_copy_needed = False, copied
+        self.resources: list[str] = []
+        self.problem = ""
+        try:
+            self._examine(doubtful)
+        except Exception as error:  # Looking at an object can run any code of its class.
+            self.copy, self.has_twins = None, False
+            self.problem = (
+                f"the attributes of {type(machine).__name__} could not be checked ({describe(error)})"
+            )
+
+    def _examine(self, doubtful: Collection[str]) -> None:
+        """Classify the caches, and make the copy."""
+        machine, own = self._machine, all_attributes(self._machine)
         caches = {name: each for name, each in own.items() if name in self._caches}
         self._untouched = self._unchanged_by(["hook"], self._large_among(caches))
-        """The large caches that a twin does not need a copy of."""
         tables = self._unchanged_by([*COMMANDS, "query"], self._untouched)
         caches = {name: each for name, each in caches.items() if name not in tables}
         self._tables = {*tables}
-        """The large caches that nothing changes, such as a catalogue."""
         self._connections = [each for cache in caches.values() for each in self._connections_in(cache)]
-        """The objects in caches that belong to this process, and are never copied."""
         self._shared = [*self._connections, *tables.values(), *(own[name] for name in doubtful)]
-        self.copy, self.has_twins, self._is_copy_needed = None, False, copied
-        if copied:
+        if self._is_copy_needed:
             self._copy_machine(is_whole=not doubtful)
         objects = {name: each for name, each in caches.items() if layout(type(each)).kind is OBJECT}
         self._memos = _memos_among(objects, machine) if objects else set()
@@ -100,8 +120,11 @@ class InitialState:
         if not caches:
             return {}
         methods = [getattr(type(self._machine), name, None) for name in ("snapshot", "restore")]
-        changes = Changes(self._machine, kinds, methods)
-        return {name: each for name, each in caches.items() if changes.leaves_alone(name, each)}
+        try:
+            changes = Changes(self._machine, kinds, methods)
+            return {name: each for name, each in caches.items() if changes.leaves_alone(name, each)}
+        except Exception:  # In doubt, the code changes all of them.
+            return {}
 
     def _connections_in(self, cache: Any) -> Iterator[Any]:
         def is_container(value: Any) -> bool:
@@ -130,8 +153,18 @@ class InitialState:
         if (copy := self._try_copy(machine, resources)) is None:
             resources += [each for each in own if self._try_copy([each], [*resources, machine]) is None]
             copy = self._try_copy(machine, resources)
+        if copy is None:
+            self._note_uncopyable_cache([*resources, machine])
         self._shared += resources
+        self.resources = [
+            name for name, value in attributes(machine).items() if any(value is each for each in resources)
+        ]
         self.copy, self.has_twins = copy, is_whole and copy is not None and not resources
+
+    def _note_uncopyable_cache(self, kept: list[Any]) -> None:
+        for name, each in all_attributes(self._machine).items():
+            if name in self._caches and self._try_copy([each], kept) is None:
+                self.problem = f"`copy.deepcopy` fails for a container in the cache {name} (use a plain one)"
 
     def _is_shared(self, value: Any) -> bool:
         return any(value is each for each in self._shared)
@@ -261,14 +294,17 @@ class InitialState:
 
 def _memos_among(caches: dict[str, Any], machine: Any) -> set[str]:
     """Return those caches that commands or queries could both change and consult."""
-    changes = Changes(machine, (*COMMANDS, "query"))
-    state = mutable_ids(attributes(machine).values())
-    return {
-        name
-        for name, each in caches.items()
-        if name in changes.uses.assigned
-        or (changes.uses.consults(name) and changes.could_change(name, each, state))
-    }
+    try:
+        changes = Changes(machine, (*COMMANDS, "query"))
+        state = mutable_ids(attributes(machine).values())
+        return {
+            name
+            for name, each in caches.items()
+            if name in changes.uses.assigned
+            or (changes.uses.consults(name) and changes.could_change(name, each, state))
+        }
+    except Exception:  # In doubt, a cache is reset, which its commands have to tolerate at any time.
+        return {*caches}
 
 
 def machines_in(machine: Any) -> list[Any]:

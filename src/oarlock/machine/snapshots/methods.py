@@ -27,6 +27,7 @@ from oarlock.machine.snapshots.state_capture import (
     Drop,
 )
 from oarlock.machine.snapshots.state_sums import columns_of
+from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.compatibility import Types, checksum
 from oarlock.machine.values.generics import hints_of
@@ -144,8 +145,6 @@ class SnapshotMethods:
         """Derive both methods from the annotations in the class body. Raises `UsageError` with the reason."""
         try:
             return SnapshotMethods(machine, derived=DerivedPair(machine))
-        except NameError as error:
-            raise UsageError(f"{error}: import the type outside `if TYPE_CHECKING`") from None
         except Exception as error:  # the class works without snapshots, whatever its annotations are
             raise UsageError(str(error)) from None
 
@@ -271,9 +270,16 @@ class SnapshotMethods:
 
         def drop(name: str, value: Any) -> None:
             harmless = not {checksum(value), ANY_VALUE}.isdisjoint(defaults.get(name, ()))
+            if self.derived is not None and name in self.derived.untyped:
+                harmless = False  # Nothing would set the attribute back to that default.
             if not (
                 harmless or (self.is_derived and name in self.declared.caches)
             ) and not self.declared.is_retired(name, version):
+                if self.derived is not None and name in self.derived.unstorable:
+                    raise IncompatibleCode(
+                        f"the snapshot has the attribute {name}, which {self.name} cannot read: "
+                        f"{self.derived.unstorable[name]}"
+                    )
                 raise IncompatibleCode(
                     f"the snapshot has the field or part {name!r:.100}, which {self.name} does not have. "
                     "Run code that has it, or declare it as retired to delete it permanently"
@@ -303,7 +309,7 @@ def _method(machine: StateMachine, name: str, parameters: int) -> Callable[..., 
     if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
         raise UsageError(f"{label} cannot be async, because the state must not change while it runs")
     try:
-        inspect.signature(method).bind(*[None] * parameters)
+        signature_of(method).bind(*[None] * parameters)
     except (TypeError, ValueError):
         wanted = "no argument" if parameters == 0 else "one argument, the state,"
         raise UsageError(f"{label} must take {wanted} in addition to self") from None
@@ -313,5 +319,5 @@ def _method(machine: StateMachine, name: str, parameters: int) -> Callable[..., 
 def _type_of_state(machine: StateMachine, snapshot: Callable[..., Any], restore: Callable[..., Any]) -> Any:
     """Return the annotation of `restore`'s parameter, or else `snapshot`'s return annotation."""
     given, taken = hints_of(snapshot, machine), hints_of(restore, machine)
-    parameter = next(iter(inspect.signature(restore).parameters))
+    parameter = next(iter(signature_of(restore).parameters))
     return taken.get(parameter, given.get("return", Any))

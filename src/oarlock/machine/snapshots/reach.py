@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import sys
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from inspect import getattr_static
 from types import FunctionType, ModuleType
 from typing import Any
 
+from msgspec import Struct
+
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.direct_calls import original_function
-from oarlock.machine.snapshots.contents import Program, is_machine, items_of, package_of
+from oarlock.machine.snapshots.contents import Program, describe, globals_of, is_machine, items_of, package_of
 from oarlock.machine.snapshots.uses import CONSTRUCTORS, Uses, codes_in, names_in
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.graph import OBJECT, layout
-from oarlock.machine.values.pydantic_models import is_model
 
 _NO_COMMANDS = frozenset({"__init_subclass__", "__class_getitem__", "snapshot", "restore", *CONSTRUCTORS})
 """The methods of a state machine that only run in a command if it calls them by name."""
@@ -29,13 +32,15 @@ class Reach:
 
     Args:
         roots: Functions, classes, and objects whose methods may be called.
+        named: More roots, each with its name.
 
     Attributes:
         functions: The application's functions that may be called.
         data: The globals, class attributes and variables of closures that the functions name.
+        unchecked: Why an object could not be followed, by the name that has led to it, or "" for a root.
     """
 
-    def __init__(self, program: Program, roots: Iterable[Any]) -> None:
+    def __init__(self, program: Program, roots: Iterable[Any], named: Iterable[tuple[str, Any]] = ()) -> None:
         self._program = program
         self.functions: list[FunctionType] = []
         self._names: set[str] = set()
@@ -43,10 +48,15 @@ class Reach:
         self._seen: dict[int, Any] = {}
         self._looked_up: set[tuple[int, str]] = set()
         self.data: list[tuple[str, Any]] = []
-        self._left = [*roots]
+        self.unchecked: dict[str, str] = {}
+        self._left = [*(("", each) for each in roots), *named]
         while self._left:
             while self._left:
-                self._visit(self._left.pop())
+                name, value = self._left.pop()
+                try:
+                    self._visit(name, value)
+                except Exception as error:  # Looking at an object can run any code of its class.
+                    self.unchecked[name] = describe(error)
             for scope in self._scopes:
                 self._look_up(scope)
 
@@ -68,24 +78,25 @@ class Reach:
             return _wrapped_by(value)
         return [*_samples_of(items_of(value)), *_wrapped_by(value), *_factories_of(value)]
 
-    def _visit(self, value: Any) -> None:
+    def _visit(self, name: str, value: Any) -> None:
         if type(value) in ATOMS or id(value) in self._seen:
             return
         cls = type(value)  # `isinstance` would wake a proxy
         self._seen[id(value)] = value
-        self._left += self._inside(value)
+        self._left += [(name, each) for each in self._inside(value)]
         if cls is FunctionType:
             self._visit_function(value)
         elif issubclass(cls, ModuleType):
-            if self._program.has(value.__name__):
+            if self._program.has(globals_of(value).get("__name__", "")):
+                vars(value)  # A lazy import may fail here.
                 self._scopes.append(value)
         elif not issubclass(cls, type):
-            self._left.append(cls)
+            self._left.append((name, cls))
         elif self._program.has(value.__module__):
             self._scopes.append(value)
-            self._left += value.__mro__
-            for name, factory in () if _is_machine_class(value) else default_factories(value):
-                self._add(name, factory)
+            self._left += [(name, base) for base in value.__mro__]
+            for field, factory in () if _is_machine_class(value) else default_factories(value):
+                self._add(field, factory)
 
     def _visit_function(self, function: FunctionType) -> None:
         # The methods that `dataclass` and attrs write have no file, and belong to no class statement.
@@ -99,7 +110,7 @@ class Reach:
             if name in function.__globals__:
                 self._add(name, function.__globals__[name])
             elif name in sys.modules:  # the function may import it
-                self._left.append(sys.modules[name])
+                self._left.append((name, sys.modules[name]))
         for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
             with suppress(ValueError):  # it is not assigned yet
                 self._add(name, cell.cell_contents)
@@ -126,10 +137,15 @@ class Reach:
         if _is_machine_class(scope) and (name in _NO_COMMANDS or kind_of(value) == "query"):
             return False
         # Operators, validators and `getattr` call a method without naming it.
-        return is_dunder or name in CONSTRUCTORS or is_model(scope) or "getattr" in self._names
+        return (
+            is_dunder
+            or name in CONSTRUCTORS
+            or "__pydantic_decorators__" in vars(scope)
+            or "getattr" in self._names
+        )
 
     def _add(self, name: str, value: Any) -> None:
-        self._left.append(value)
+        self._left.append((name, value))
         if not issubclass(type(value), FunctionType | type | ModuleType):
             self.data.append((name, value))
 
@@ -162,16 +178,18 @@ def _wrapped_by(value: Any) -> list[Any]:
 
 
 def _factories_of(value: Any) -> Iterator[Any]:
-    if issubclass(type(value), dict) and (factory := getattr(value, "default_factory", None)):
+    if issubclass(type(value), defaultdict) and (factory := value.default_factory):
         yield factory
 
 
 def default_factories(cls: type) -> Iterator[tuple[str, Any]]:
     """Yield the default factory of each field of a dataclass, model, struct or attrs class."""
-    fields = getattr(cls, "__dataclass_fields__", None) or getattr(cls, "__pydantic_fields__", {})
+    fields = getattr_static(cls, "__dataclass_fields__", None) or getattr_static(
+        cls, "__pydantic_fields__", {}
+    )
     found = [(name, each.default_factory) for name, each in fields.items()]
-    defaults = [(each.name, each.default) for each in getattr(cls, "__attrs_attrs__", ())]
-    names, values = getattr(cls, "__struct_fields__", ()), getattr(cls, "__struct_defaults__", ())
-    defaults += zip(reversed(names), reversed(values), strict=False)
+    defaults = [(each.name, each.default) for each in getattr_static(cls, "__attrs_attrs__", ())]
+    if issubclass(cls, Struct):
+        defaults += zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False)
     found += [(name, getattr(each, "factory", None)) for name, each in defaults]
     return ((name, factory) for name, factory in found if callable(factory))

@@ -66,11 +66,14 @@ class Changes:
             if (name, id(value)) in seen or id(value) in state or is_fixed(value):
                 continue
             seen.add((name, id(value)))
-            if self.uses.only_reads(name, value):
-                continue
-            if not self._is_written_in_python(type(value)):
+            try:
+                if self.uses.only_reads(name, value):
+                    continue
+                if not self._is_written_in_python(type(value)):
+                    return True
+                left += all_attributes(value).items()  # Its methods have been read too.
+            except Exception:  # It refuses to be read, like an unbound proxy.
                 return True
-            left += all_attributes(value).items()  # Its methods have been read too.
         return False
 
     def _is_written_in_python(self, cls: type) -> bool:

@@ -22,7 +22,7 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import CaptureFailed
-from oarlock.machine.snapshots import verification
+from oarlock.machine.snapshots import advice, verification
 from oarlock.machine.snapshots.anchors import replace_all
 from oarlock.machine.snapshots.census import Slicing, Stepwise, finish, weight
 from oarlock.machine.snapshots.format import (
@@ -75,10 +75,6 @@ WALKED_BYTES_MAX = 1 << 20
 _SHARED_MAX = 20_000
 """How many objects in batteries are remembered, to find those that several items share."""
 _OMISSIONS_MAX = 5
-OMISSION_ADVICE = (
-    "Annotate it with its type, or store it in `snapshot` and `restore`. If commands still work when it is "
-    'reset at any time, list it in the class statement, as in caches=["name"]'
-)
 
 
 class StateWriter:
@@ -315,11 +311,14 @@ class StateWriter:
         return found, comparison.unset_differs
 
     def _omit(self, found: Iterable[Difference], inspection: Inspection) -> None:
-        for text in map(str, found):
+        methods = self.methods
+        for each in found:
+            path = each.path.removeprefix(methods.path).lstrip(".")
+            is_plain = methods.derived is not None and methods.derived.lacks_annotation(path)
+            text = f"{each}. {advice.for_omission(methods.machine, path, needs_annotation=is_plain)}"
             if inspection.strict:
-                raise CaptureFailed(
-                    f"a snapshot would not restore {self.methods.name}: {text}. {OMISSION_ADVICE}"
-                ) from ValueError(text)
+                problem = f"a snapshot would not restore {methods.name}: {text}"
+                raise CaptureFailed(problem) from ValueError(str(each))
             if text not in inspection.omissions and len(inspection.omissions) < _OMISSIONS_MAX:
                 inspection.omissions.append(text)
 

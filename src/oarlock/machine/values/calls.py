@@ -72,8 +72,8 @@ class MethodSignature:
         self.qualname = function.__qualname__
         since, self.former_names = options_of(function)
         self._logged_name = (*self.former_names, self.name)[0]
+        hints = hints_of(function, machine)  # This comes first, because it explains an undefined name.
         self.signature = inspect.signature(function)
-        hints = hints_of(function, machine)
         parameters = list(self.signature.parameters.values())[1:]
         for parameter in parameters:
             if parameter.kind not in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):

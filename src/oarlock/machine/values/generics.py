@@ -8,6 +8,7 @@ from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine.direct_calls import original_function
+from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE
 from oarlock.machine.values.type_variables import bindings_of, substituted
 
 
@@ -32,10 +33,7 @@ def hints_of(function: Callable[..., Any], machine: object) -> dict[str, Any]:
     try:
         hints = typing.get_type_hints(function, include_extras=True)
     except NameError as error:
-        raise UsageError(
-            f"{function.__qualname__}: {error}: annotations are evaluated at run time, so import their "
-            "types outside `if TYPE_CHECKING`"
-        ) from None
+        raise UsageError(f"{function.__qualname__}: {error}: {TYPE_CHECKING_ADVICE}") from None
     if not isinstance(machine, GenericMachine):
         return hints
     plain = getattr(function, "__func__", function)

@@ -63,7 +63,8 @@ class Layout(NamedTuple):
 
 @lru_cache(maxsize=4096)
 def _layout(cls: Any) -> Layout:
-    modules = {base.__module__.partition(".")[0] for base in cls.__mro__}
+    # The `__module__` of a proxy's class, or of a Cython function's, is a descriptor.
+    modules = {str(base.__module__).partition(".")[0] for base in cls.__mro__}
     if issubclass(
         cls, (int, float, str, bytes, type(None), enum.Enum, complex, range, bytearray, count, *_CODE)
     ):
@@ -89,7 +90,7 @@ layout: Callable[[Any], Layout] = _layout
 
 def is_resource(cls: type) -> bool:
     """Whether instances belong to one process, like files and locks. A walk cannot look into them."""
-    return any(base.__module__.partition(".")[0] in _RESOURCE_MODULES for base in cls.__mro__)
+    return any(str(base.__module__).partition(".")[0] in _RESOURCE_MODULES for base in cls.__mro__)
 
 
 def _factory(value: Any) -> dict[str, Any]:
@@ -103,7 +104,8 @@ def _maxlen(value: Any) -> dict[str, Any]:
 def caches_of(cls: type) -> frozenset[str]:
     """Return the attributes that are not state: the declared caches, and cached properties."""
     members = (item for base in cls.__mro__ for item in vars(base).items())
-    return declared_by(cls).caches.union(name for name, each in members if isinstance(each, cached_property))
+    properties = (name for name, each in members if issubclass(type(each), cached_property))
+    return declared_by(cls).caches.union(properties)
 
 
 def _attributes_of(cls: Any) -> Callable[[Any], dict[str, Any]]:
