@@ -38,7 +38,6 @@ from tests.library.native_libraries import Echo, Repeater, multiplication
 NAMES = "abc"
 RECORDS, BATCH, STOCK = 100_000, 1_000, 1_000
 WRITERS, WRITE_REST, LIBRARY_REST = 4, 0.05, 0.02
-POLICY = oarlock.SnapshotPolicy(entries=3_000, ratio=0)
 FROZEN_SECONDS = 180
 """A process counts as frozen if its answer is this late."""
 
@@ -91,7 +90,7 @@ class Member:
             data_dir=Path(directory, name),
             initial_cluster=peers,
             secret=os.environ["SHOP_SECRET"],
-            snapshots=POLICY,
+            snapshots=oarlock.SnapshotPolicy(entries=int(os.environ["SHOP_ENTRIES"]), ratio=0),
         )
 
     async def _obey(self) -> None:
@@ -213,12 +212,13 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--seconds", type=float, default=600, help="how long to write")
+    parser.add_argument("--entries", type=int, default=5_000, help="entries between two snapshots")
     parser.add_argument("--member", nargs=3, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.member:
         uvloop.run(Member(*options.member)._obey())
         return
-    os.environ["SHOP_SECRET"] = secrets.token_hex(32)
+    os.environ.update(SHOP_SECRET=secrets.token_hex(32), SHOP_ENTRIES=str(options.entries))
     with tempfile.TemporaryDirectory() as directory, closing(PortReservation()) as ports:
         peers = ",".join(f"{name}=http://127.0.0.1:{ports.take()}" for name in NAMES)
         asyncio.run(run(options.seconds, directory, peers))
