@@ -264,15 +264,23 @@ def slow(start: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowSteps]:
     steps.is_holding = False
 
 
+@pytest.mark.parametrize("times_out", [False, True])
 async def test_members_take_turns_although_the_leader_hands_over(
-    start: Any, slow: SlowSteps, monkeypatch: pytest.MonkeyPatch
+    times_out: bool, start: Any, slow: SlowSteps, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(large_captures, "_HAND_OVER_FACTOR", 1)
     monkeypatch.setattr("oarlock.runtime.snapshot_writer._PERMIT_RETRY_TIMEOUTS", 0.02)
     members = await start(names="abc", snapshots=NO_FORK, election_timeout=2.0)
     runtimes = [check_of(member)._runtime for member in members]
     [leader] = [each for each in runtimes if each.leader_id == each.node_id]
-    term = leader.raft.term
+    term, transfer = leader.raft.term, leader.transfer_leadership
+
+    async def transfer_late() -> None:
+        await transfer()
+        raise oarlock.RequestTimeout(1.0, False)
+
+    if times_out:
+        monkeypatch.setattr(leader, "transfer_leadership", transfer_late)
     leader._snapshots.take()
     await until(lambda: slow.running)
     assert leader.raft.term > term

@@ -215,12 +215,13 @@ class LargeCaptures:
             self._hand_over_after = self._clock() + _HAND_OVER_SECONDS
             with suppress(OarlockError):  # A member that stays the leader still sends heartbeats.
                 await runtime.transfer_leadership()
+            if runtime.leader_id != runtime.node_id:  # A transfer that has timed out may still succeed.
                 await self._wait_for_permit()
 
     async def _wait_for_permit(self) -> None:
         """Wait for this member's turn again, because a new leader knows nothing of the old one's permits."""
         runtime, deadline = self._runtime, self._clock() + _PERMIT_SECONDS
-        while runtime.leader_id and not self.is_closing and self._clock() < deadline:
+        while not self.is_closing and self._clock() < deadline:
             if await runtime.renew_snapshot_permit():
                 return
 
