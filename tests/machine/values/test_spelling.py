@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from datetime import timedelta
+from decimal import Decimal
 from ipaddress import IPv6Address, IPv6Interface, IPv6Network
 from typing import Annotated, Any, NamedTuple
 
@@ -85,3 +86,10 @@ def test_a_validator_still_cannot_change_the_value():
 def test_a_string_keeps_its_spelling():
     normalized = Annotated[str, pydantic.AfterValidator(lambda text: str(IPv6Address(text)))]
     assert loaded(OTHER, normalized).value == OTHER
+
+
+def test_a_string_is_not_read_as_the_type_beside_it():
+    stripped = Annotated[str, pydantic.AfterValidator(lambda text: text.lstrip("0"))]
+    with pytest.raises(oarlock.IncompatibleCode, match="would change the stored value"):
+        loaded(["007", "1.5"], tuple[stripped, Decimal])
+    assert loaded(["007", OTHER], tuple[str, IPv6Address]).value == ("007", ADDRESS)

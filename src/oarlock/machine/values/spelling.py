@@ -56,12 +56,16 @@ class Spelling:
             if not (trees := [each.fields[key][1] for each in self._records if key in each.fields]):
                 return self
             maps = [each for each in self._trees if each.kind is Kind.PAIRS]  # It may be a key of these, too.
-            self._fields[key] = Spelling(*trees, *maps)
+            self._fields[key] = Spelling(*trees, *(each.inner[1] for each in maps))
         return self._fields[key]
 
     @cached_property
     def _adapters(self) -> list[Any]:
         leaves = [each for each in self._trees if each.kind is Kind.LEAF and each.cls is not None]
+        classes = {each.cls for each in leaves} - {type(None)}
+        if len(classes) > 1 or any(each.kind is Kind.UNTYPED for each in self._trees):
+            # A text may belong to another of the types, and almost any would pass for a path or a number.
+            leaves = [each for each in leaves if each.cls.__name__.startswith("IPv")]
         return [adapter for each in leaves if (adapter := _adapter_of(each)) is not None]
 
 
