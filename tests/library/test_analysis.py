@@ -179,6 +179,21 @@ def test_a_cache_that_cannot_be_reset_is_named(deploy, odd):
     assert "container in the cache held" in objection(after_deployment(deploy, **changes, **PLACES["item"]))
 
 
+@pytest.mark.parametrize(
+    ("body", "held"), [("def __del__(self): pass", "None"), ("", "{'a': [odd]}")], ids=["finalizer", "cache"]
+)
+def test_plain_caches_are_reset_although_the_class_cannot_be_copied(deploy, body, held):
+    new = after_deployment(
+        deploy,
+        top=UNCOPYABLE["dictionary with attributes"],
+        caches='caches=["record", "held", "memo"]',
+        body=body,
+        init=f"self.held, self.memo = {held}, []",
+        command="self.memo.append(item)",
+    )
+    assert new.adapter.machine.memo == ["sail"]
+
+
 LOGGING = {"command": "self.log.debug(item)"}
 NO_STATE = {
     "structlog": {"top": "import structlog", "init": "self.log = structlog.get_logger()", **LOGGING},

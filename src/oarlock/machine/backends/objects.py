@@ -65,8 +65,8 @@ class ObjectBackend(Backend):
         for initial in methods.initial_states() if methods is not None else ():
             if initial.problem:
                 self.surprises[initial.problem] = (
-                    f"{initial.problem}, so snapshots are not verified, and loading one does not reset the "
-                    "caches: rebuild them in a method with @oarlock.after_restore"
+                    f"{initial.problem}, so snapshots are not verified, and loading one resets only plain "
+                    "caches: rebuild the others in a method with @oarlock.after_restore"
                 )
         self._loader = None if methods is None else StateReader(methods)
         self._writer = None if self._loader is None or self.no_snapshots else StateWriter(self._loader)

@@ -8,7 +8,7 @@ its parts, so a real restore gives that object the attributes of a fresh instanc
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from oarlock.machine.declare import hooks_of
@@ -46,7 +46,7 @@ class InitialState:
         copy: A copy of the state machine, which nothing may change. It shares what cannot be copied.
         has_twins: Whether the state machine holds no resource other than its caches.
         resources: The attributes that hold such resources.
-        problem: Why the attributes could not be examined or copied, or "". The caches are then never reset.
+        problem: Why the attributes could not be examined or copied, or "". Only plain caches are then reset.
     """
 
     def __init__(
@@ -81,6 +81,21 @@ class InitialState:
             self.problem = (
                 f"the attributes of {type(machine).__name__} could not be checked ({describe(error)})"
             )
+        self._plain_caches = self._copy_plain_caches() if copied and self.copy is None else {}
+
+    def _copy_plain_caches(self) -> dict[str, Any]:
+        """Copy the caches that can be reset without a copy of the whole state machine."""
+        machine, plain = self._machine, {}
+        for name, each in all_attributes(machine).items():
+            with suppress(Exception):  # Looking at an object can run any code of its class.
+                if (
+                    name in self._caches - self._tables
+                    and layout(type(each)).kind is not OBJECT
+                    and self._anchors.is_independent(each, [machine])
+                    and self._is_copied(each)
+                ):
+                    plain[name] = each
+        return self._try_copy(plain, [machine]) or {}
 
     def _examine(self, doubtful: Collection[str]) -> None:
         """Classify the caches, and make the copy."""
@@ -239,6 +254,8 @@ class InitialState:
         for name in (self._caches & own.keys()) - self._initial_names:
             object.__delattr__(machine, name)
         if self.copy is None:
+            for name, each in copy_of(self._plain_caches, [(machine, machine)]).items():
+                object.__setattr__(machine, name, each)
             return []
         blank = all_attributes(self.copy)
         blank = {name: blank[name] for name in blank if name in self._caches - self._tables}
