@@ -241,3 +241,8 @@ async def test_a_patch_that_circumvents_the_context_is_refused_by_name(change, h
             await oarlock.Replica(name="a", data_dir=None, initial_cluster=peers, tls=ours).start()
     with pytest.raises(ssl.SSLError, match=name):
         earlier.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname=HOST)
+
+
+def test_a_patch_cannot_add_authorities_before_the_context_is_sealed(home, monkeypatch):
+    patch_method(monkeypatch, "load_cert_chain", add_authorities_through_the_base_class)
+    assert "certificate is not accepted" in trial_handshake(issued_by(home / "system"), [HOST])

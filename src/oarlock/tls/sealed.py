@@ -38,6 +38,10 @@ class SealedContext(_Original):
 
     _sealed_trust: tuple[object, ...] | None = None
 
+    # These run before `trust_only`, which would seal whatever a patch of them has added.
+    load_cert_chain = _Native.load_cert_chain
+    set_ciphers = _Native.set_ciphers
+
     def __new__(cls, protocol: int) -> Self:
         context: Self = _Native.__new__(cls, protocol)
         return context
