@@ -70,6 +70,7 @@ def test_an_operator_switches_the_version_and_reads_the_log(tmp_path: Path) -> N
         assert "have not announced version 2: c" in cli("replica", "upgrade", tmp_path / "a", code=1)
         cluster.deploy("c", banks.Limited2)
         assert "at version 2" in cli("replica", "upgrade", tmp_path / "a")
+        cluster.submit("a", banks.Limited2.deposit, "bob", 1)  # A snapshot may cover the switch.
     listing = cli("inspect", tmp_path / "a")
     assert r"deposit('ann\x1b', 70)" in listing
     assert "machine/switch(2)" in listing
