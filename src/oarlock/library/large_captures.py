@@ -401,7 +401,7 @@ def _hazard_of_threads() -> str:
     elif has_application_threads():
         advice = "With shared=True, the member's process imports your modules: start no thread on import"
     else:
-        return ""  # Only commands and queries call other libraries here, and none runs during a fork.
+        return ""  # No thread of the application can be inside another library during a fork.
     try:
         name = native_thread()
     except OSError:
