@@ -60,6 +60,7 @@ PURE_FILES = (
     *(f"lab/exercises/{name}.py" for name in ("adapter", "answers", "catalogue", "scenarios", "trial")),
     "lab/member.py",
     "node/bootstrap.py",
+    "node/discovery.py",
     "node/high_water_marks.py",
     "node/rules.py",
     "lab/network.py",

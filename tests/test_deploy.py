@@ -68,6 +68,19 @@ def test_the_image_starts_a_member_that_others_can_reach() -> None:
     assert ports | {7001, 7101, 7201} == set(map(int, lines["EXPOSE"].split()))
 
 
+def test_the_shop_gets_its_variables_and_a_name_that_lists_all_members() -> None:
+    needed = set(re.findall(r'environ\["(\w+)"\]', (DEPLOY / "shop/shop.py").read_text()))
+    for member in yaml.safe_load((DEPLOY / "shop/compose.yaml").read_text())["services"].values():
+        assert member["environment"].keys() == needed
+        assert member["environment"]["JOIN"] == f"http://{member['networks']['default']['aliases'][0]}:7001"
+    service, pods, _ = yaml.safe_load_all((DEPLOY / "shop/kubernetes.yaml").read_text())
+    [container] = pods["spec"]["template"]["spec"]["containers"]
+    variables = {each["name"]: each["value"] for each in container["env"]}
+    assert variables.keys() == needed
+    assert variables["JOIN"] == f"http://{service['metadata']['name']}:7001"
+    assert (service["spec"]["clusterIP"], service["spec"]["publishNotReadyAddresses"]) == ("None", True)
+
+
 def test_the_pods_in_kubernetes_form_a_cluster() -> None:
     documents = list(yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text()))
     [members] = [each for each in documents if each["kind"] == "StatefulSet"]
@@ -174,7 +187,7 @@ def test_promtool_accepts_all_queries_and_sees_the_alerts_fire(tmp_path: Path) -
 @pytest.mark.skipif(
     shutil.which("docker-compose") is None, reason="docker-compose is not in the PATH: CI installs it"
 )
-@pytest.mark.parametrize("name", ["compose.yaml", "compose-replica.yaml"])
+@pytest.mark.parametrize("name", ["compose.yaml", "compose-replica.yaml", "shop/compose.yaml"])
 def test_compose_accepts_the_file(name: str) -> None:
     command = ["docker-compose", "--file", DEPLOY / name, "--profile", "admin", "config"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)

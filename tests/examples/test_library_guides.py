@@ -142,10 +142,10 @@ async def test_a_member_adds_itself_and_leaves(reader: Reader) -> None:
     add_self, *_, leave, _ = examples("guide/library/membership")
     inventory = reader.names["Inventory"]
     async with reader.member(inventory()) as first:
-        learner = add_self.replace("add_self=True", "add_self=True, max_voters=0")
-        await reader.run(
-            f"{learner}    {leave}", name="b", url=reader.with_free_ports("http://10.0.0.2:7001")
+        learner = add_self.replace("shop.internal", "10.0.0.1").replace(
+            "expect=3", 'expect=3, max_voters=0, peer_url="http://10.0.0.2:7001"'
         )
+        await reader.run(f"import socket\n{learner}    {leave}")
         assert await first.query(inventory.left, "oar") == 10
         assert {member.name for member in first.members} == {"a"}
 

@@ -64,7 +64,7 @@ async def test_a_founding_member_names_the_missing_ones_and_can_be_stopped(tmp_p
         second.start()
 
         async def named() -> None:
-            assert re.search(f"It waits for {third.name} at {third.peer_url} ", first.log_tail())
+            assert f"waiting for {third.name}" in first.log_tail()
 
         await comes_true(named)
         second.signal(signal.SIGTERM)

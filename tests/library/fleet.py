@@ -36,12 +36,18 @@ class Fleet:
 
     Args:
         directory: holds the data directories; None for members without a disk.
+
+    Attributes:
+        listed: if set, all members have `bootstrap_expect`, and these members in `join`.
+        places: for each member that has moved, the name whose address it has.
     """
 
     def __init__(self, directory: Path | None, ports: PortReservation) -> None:
         self.directory = directory
         self.scheme = "http"
         self.initial = "a"
+        self.listed = ""
+        self.places: dict[str, str] = {}
         self.members: dict[str, oarlock.Replica[Counter]] = {}
         self._ports: defaultdict[str, int] = defaultdict(ports.take)
 
@@ -49,15 +55,21 @@ class Fleet:
         return self.members[name]
 
     def url(self, name: str) -> str:
-        return f"{self.scheme}://127.0.0.1:{self._ports[name]}"
+        return f"{self.scheme}://127.0.0.1:{self._ports[self.places.get(name, name)]}"
 
     def make(self, name: str, /, **options: Any) -> oarlock.Replica[Counter]:
         settings: dict[str, Any] = {"name": name, "data_dir": self.directory and self.directory / name}
-        if name in self.initial:
+        if self.listed:
+            settings |= {
+                "join": [*map(self.url, self.listed)],
+                "peer_url": self.url(name),
+                "bootstrap_expect": 3,
+            }
+        elif name in self.initial:
             settings["initial_cluster"] = {each: self.url(each) for each in self.initial}
         else:
             settings |= {"join": self.url(self.initial[0]), "peer_url": self.url(name), "add_self": True}
-        return oarlock.Replica(Counter(), request_timeout=PATIENCE, **settings | options)
+        return oarlock.Replica(Counter(), **{"request_timeout": PATIENCE} | settings | options)
 
     async def start(self, names: str, **options: Any) -> None:
         """Start members at the same time, and wait until each has caught up."""
@@ -81,6 +93,16 @@ class Fleet:
 
     async def until_voters(self, names: str) -> None:
         await until(lambda: all(self.voters(each) == names for each in self.members))
+
+    async def until_healthy(self) -> None:
+        await until(lambda: all(member.health() for member in self.members.values()))
+
+    async def until_recorded(self) -> None:
+        """Wait until all members have committed the present addresses."""
+        urls = {name: (self.url(name),) for name in self.members}
+        await until(
+            lambda: all({it.name: it.peer_urls for it in self[name].members} == urls for name in urls)
+        )
 
     async def leader(self) -> str:
         await until(lambda: any(member.is_leader for member in self.members.values()))

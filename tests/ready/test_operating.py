@@ -340,7 +340,8 @@ def test_the_doctor_explains_a_port_that_has_no_pages(single: Site) -> None:
 def test_a_waiting_member_gives_advice_for_ready_members(site: Site) -> None:
     site.init("ab")
     site.start("a")
-    site.wait_for_report("the keys `join` and `peer_url` in its file")
+    site.wait_for_report("wait(s|ing) for b")
+    assert "the keys `join` and `peer_url` in its file" in site.diagnosis()
     shown = site.diagnosis() + Path("a.log").read_text() + msgspec.json.encode(site.status("a")).decode()
     assert "--join" not in shown
 

@@ -23,6 +23,18 @@ def own_address(ipv6: bool = False, tables: Path = _TABLES) -> str:
         return ""
 
 
+def address_towards(peer: IPv4Address | IPv6Address) -> str:
+    """Return the address from which this machine would reach a peer; "" if there is no route."""
+    try:
+        with socket.socket(
+            socket.AF_INET if peer.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM
+        ) as probe:
+            probe.connect((str(peer), 1))  # For UDP, this only chooses the route.
+            return str(probe.getsockname()[0])
+    except OSError:
+        return ""
+
+
 def _address4(tables: Path) -> str:
     routes = []
     for line in (tables / "route").read_text().splitlines()[1:]:

@@ -51,6 +51,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     """The term in which the leader was elected; 0 if there is none."""
     unreachable: tuple[NodeId, ...] = ()
     """The members that this member cannot reach."""
+    unseated: tuple[NodeId, ...] = ()
+    """The IDs of this member that are not to be shown as voters: see `oarlock.library.members.unseated`."""
 
     def without_leader(self) -> ClusterView:
         """Return the view of a member that has stopped."""

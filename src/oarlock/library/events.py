@@ -79,7 +79,7 @@ class ClusterChanges:
 
 def change_between(before: ClusterView | None, now: ClusterView) -> ClusterChange | None:
     """Describe a view and how it differs from an earlier one. Return None if no program would see that."""
-    members, unreachable = members_of(now.configuration), _unreachable(now)
+    members, unreachable = members_of(now.configuration, now.unseated), _unreachable(now)
     was_unreachable = frozenset() if before is None else _unreachable(before)
     change = ClusterChange(
         leader=now.leader,
@@ -87,7 +87,7 @@ def change_between(before: ClusterView | None, now: ClusterView) -> ClusterChang
         members=members,
         unreachable=unreachable,
         leader_changed=before is None or _leadership(before) != _leadership(now),
-        members_changed=before is None or members_of(before.configuration) != members,
+        members_changed=before is None or members_of(before.configuration, before.unseated) != members,
         became_unreachable=unreachable - was_unreachable,
         became_reachable=(was_unreachable - unreachable) & {member.name for member in members},
     )

@@ -9,16 +9,23 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
+from ipaddress import ip_address
 
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.host.addresses import is_loopback
+from oarlock.host.own_address import address_towards, own_address
 from oarlock.host.redaction import without_secrets
 from oarlock.node.ports import Bootstrap
 from oarlock.node.self_adding import VOTERS_DEFAULT
 from oarlock.raft import Configuration, Member
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.transport import parse_peer_url
+
+DEFAULT_TOKEN = "oarlock"
+_TOKEN_CHARACTERS_MAX = 256
+"""Only this much of a token is compared at a join, so that it fits into a handshake."""
 
 
 class BootstrapArguments(msgspec.Struct, frozen=True):
@@ -34,6 +41,7 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
     """Peer URLs of members of the cluster to join."""
     add_self: bool = False
     max_voters: int = VOTERS_DEFAULT
+    bootstrap_expect: int = 0
 
     @classmethod
     def of(
@@ -43,21 +51,20 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
         initial_cluster: Mapping[str, str] | str | None,
         join: str | Sequence[str] | None,
         peer_url: str | None,
+        *,
+        add_self: bool = False,
     ) -> BootstrapArguments:
         """Check the arguments of a `Replica`. Raises `UsageError`."""
-        if (initial_cluster is None) == (join is None):
+        if (initial_cluster is None) == (join is None) and not (add_self and join is not None):
             raise UsageError("give either initial_cluster, to bootstrap a cluster, or join, to join one")
         if not name:
             raise UsageError("name must not be empty")
-        if join is not None:
-            urls = (join,) if isinstance(join, str) else tuple(join)
-            if not urls:
-                raise UsageError("join must not be empty: give the peer URL of a member")
+        urls = () if join is None else _join_urls(join)
+        if initial_cluster is None:
             if peer_url is None:
                 raise UsageError("join needs peer_url: the URL at which the others reach this member")
-            for url in (peer_url, *urls):
-                parse_peer_url(url)
-            return cls(name, token, peer_url, join=urls)
+            parse_peer_url(peer_url)
+            return cls(name, token, peer_url, join=urls, add_self=add_self)
         if peer_url is not None:
             raise UsageError("peer_url is only for join: initial_cluster already has this member's URL")
         members = initial_members(initial_cluster or {}, token)
@@ -65,17 +72,36 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
         if own is None:
             known = ", ".join(member.name for member in members)
             raise UsageError(f"name {name!r} is not in initial_cluster, which has {known}")
-        return cls(name, token, own.peer_urls[0], members)
+        return cls(name, token, own.peer_urls[0], members, urls, add_self)
 
-    def adding_itself(self, add_self: bool, max_voters: int) -> BootstrapArguments:
+    def with_voters(self, max_voters: int | None, bootstrap_expect: int | None) -> BootstrapArguments:
         """Check and include two further arguments of a `Replica`. Raises `UsageError`."""
+        if bootstrap_expect is not None:
+            if type(bootstrap_expect) is not int or not 1 <= bootstrap_expect <= MEMBERS_MAX:
+                raise UsageError(
+                    f"bootstrap_expect must be a number of members from 1 to {MEMBERS_MAX}, such as 3, "
+                    f"not {bootstrap_expect!r}"
+                )
+            if self.members:
+                raise UsageError("bootstrap_expect goes with join, and replaces initial_cluster")
+        expected = bootstrap_expect or 0
+        if max_voters is None:
+            max_voters = expected or VOTERS_DEFAULT
         if not isinstance(max_voters, int) or max_voters < 0:
             raise UsageError(f"max_voters must be a whole number, 0 or more, not {max_voters!r}")
-        if max_voters != VOTERS_DEFAULT and not add_self:
+        if max_voters != VOTERS_DEFAULT and not self.add_self:
             raise UsageError(
                 "max_voters is only for add_self=True: otherwise, `add_member` decides who votes"
             )
-        return msgspec.structs.replace(self, add_self=bool(add_self), max_voters=int(max_voters))
+        if 0 < max_voters < expected:
+            raise UsageError(f"max_voters must be 0, or at least bootstrap_expect, which is {expected}")
+        return msgspec.structs.replace(self, max_voters=int(max_voters), bootstrap_expect=expected)
+
+    @property
+    def known_token(self) -> str:
+        """The token of this member's cluster, as far as the arguments tell; otherwise ""."""
+        is_known = self.token != DEFAULT_TOKEN or self.members or self.bootstrap_expect
+        return self.token[:_TOKEN_CHARACTERS_MAX] if is_known else ""
 
     @property
     def bootstrap(self) -> Bootstrap | None:
@@ -89,9 +115,36 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
         )
 
 
+def _join_urls(join: str | Sequence[str]) -> tuple[str, ...]:
+    urls = (join,) if isinstance(join, str) else tuple(join)
+    if not urls:
+        raise UsageError("join must not be empty: give the peer URL of a member")
+    for url in urls:
+        parse_peer_url(url)
+    return urls
+
+
+def own_peer_url(join: str | Sequence[str], listen: str | None) -> str:
+    """Return the URL at which the members in `join` reach this machine. Raises `UsageError` in doubt."""
+    peers = [parse_peer_url(url) for url in _join_urls(join)]
+    own = peers[0] if listen is None else parse_peer_url(listen)
+    if listen is not None and own.host not in ("0.0.0.0", "::"):
+        return listen
+    try:
+        host = address_towards(ip_address(peers[0].host))
+    except ValueError:  # The name may not exist yet.
+        host = own_address() or own_address(ipv6=True)
+    is_ambiguous = is_loopback(peers[0].host) or (listen is None and len({each.port for each in peers}) > 1)
+    if is_ambiguous or not host:
+        raise UsageError(
+            "this member cannot tell its own address: give peer_url, at which the others reach it"
+        )
+    return str(own._replace(host=host))
+
+
 def either_token(token: str, cluster_token: str | None) -> str:
     """Return the cluster token, which a program may pass under two names. Raises `UsageError`."""
-    if cluster_token is not None and token not in ("oarlock", cluster_token):
+    if cluster_token is not None and token not in (DEFAULT_TOKEN, cluster_token):
         raise UsageError("token is an older name of cluster_token: give only cluster_token")
     return token if cluster_token is None else cluster_token
 

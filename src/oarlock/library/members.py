@@ -33,14 +33,24 @@ class MemberInfo(msgspec.Struct, frozen=True):
     priority: int
 
 
-def members_of(configuration: Configuration) -> tuple[MemberInfo, ...]:
+def unseated(configuration: Configuration, own: int, name: str) -> tuple[int, ...]:
+    """Return the IDs under which a member that has lost its data must not take itself for a voter.
+
+    It finds its former IDs while it replays the log. Its new ID counts only once it has replaced them.
+    """
+    former = tuple(each.id for each in configuration.members if each.name == name and each.id != own)
+    is_arriving = configuration.joint and own not in configuration.outgoing
+    return (*former, own) if is_arriving else former
+
+
+def members_of(configuration: Configuration, unseated: tuple[int, ...] = ()) -> tuple[MemberInfo, ...]:
     """Return all members, sorted by ID."""
     return tuple(
         MemberInfo(
             id=member.id,
             name=member.name,
             peer_urls=member.peer_urls,
-            voter=configuration.is_voter(member.id),
+            voter=configuration.is_voter(member.id) and member.id not in unseated,
             joining=member.id in configuration.joining,
             priority=member.priority,
         )

@@ -16,7 +16,7 @@ from oarlock.host.unix import require_unix
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.events import ClusterChanges
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
-from oarlock.library.identity import BootstrapArguments, either_token
+from oarlock.library.identity import BootstrapArguments, either_token, own_peer_url
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.member.monitoring import check_health, make_collector, page_address
@@ -67,11 +67,10 @@ class Replica(ClusterHandle[M]):
             await replica.submit(Counter.add, 5)
             await replica.query(Counter.read)
 
-    Start the initial members with the same `initial_cluster` and `cluster_token`, each with its own `name`
-    and `data_dir`. Start a later member with `join` instead of `initial_cluster`, either with
-    ``add_self=True`` or after `add_member` on any member. After the first start, a member reads its identity
-    from its data directory, and the membership from the log. A `Replica` can be started only once: to restart
-    a member, create a new `Replica` with a new state machine.
+    Give all members the same `initial_cluster` if their addresses are fixed, or else the same `join` and
+    `bootstrap_expect`. Each has its own `name` and `data_dir`. After the first start, a member reads its
+    identity from its data directory, and the membership from the log. A `Replica` can be started only once:
+    to restart a member, create a new `Replica` with a new state machine.
 
     Args:
         machine: The state machine, in its initial state. On startup, its state is restored from the snapshot
@@ -85,14 +84,18 @@ class Replica(ClusterHandle[M]):
             running. A restart of all members loses the state, and fencing tokens then start over.
         initial_cluster: The names and peer URLs of the initial members, including this one, as a mapping or
             as ``a=http://host:port,b=…``.
-        join: The peer URLs of one or several members of an existing cluster, to join it. Pass either `join`
-            or `initial_cluster`.
-        peer_url: Only with `join`: the URL at which the others reach this member.
+        join: The peer URLs of one or several members of a cluster, to join it. With `add_self`, an initial
+            member may have it too, and then bootstraps only if all of them answer that they have no data.
+        bootstrap_expect: How many members found the cluster, if none at the addresses in `join` has data.
+            `join` then has to cover all members, for example as a DNS name with many addresses. It implies
+            `add_self`, and lets a learner take the place of a voter that is down for half a minute.
+        peer_url: Only with `join`: the URL at which the others reach this member. With `bootstrap_expect`,
+            the default is this machine's address, with the port in `join`.
         add_self: Whether a member with `join` adds itself to the cluster, so that nobody has to call
             `add_member`. The cluster allows that only if it authenticates its peers, or is all on loopback.
             An initial member without data instead waits two seconds, in case its cluster calls it back.
         max_voters: Only with `add_self`: this member stays a learner while the cluster has this many voters.
-            With 0, it never votes.
+            With 0, it never votes. The default is `bootstrap_expect`, or else 5.
         listen: The URL to listen on for peer traffic. The default is this member's peer URL.
         secret: A string that all members share, from ``openssl rand -hex 32``. It authenticates and encrypts
             all traffic between them, also at http URLs, but does not protect `serve` or `monitor`. To rotate
@@ -184,7 +187,8 @@ class Replica(ClusterHandle[M]):
         cluster_token: str | None = None,
         unsafe_skip_bootstrap_check: bool = False,
         add_self: bool = False,
-        max_voters: int = 5,
+        max_voters: int | None = None,
+        bootstrap_expect: int | None = None,
     ) -> None:
         if not request_timeout > 0:
             raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
@@ -194,9 +198,12 @@ class Replica(ClusterHandle[M]):
         self._adapter = _adapter_for(NoState() if machine is None else machine, shared)
         machine = cast(M, self._adapter.backend.machine)
         self._name = name
+        if bootstrap_expect is not None and join is not None and initial_cluster is None:
+            peer_url = peer_url or own_peer_url(join, listen)
+        add_self = bool(add_self) or bootstrap_expect is not None
         origin = BootstrapArguments.of(
-            name, either_token(token, cluster_token), initial_cluster, join, peer_url
-        ).adding_itself(add_self, max_voters)
+            name, either_token(token, cluster_token), initial_cluster, join, peer_url, add_self=add_self
+        ).with_voters(max_voters, bootstrap_expect)
         pages = page_address(monitor)
         address = parse_peer_url(origin.peer_url if listen is None else listen)
         assembly = Assembly(
@@ -257,7 +264,8 @@ class Replica(ClusterHandle[M]):
         """Recover the stored state and participate in the cluster. ``async with`` calls this and `close`.
 
         A joining member first requests its ID from the cluster, and retries for up to 30 seconds. A member
-        that has lost its data waits until a majority of the others is running. `close` aborts the wait.
+        that has lost its data waits until a majority of the others is running, and one with
+        `bootstrap_expect` until it has joined or founded a cluster. `close` aborts the wait.
 
         Raises:
             UsageError: The member cannot listen on its address, a certificate cannot be used, the cluster to
@@ -350,7 +358,7 @@ class Replica(ClusterHandle[M]):
         view = self._access.view()
         if view is None:
             raise Stopped(NOT_STARTED)
-        return members_of(view.configuration)
+        return members_of(view.configuration, view.unseated)
 
     def events(self) -> ClusterChanges:
         """Iterate over the changes of the leader, of the membership, and of which members are reachable.
@@ -377,8 +385,9 @@ class Replica(ClusterHandle[M]):
         """Report whether this member can serve requests, for the health check endpoint of a web server.
 
         The result is a response body and an HTTP status. A Flask view can return the result as is; in
-        FastAPI, use ``JSONResponse(*replica.health())``. The result is truthy if the member knows a leader
-        and has caught up since startup.
+        FastAPI, use ``JSONResponse(*replica.health())``. The result is truthy if the member hears from a
+        leader, has caught up since startup, can write to its disk, and has its vote if one is due. A rolling
+        deployment can then stop the next member.
         """
         return check_health(self.status)
 

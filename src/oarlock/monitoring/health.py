@@ -6,6 +6,7 @@ import asyncio
 from typing import NamedTuple, Protocol
 
 from oarlock.errors import RequestError
+from oarlock.runtime.startup import Step
 from oarlock.runtime.status import Status
 
 
@@ -63,6 +64,15 @@ def problem_of(status: Status) -> str:
         return f"this member's data differs from the majority's: {status.difference.text}"
     if not status.caught_up:
         return "this member has not caught up since its start"
+    # The etcd server keeps etcd's meaning of readiness.
+    return "" if status.machine is None else _deployment_problem(status)
+
+
+def _deployment_problem(status: Status) -> str:
+    if status.disk.blocked:
+        return "this member's disk is full"
+    if Step.PROMOTION in status.starting:
+        return "the cluster lacks a voter that this member may become, so stopping another one is not safe"
     return ""
 
 

@@ -11,6 +11,8 @@ The server, the library and the simulator all start their members with `Node`. R
 - `suspect_data` records why data must not be used, `replacement` obtains a new member ID, and `quarantine`
   preserves the old data.
 - `self_adding` admits the members that add themselves, and promotes them.
+- `survey` asks who runs at the addresses in `join`. With the answers, `discovery` and `lobby` found or join a
+  cluster, `locator` finds members that have moved, and `healing` replaces those that are gone.
 - `force_new_cluster` and `force_flag` let one member continue after a majority was lost. `replace_request`
   lets an operator request a member's replacement.
 

@@ -21,7 +21,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -31,11 +31,13 @@ from oarlock.host.addresses import parse_peer_url
 from oarlock.host.advice import wording
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
+from oarlock.node.discovery import listed
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.history import CONFLICT_SECONDS, HistoryTracker
 from oarlock.node.ports import GROUP, NodeTransport
 from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, Plan, Standing
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
+from oarlock.node.waiting import WARN_SECONDS, WaitingLog
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
 from oarlock.storage import Incarnations
@@ -44,9 +46,6 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History,
 
 _log = logging.getLogger("oarlock.node")
 
-WARN_SECONDS = 2.0
-"""Delay before logging what a member waits for. Warnings about missing members then back off."""
-WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
 """How long an empty initial member waits for its confirmations while it hears from a leader."""
 _GAP_SECONDS = 1.0
@@ -118,6 +117,7 @@ class Admission(HandshakePolicy):
 
     Attributes:
         on_admitted: called when this member starts to participate.
+        find_peers: if set, it is awaited first, and may give the transport the peers' addresses.
         has_writes: returns whether clients may have written to this member.
         pause: called with a reason, and for how many seconds this member has to refuse requests.
         admitted: whether this member participates.
@@ -139,6 +139,7 @@ class Admission(HandshakePolicy):
         plan: Plan = rules.RESUME,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
+        self.find_peers: Callable[[], Awaitable[None]] | None = None
         self.has_writes: Callable[[], bool] = lambda: False
         self.pause: Callable[[str, float], None] = lambda reason, seconds: None
         self.admitted = False
@@ -174,6 +175,7 @@ class Admission(HandshakePolicy):
         """For how long the other initial members have failed to confirm that this member is new."""
         self._has_asked = False
         """Whether each peer has had its time to reply."""
+        self._report: WaitingLog | None = None
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         transport.handshaker.guard = self
@@ -219,6 +221,8 @@ class Admission(HandshakePolicy):
         if own.alone:
             self._disconnect_all()  # callers that were accepted before the log was loaded have to ask again
         self._review_again((*self._early.items(), *self._replies.items()))
+        if self.find_peers is not None:
+            await self.find_peers()
         if not self._skip:
             if self._plan.claim_seconds and own.member in own.configuration.voters and not own.has_data:
                 await self._wait_until(lambda: False, self._plan.claim_seconds)
@@ -504,23 +508,30 @@ class Admission(HandshakePolicy):
         self.on_admitted()
 
     async def _wait(self, take_part: Callable[[], None], fail: Callable[[BaseException], None]) -> None:
-        patience = WARN_SECONDS
+        self._report = report = WaitingLog()
         try:
-            while not await self._wait_until(lambda: not self._missing, patience):
-                _log.warning("%s", self.waiting_for())
-                patience = min(2 * patience, WARN_SECONDS_MAX)
+            while not await self._wait_until(lambda: not self._missing, WARN_SECONDS):
+                names = sorted(map(self._name_of, self._missing))
+                report.waits(f"waiting for {listed(names)}", self._describe_wait(is_overdue=True))
             if self._lost is None:  # the last reply may also have revealed stale data
                 self._confirmed(take_part)
+                report.ends("the cluster has formed")
         except Exception as error:
             fail(error)
 
     def waiting_for(self) -> str:
         """Return a message naming the initial members that have yet to confirm this member as new, or ""."""
+        return self._describe_wait(is_overdue=self._report is not None and self._report.has_advised)
+
+    def _name_of(self, member_id: NodeId) -> str:
+        member = self._configuration().member(member_id)
+        return f"{member_id:x}" if member is None else member.label
+
+    def _describe_wait(self, *, is_overdue: bool) -> str:
         statuses = self._transport.peer_status()
         missing = []
         for member_id in sorted(self._missing):
-            member = self._configuration().member(member_id)
-            name = f"{member_id:x}" if member is None else member.label
+            name = self._name_of(member_id)
             status = statuses.get(member_id)
             why = "" if status is None else status.last_error
             missing.append(f"{name} at {status.address if status else '?'}" + (f" ({why})" if why else ""))
@@ -548,6 +559,8 @@ class Admission(HandshakePolicy):
         advice = f"{waiting}. {elsewhere}{wording().join_setting}"
         if any(secrets_differ):
             return advice  # A member with another secret is running, so there is no reason to risk writes.
+        if not is_overdue:
+            return advice
         return (
             f"{advice}. If those members cannot be started, use {wording().skip_bootstrap_setting}: "
             "if it ever had data, that can lose acknowledged writes"

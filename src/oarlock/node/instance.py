@@ -24,6 +24,7 @@ from oarlock.node.background_files import BackgroundFiles
 from oarlock.node.disk_probe import start_probing
 from oarlock.node.force_new_cluster import remember_flag
 from oarlock.node.former_peers import FormerPeers, read_former_peers
+from oarlock.node.healing import Healer
 from oarlock.node.history import (
     HISTORY,
     LANDMARKS,
@@ -34,6 +35,7 @@ from oarlock.node.history import (
     read_history,
     write_history,
 )
+from oarlock.node.locator import Locator
 from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, NodeTransport
 from oarlock.node.replacement import JoinHandler
 from oarlock.node.self_adding import VOTER, SelfPromotion, VoterFile, has_added_itself, was_voter
@@ -132,6 +134,8 @@ class MemberInstance:
         stored = self._stored_history(directory)
         initial = self._initial_configuration(stored)
         others = () if initial is None else [voter for voter in initial.voters if voter != member_id]
+        if settings.bootstrap is not None and settings.bootstrap.is_agreed:
+            others = ()
         incarnations = self.incarnations or Incarnations(directory, others, environment.random)
         self.incarnations = incarnations
         is_new = initial is not None and (directory is None or not directory.has_log())
@@ -187,6 +191,11 @@ class MemberInstance:
         runtime.is_contested = lambda: bool(self.history.conflicts())
         self.admission.has_writes = lambda: runtime.has_requests or not is_new
         self.admission.pause = runtime.pause
+        locator = (
+            Locator(settings, environment, runtime, transport, self.history) if environment.surveys else None
+        )
+        if locator is not None and settings.add_self and settings.join:
+            self.admission.find_peers = locator.prepare
         parts.push_async_callback(runtime.close)
         await runtime.start()
 
@@ -197,13 +206,16 @@ class MemberInstance:
             self.history.current,
             settings.callers,
             in_memory=directory is None,
+            token=settings.token,
         )
         parts.push_async_callback(joins.close)
         transport.answer_joins(joins.answer)
         parts.callback(runtime.spawn(self._commit_history_id()).cancel)
         runtime.startup[Step.HISTORY_ID] = lambda: bool(logged_id(runtime.raft) and self.history.current().id)
-        if settings.add_self and has_added_itself(member_id):
+        if settings.bootstrap_expect or (settings.add_self and has_added_itself(member_id)):
             self._promote_itself(directory)
+        if locator is not None:
+            self._run_surveys(locator)
         if directory is not None:
             runtime.startup[Step.PEERS_FILE] = lambda: not self._background.is_pending(PEERS)
             parts.callback(runtime.spawn(self._sweep(directory.path)).cancel)
@@ -215,16 +227,33 @@ class MemberInstance:
                 self._watch_former_peers(directory.path)
             self._store_peers(peers, settled)
 
+    def _run_surveys(self, locator: Locator) -> None:
+        runtime, settings = self.runtime, self._settings
+        self.transport.answer_joins(
+            lambda join: self.joins.answer(join) if join.presence is None else locator.answer(join.presence)
+        )
+        self.parts.callback(self.transport.answer_joins, self.joins.answer)
+        if settings.add_self and settings.join:
+            self.parts.callback(runtime.spawn(locator.run()).cancel)
+        if settings.bootstrap_expect:
+            healer = Healer(runtime, locator, max(settings.max_voters, settings.bootstrap_expect))
+            self.parts.callback(runtime.spawn(healer.run()).cancel)
+            has_role = runtime.startup[Step.PROMOTION]
+            runtime.startup[Step.PROMOTION] = lambda: (
+                has_role() and (healer.was_whole() or not settings.max_voters)
+            )
+
     def _promote_itself(self, directory: DataDir | None) -> None:
         runtime, settings = self.runtime, self._settings
-        if directory is not None and was_voter(self._files, directory.path, runtime.node_id):
+        once = not settings.bootstrap_expect
+        if once and directory is not None and was_voter(self._files, directory.path, runtime.node_id):
             return
 
         def remember() -> None:
             if directory is not None:
                 self._background.write(VOTER, VoterFile(runtime.node_id))
 
-        promotion = SelfPromotion(runtime, settings.max_voters, remember)
+        promotion = SelfPromotion(runtime, settings.max_voters, remember if once else None)
         self.parts.callback(runtime.spawn(promotion.run(settings.config.heartbeat_interval)).cancel)
         has_role = runtime.startup[Step.PROMOTION]
         runtime.startup[Step.PROMOTION] = lambda: has_role() and not promotion.is_due()

@@ -21,16 +21,25 @@ from msgspec.structs import replace
 from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, UsageError, invariant
 from oarlock.host.advice import wording
 from oarlock.node import force_new_cluster, quarantine, rules
-from oarlock.node.admission import WARN_SECONDS
 from oarlock.node.background_files import to_completion
 from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.force_new_cluster import locked
 from oarlock.node.history import describe, read_history
 from oarlock.node.instance import MemberIds, MemberInstance
-from oarlock.node.ports import GROUP, Application, Environment, HaltRequired, NodeSettings, ReopenRequired
+from oarlock.node.lobby import Lobby
+from oarlock.node.ports import (
+    GROUP,
+    Application,
+    Bootstrap,
+    Environment,
+    HaltRequired,
+    NodeSettings,
+    ReopenRequired,
+)
 from oarlock.node.replacement import retry_join
 from oarlock.node.rules import Action, Facts, LossCause, State
 from oarlock.node.self_adding import Callers, newcomer_id
+from oarlock.node.survey import resolve
 from oarlock.node.suspect_data import (
     PEERS,
     SuspectData,
@@ -40,12 +49,14 @@ from oarlock.node.suspect_data import (
     store_suspicion,
     stored_suspicion,
 )
-from oarlock.raft import NodeId
+from oarlock.node.waiting import WARN_SECONDS, WaitingLog
+from oarlock.raft import Configuration, Member, NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.cluster_events import EventHistory
 from oarlock.runtime.startup import Step
 from oarlock.runtime.status import QuarantineStatus, Status, status_without_core
 from oarlock.storage import DataDir, Incarnations
+from oarlock.storage.datadir import Identity
 from oarlock.transport.handshake import TOO_OLD
 from oarlock.transport.joining import ask_to_join
 from oarlock.wire.handshake import History, JoinResponse
@@ -57,6 +68,15 @@ ROUND_SECONDS = 3.0
 each round."""
 ROUND_SECONDS_MAX = 30.0
 _OBSTACLE_SECONDS = 1.0
+_LOOK_SECONDS, _LOOK_SECONDS_MAX = 0.1, 1.0
+"""The pause between two searches for a cluster. It grows while they have the same outcome."""
+_JOIN_SECONDS = 10.0
+"""How long a member asks those that it has found, before it searches again."""
+_NO_CLUSTER = (
+    "This member has found no cluster to join. A new one is founded only when every address in `join` has "
+    "answered, because a silent one may have the data: start those members, or take their addresses out. "
+    "A DNS name has to list all members, also those that are not ready"
+)
 _LOGGED_MAX = 16
 _NO_PEERS = (
     ", but this member knows no other one. Start it with {}, which loses the writes that only it has, "
@@ -64,6 +84,12 @@ _NO_PEERS = (
 )
 _RECOVERABLE = (*LOST_DATA, ReopenRequired, HaltRequired)
 """Errors that leave the disk in a known state, so that the process can continue."""
+
+
+def _founded_by(founders: tuple[Member, ...]) -> Bootstrap:
+    """Return the cluster that the first of these members founds. It has the founder's random ID."""
+    configuration = Configuration(voters=tuple(each.id for each in founders), members=founders)
+    return Bootstrap(founders[0].id, founders[0].id, configuration, is_agreed=True)
 
 
 class Node:
@@ -239,6 +265,9 @@ class Node:
             has_disk=settings.data_dir is not None,
             initial_members=0 if settings.bootstrap is None else len(settings.bootstrap.configuration.voters),
             add_self=settings.add_self,
+            may_found=bool(
+                settings.bootstrap_expect or (settings.bootstrap and settings.join and settings.add_self)
+            ),
             is_local=settings.callers is Callers.LOCAL,
         )
 
@@ -405,17 +434,23 @@ class Node:
         """
         settings, environment = self._settings, self._environment
         self._log_once(logging.INFO, f"asking {', '.join(addresses)} to join their cluster")
-        draw = environment.new_id or partial(environment.random.getrandbits, 64)
-        self._new_id = self._new_id or draw() or 1
-        ask = partial(
-            ask_to_join,
-            *(addresses, settings.peer_urls, settings.name, environment.ssl_client),
-            successor=own or (self._new_id if lost or settings.auto_replace else 0),
-            lost=lost,
-            ask=environment.ask,
-            history=history,
-            newcomer=newcomer_id(self._new_id) if settings.add_self and not own else 0,
-        )
+        new_id, by_name = self._draw_id(), settings.bootstrap_expect > 0
+
+        async def ask() -> JoinResponse:
+            urls, unknown = await resolve(addresses) if by_name else (addresses, {})
+            return await ask_to_join(
+                *([*urls, *unknown], settings.peer_urls, settings.name, environment.ssl_client),
+                successor=own or (new_id if lost or settings.auto_replace else 0),
+                lost=lost,
+                ask=environment.ask,
+                history=history,
+                newcomer=newcomer_id(new_id) if settings.add_self and not own else 0,
+                # A member that has been in the cluster returns whatever its token, as after a restore.
+                token=settings.token if settings.names_token and not (lost or own) else "",
+                by_name=by_name,
+                former=self.identity.member_id if by_name and lost else 0,
+            )
+
         clock = asyncio.get_running_loop().time
         warn_at = clock() + WARN_SECONDS
 
@@ -429,6 +464,11 @@ class Node:
             raise UsageError(f"cannot join the cluster: {TOO_OLD}")
         self._new_id = 0
         return join_response
+
+    def _draw_id(self) -> NodeId:
+        draw = self._environment.new_id or partial(self._environment.random.getrandbits, 64)
+        self._new_id = self._new_id or draw() or 1
+        return self._new_id
 
     async def _quarantine(self, path: Path, suspicion: SuspectData) -> None:
         in_thread, now = self._environment.host().in_thread, int(self._environment.date())
@@ -451,9 +491,24 @@ class Node:
         incarnations = self._unfinished_bootstrap()
         self.instance = None
         stored = None if settings.data_dir is None else DataDir.identity(settings.data_dir, self._files)
-        plan = rules.start(self._facts()._replace(has_identity=bool(join_response or stored)))
+        facts = self._facts()._replace(has_identity=bool(join_response or stored))
+        plan = rules.start(facts)
         if plan.action is Action.JOIN:
-            join_response = await self._join()
+            has_lobby = settings.add_self and self._environment.surveys
+            async with self._lobby().listening() if has_lobby else nullcontext():
+                join_response = await self._join()
+        elif plan.action is Action.DISCOVER:
+            found = await self._discover()
+            if isinstance(found, JoinResponse):
+                join_response = found
+            else:
+                settings = replace(settings, bootstrap=found)
+            if isinstance(found, Bootstrap) and not found.is_agreed:
+                plan = rules.start(facts._replace(may_found=False))
+        if self._environment.surveys:
+            settings = replace(
+                settings, token=self._cluster_token(stored if join_response is None else join_response)
+            )
         if join_response is not None:
             self.identity = MemberIds(join_response.cluster_id, join_response.member_id)
         elif plan.action is Action.RESUME and stored is not None:
@@ -470,12 +525,64 @@ class Node:
         runtime.failed.add_done_callback(self._remember_failure)
         if join_response is None and not runtime.configuration.voters:
             # It crashed after joining but before writing a log, so it does not know its peers.
-            await self._find_others(instance)
+            if not settings.bootstrap_expect:  # Otherwise, its `Locator` finds them.
+                await self._find_others(instance)
+            elif settings.data_dir is not None and self.identity.cluster_id == self.identity.member_id:
+                await self._abandon_founding(instance, settings.data_dir)
         self.runtime = runtime
         await self._application.serve(runtime, instance.parts)
         instance.admission.on_admitted = partial(self._enter, State.SERVING)
         self._enter(State.SERVING if instance.admission.admitted else State.BOOTSTRAPPING)
         return runtime
+
+    def _cluster_token(self, source: JoinResponse | Identity | None) -> str:
+        """Return the token that the cluster was founded with; that of the settings if it is not recorded."""
+        given = self._settings.token
+        token = given if source is None else source.token or given
+        if token != given and self._settings.names_token:
+            text = f"cluster_token={given!r} has no effect: this member's cluster has the token {token!r}"
+            self._log_once(logging.WARNING, text)
+        return token
+
+    def _lobby(self) -> Lobby:
+        return Lobby(self._settings, self._environment, newcomer_id(self._draw_id()))
+
+    async def _discover(self) -> JoinResponse | Bootstrap:
+        """Join the cluster at the addresses in `join`, or else return the one to found."""
+        lobby, report = self._lobby(), WaitingLog()
+        found: JoinResponse | Bootstrap | None = None
+        previous, pause = None, _LOOK_SECONDS
+        clock = asyncio.get_running_loop().time
+        self._enter(State.JOINING, f"this member looks for its cluster at {', '.join(self._settings.join)}")
+        async with lobby.listening(), self._waiting_for(None):
+            while found is None:
+                began = clock()
+                decision = await lobby.look()
+                if decision.founders:
+                    found = self._settings.bootstrap or _founded_by(decision.founders)
+                elif decision.join:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(_JOIN_SECONDS):
+                            found = await self._request_join(decision.join, "", lost=False)
+                else:
+                    self._waiting = f"waiting for {decision.waits_for}"
+                    report.waits(self._waiting, _NO_CLUSTER)
+                    pause = min(1.5 * pause, _LOOK_SECONDS_MAX) if decision == previous else _LOOK_SECONDS
+                    previous = decision
+                    # Slow answers may mean that the members keep each other busy.
+                    await asyncio.sleep(max(pause, clock() - began))
+        report.ends("this member has found its cluster")
+        self._new_id = 0
+        self._enter(State.STARTING)
+        return found
+
+    async def _abandon_founding(self, instance: MemberInstance, path: Path) -> None:
+        """Give up the ID of a founder that crashed before it wrote its log, and so has admitted nobody."""
+        reason = "this member was stopped while it founded a cluster, and begins again"
+        await instance.parts.aclose()
+        with locked(self._files, path):
+            await self._quarantine(path, SuspectData(reason, cause=LossCause.EMPTY))
+        raise ReopenRequired(reason)
 
     def _hold(self, reason: str) -> bool:
         self._waiting = reason
@@ -552,6 +659,8 @@ class Node:
             status = replace(status, starting=(Step.OPEN.value, *status.starting))
         if self.instance is None or self.runtime is None:
             return replace(status, waiting=self._waiting or "this member is starting")
+        if self.runtime.is_cut_off:
+            status = replace(status, leader="")
         admission, history = self.instance.admission, self.instance.history
         return replace(
             status,

@@ -35,6 +35,8 @@ class Bootstrap(msgspec.Struct, frozen=True):
     configuration: Configuration
     sole_cluster_id: Callable[[NodeId], int] | None = None
     """Returns the ID that a single-member cluster would have. Set only if IDs are derived from addresses."""
+    is_agreed: bool = False
+    """Whether the members have just drawn their IDs, so that nobody has to confirm that they are new."""
 
 
 class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,6 +55,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Extra peers to contact, in addition to the members in the log."""
     token: str = ""
     """The cluster token, which is stored in a new data directory."""
+    names_token: bool = False
+    """Whether this member joins only a cluster that has this token."""
     config: Config
     """The core's settings. Its `id` is ignored."""
     own: MemberAttributes
@@ -69,6 +73,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a joining member asks to be added, if it is no member: see `oarlock.node.self_adding`."""
     max_voters: int = VOTERS_DEFAULT
     """The number of voters at which a member that has added itself stays a learner."""
+    bootstrap_expect: int = 0
+    """How many members at the addresses in `join` found a cluster, or 0: see `oarlock.node.discovery`."""
     callers: Callers = Callers.ANYONE
     """Who can use the peer port. That decides whether others may add themselves through this member."""
 
@@ -120,6 +126,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the disk is probed while the member is idle: see `oarlock.node.disk_probe`."""
     watches_former_peers: bool = False
     """Whether a recovered member dials its former peers, over TCP: see `oarlock.node.former_peers`."""
+    surveys: bool = False
+    """Whether members ask and tell who runs at an address, over TCP: see `oarlock.node.survey`."""
     segment_bytes: int | None = None
     log_options: Callable[[], dict[str, Any]] = dict
     """Returns extra keyword arguments for `DiskStorage`."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -89,6 +90,7 @@ class JoinHandler:
         history: returns the member's history, which is included in each join response.
         callers: who can send requests.
         in_memory: whether the member has no disk.
+        token: the cluster token, if the member knows it.
     """
 
     def __init__(
@@ -99,7 +101,9 @@ class JoinHandler:
         callers: Callers = Callers.ANYONE,
         *,
         in_memory: bool = False,
+        token: str = "",
     ) -> None:
+        self._token = token
         self._callers = callers
         self._in_memory = in_memory
         self._history = history
@@ -129,12 +133,54 @@ class JoinHandler:
                 "the server and run `oarlock member replace`, which loses the writes that only it has",
                 RejectionCode.HISTORY,
             )
-        found = configuration.member(join.successor) or member_for(configuration, join)
+        if join.token and self._token not in ("", join.token):
+            return HelloRejected(
+                f"its cluster has the token {self._token[:100]!r}, not {join.token[:100]!r}: correct `join`, "
+                "or `cluster_token`",
+                RejectionCode.TOKEN,
+            )
+        found = configuration.member(join.successor) or self._member_for(configuration, join)
         if isinstance(found, Member):
             return self._answer_member(configuration, join, found)
-        if found.code == RejectionCode.NO_MEMBER and rules.answer_join(join, None) is JoinVerdict.ADD:
+        is_new = rules.answer_join(join, None, configuration.removed) is JoinVerdict.ADD
+        if found.code == RejectionCode.NO_MEMBER and is_new:
             return self._answer_newcomer(configuration, join)
         return found
+
+    def _member_for(self, configuration: Configuration, join: Join) -> Member | HelloRejected:
+        """Return the member to which a request refers, with the caller's address if its name counts."""
+        found = member_for(configuration, join)
+        is_valid = isinstance(found, Member) or found.code == RejectionCode.NO_MEMBER
+        if not (join.by_name and join.name and join.peer_urls and is_valid):
+            return found
+        if not self_adding.is_trusted(configuration, join.peer_urls, self._callers):
+            return found
+        if isinstance(found, Member) and found.name != join.name:
+            return self._free_address(found)
+        named = next((each for each in configuration.members if each.name == join.name), None)
+        if named is None:
+            return found
+        if named.id != join.newcomer and self._is_running(named):
+            why = f"member {named.label} is running at {', '.join(named.peer_urls)}: choose another name"
+            return HelloRejected(why, RejectionCode.RUNNING)
+        return replace(named, peer_urls=join.peer_urls)
+
+    def _is_running(self, member: Member) -> bool:
+        return member.id == self._member.node_id or self._member.is_connected(member.id)
+
+    def _free_address(self, holder: Member) -> HelloRejected:
+        """Start to take an address from a member that is down. It records another one if it returns."""
+        if self._is_running(holder):
+            return HelloRejected(f"member {holder.label} with this address is running", RejectionCode.RUNNING)
+
+        async def free(index: int) -> None:
+            change = Change(update=(replace(holder, peer_urls=()),), expected_index=index)
+            with suppress(RequestError):  # The caller asks again.
+                await self._member.change_membership(change)
+
+        if self._adding is None or self._adding.done():
+            self._adding = asyncio.create_task(free(self._member.committed_configuration_index))
+        return HelloRejected(f"member {holder.label} had this address before", RejectionCode.BUSY)
 
     def _answer_member(
         self, configuration: Configuration, join: Join, found: Member
@@ -153,7 +199,7 @@ class JoinHandler:
                 return HelloRejected("this member is checking with the leader", RejectionCode.BUSY)
             case JoinVerdict.ADMIT | JoinVerdict.ADMIT_IF_CURRENT:
                 history = replace(self._history(), landmarks=())
-                return JoinResponse(history.cluster_id, found.id, configuration.members, history)
+                return JoinResponse(history.cluster_id, found.id, configuration.members, history, self._token)
             case JoinVerdict.URL_TAKEN:
                 return HelloRejected(
                     f"the peer URL is in use by member {name}: choose another URL, or `remove` that "

@@ -7,7 +7,7 @@ rules, and the model check in `tests/model` explores them exhaustively.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from itertools import groupby, pairwise
 from typing import NamedTuple
 
@@ -396,6 +396,8 @@ class Facts(NamedTuple):
     initial_members: int = 0
     """How many initial members its settings list; 0 if it is not one of them."""
     add_self: bool = False
+    may_found: bool = False
+    """Whether it has `join`, but may also found a cluster, and has yet to ask those addresses."""
     is_local: bool = False
     """Whether it listens only on loopback, and without authentication, as in a test."""
 
@@ -407,6 +409,9 @@ class Action(enum.Enum):
     AWAIT_OPERATOR = "wait for an operator"
     REJOIN = "rejoin under a new ID"
     RESUME = "resume, after asking the peers"
+    DISCOVER = (
+        "join if an address has data; [found](#founding) only once all have answered that they have none"
+    )
     JOIN = "join"
     BOOTSTRAP = "bootstrap"
 
@@ -476,6 +481,11 @@ START = (
         Plan(Action.RESUME, CLAIM_SECONDS),
     ),
     Row("has its IDs", lambda facts: facts.has_identity, RESUME),
+    Row(
+        "has `bootstrap_expect`, or `join` beside `initial_cluster`",
+        lambda facts: facts.may_found,
+        Plan(Action.DISCOVER),
+    ),
     Row("is no initial member", lambda facts: not facts.initial_members, Plan(Action.JOIN)),
     Row(
         "has a disk and `add_self`",
@@ -536,15 +546,17 @@ class JoinVerdict(enum.Enum):
     REPLACE = enum.auto()
 
 
-def answer_join(join: Join, seat: Seat | None) -> JoinVerdict:
+def answer_join(join: Join, seat: Seat | None, removed: Collection[NodeId] = ()) -> JoinVerdict:
     """Decide on a join request, so that no two processes ever get the same ID.
 
     Args:
         seat: None if the request refers to no member.
+        removed: the IDs whose removal the cluster remembers.
     """
     if seat is None:
         # A member that has had data may have been removed, and only an operator brings it back.
-        return JoinVerdict.ADD if join.newcomer and not join.lost else JoinVerdict.UNKNOWN
+        was_evicted = join.by_name and join.former not in removed
+        return JoinVerdict.ADD if join.newcomer and (was_evicted or not join.lost) else JoinVerdict.UNKNOWN
     if seat.member.id == join.successor:
         return JoinVerdict.ADMIT
     if join.newcomer and seat.member.name not in ("", join.name):
@@ -552,7 +564,7 @@ def answer_join(join: Join, seat: Seat | None) -> JoinVerdict:
     if seat.member.id == join.newcomer:
         return JoinVerdict.ADMIT
     # An earlier process that chose this ID itself may have used it.
-    was_chosen = seat.has_added_itself or (bool(join.newcomer) and seat.replaces_another)
+    was_chosen = seat.has_added_itself or join.by_name or (bool(join.newcomer) and seat.replaces_another)
     if not (seat.votes or join.lost or was_chosen or seat.has_started):
         return JoinVerdict.ADMIT_IF_CURRENT
     if not successor(join, seat):

@@ -6,7 +6,8 @@ than it wants. The leader refuses that request until the learner has caught up, 
 changed since the learner counted the voters. So the log holds nothing that release 0.4 does not know.
 
 The IDs of newcomers begin with a fixed prefix, which tells them from the learners that an operator has added.
-Those never promote themselves. Neither does a member that was a voter and has been demoted.
+Those never promote themselves. Neither does a member that was a voter and has been demoted. With
+`bootstrap_expect`, every learner does, because the cluster then keeps up its number of voters by itself.
 """
 
 from __future__ import annotations
@@ -68,14 +69,21 @@ def has_added_itself(member_id: NodeId) -> bool:
     return member_id >> _RANDOM_BITS == _PREFIX
 
 
+def is_trusted(configuration: Configuration, peer_urls: tuple[str, ...], callers: Callers) -> bool:
+    """Return whether a caller with these valid URLs may change the membership, or a member's address."""
+    if callers is not Callers.LOCAL:
+        return callers is Callers.AUTHENTICATED
+    urls = (*peer_urls, *(url for member in configuration.members for url in member.peer_urls))
+    return all(is_loopback(parse_peer_url(url).host) for url in urls)
+
+
 def refusal(configuration: Configuration, join: Join, callers: Callers) -> str:
     """Return why a newcomer, whose peer URLs are valid and belong to no member, may not add itself, or ""."""
     if not (join.name and join.peer_urls and has_added_itself(join.newcomer)):
         return "a member that adds itself needs a name, a peer URL and a valid ID"
     own = [parse_peer_url(url) for url in join.peer_urls]
     others = [parse_peer_url(url) for member in configuration.members for url in member.peer_urls]
-    is_local = callers is Callers.LOCAL and all(is_loopback(address.host) for address in (*own, *others))
-    if not (is_local or callers is Callers.AUTHENTICATED):
+    if not is_trusted(configuration, join.peer_urls, callers):
         return (
             "a member may add itself only if the peer port authenticates it, or if all members are on "
             "loopback: give all of them the same `secret=`, or `tls=` with a trusted_ca_file, or add this "
@@ -105,14 +113,14 @@ def was_voter(files: Files, directory: Path, member_id: NodeId) -> bool:
 
 
 class SelfPromotion:
-    """Makes a learner that has added itself a voter, once, when the cluster has too few voters.
+    """Makes a learner that has added itself a voter, when the cluster has too few voters.
 
     Args:
         max_voters: the number of voters at which this member stays a learner.
-        on_voter: called when this member has become a voter.
+        on_voter: called when this member has become a voter. With None, it is promoted as often as needed.
     """
 
-    def __init__(self, runtime: Runtime, max_voters: int, on_voter: Callable[[], None]) -> None:
+    def __init__(self, runtime: Runtime, max_voters: int, on_voter: Callable[[], None] | None) -> None:
         self._runtime = runtime
         self._max_voters = max_voters
         self._on_voter = on_voter
@@ -148,7 +156,11 @@ class SelfPromotion:
 
     def _observe(self, configuration: Configuration) -> None:
         runtime = self._runtime
-        if not self._was_voter and runtime.committed_configuration.is_voter(runtime.node_id):
+        if (
+            self._on_voter
+            and not self._was_voter
+            and runtime.committed_configuration.is_voter(runtime.node_id)
+        ):
             self._was_voter = True
             self._on_voter()
         self._changed.set()

@@ -33,6 +33,7 @@ from oarlock.raft.types import (
     Configuration,
     Entry,
     EntryKind,
+    Eviction,
     HardState,
     Index,
     Member,
@@ -124,7 +125,7 @@ def planned(
         members=_members(configuration, change, removed),
         demoted=tuple(sorted(change.demote)) if joint else (),
         joining=tuple(sorted(joining if change.learners else joining + arriving)),
-        removed=_remember(configuration.removed, removed),
+        removed=_remember(configuration.removed, () if isinstance(change, Eviction) else removed),
         history=configuration.history or change.history,
     )
     invariant(result.problem() is None, f"a change led to an invalid configuration: {result.problem()}")

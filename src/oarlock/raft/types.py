@@ -182,6 +182,13 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The random ID that identifies this cluster's log, to be set if the configuration has none yet."""
 
 
+class Eviction(Change, frozen=True):
+    """The removal of one member whose ID is not remembered, so that it can be added again with its data.
+
+    Only the leader itself can request it: on the wire, it would be an ordinary removal.
+    """
+
+
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The metadata of a snapshot, which replaces the log up to `index` (dissertation 5.1).
 

@@ -7,7 +7,7 @@ addresses from the startup settings, which are the only addresses known to a mem
 
 If the settings give this member itself a new address, which neither its log nor its previous start had, it
 has moved, or is a copy. It then uses only the addresses in the settings, until its cluster has recorded the
-move.
+move. In either case, it also dials the addresses at which `oarlock.node.locator` has found its peers.
 """
 
 from __future__ import annotations
@@ -107,6 +107,16 @@ def move(
     return Change(update=tuple(replace(member, peer_urls=_given(member, peers)) for member in moving))
 
 
+def displaced_by(arrival: Member, configuration: Configuration) -> tuple[Member, ...]:
+    """Return the entries of the members whose address has passed to another one, without that address."""
+    urls = set(map(_canonical, arrival.peer_urls))
+    return tuple(
+        replace(member, peer_urls=())
+        for member in configuration.members
+        if member.id != arrival.id and not urls.isdisjoint(map(_canonical, member.peer_urls))
+    )
+
+
 class PeerAddresses:
     """Keeps the transport's list of members and their addresses up to date, for one Raft group.
 
@@ -137,6 +147,13 @@ class PeerAddresses:
         member list, which may be empty."""
         self._leaving: dict[NodeId, asyncio.TimerHandle] = {}
         self._removed: tuple[NodeId, ...] = ()
+        self._located: list[Member] = []
+
+    def locate(self, members: list[Member]) -> None:
+        """Also dial these members at these addresses, instead of those of the previous call."""
+        if members != self._located:
+            self._located = members
+            self.update()
 
     def update(self) -> None:
         """Update the transport's peer list after the current or the committed configuration has changed."""
@@ -146,6 +163,7 @@ class PeerAddresses:
         if raft.id not in members and not raft.removed:
             # A new member has no log, or replays configurations whose addresses may belong to others by now.
             members = {peer.id: peer for peer in self._peers if peer.id not in (0, raft.id)} or members
+        members = members | {each.id: each for each in self._located if each.id not in members}
         self._settled = settle(self._peers, self._settled, raft.committed_configuration)
         self.moved = self.moved and self._is_unrecorded()
         for node_id in self._known:
@@ -173,7 +191,9 @@ class PeerAddresses:
     def _with_given_urls(self, member: Member) -> Member:
         if is_lost_voter(member) or (member.id == self._raft.id and not self.moved):
             return member
-        return replace(member, peer_urls=urls_of(member, self._peers, self._settled, moved=self.moved))
+        urls = urls_of(member, self._peers, self._settled, moved=self.moved)
+        found = (url for each in self._located if each.id == member.id for url in each.peer_urls)
+        return replace(member, peer_urls=tuple(dict.fromkeys((*urls, *found))))
 
     def _is_unrecorded(self) -> bool:
         raft = self._raft

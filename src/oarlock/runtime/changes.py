@@ -24,11 +24,11 @@ from oarlock.host.timeouts import wait_for
 from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
 from oarlock.raft.transfer import choose_target
-from oarlock.raft.types import NOBODY, Change, Member
+from oarlock.raft.types import NOBODY, Change, Eviction, Member
 from oarlock.runtime.addresses import PeerAddresses, move
 from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.proposals import settle
-from oarlock.runtime.replacement import complete_replacement
+from oarlock.runtime.replacement import complete_replacement, predecessors
 from oarlock.runtime.settings import Host, MemberAttributes
 
 _log = logging.getLogger("oarlock.runtime")
@@ -64,6 +64,7 @@ class ChangeRequests:
 
     def __post_init__(self) -> None:
         raft = self.raft
+        self.explain_timeout: Callable[[], str] = lambda: ""
         self._clock = self.host.clock
         # A lost voter has no address in the log, so fall back to the settings.
         entries = (member for member in (*raft.configuration.members, *self.peers) if member.id == raft.id)
@@ -92,7 +93,7 @@ class ChangeRequests:
                 if place is not None and await self._made(request, *place):
                     return self.raft.committed_configuration
         except TimeoutError:
-            raise RequestTimeout(timeout, request.sent) from None
+            raise RequestTimeout(timeout, request.sent, self.explain_timeout()) from None
         except _AlreadyApplied:
             return self.raft.committed_configuration
 
@@ -112,6 +113,8 @@ class ChangeRequests:
             if raft.leader_id == raft.id:
                 index, term = raft.change_membership(request.change, self._clock()), raft.term
                 self.host.wake()
+            elif isinstance(request.change, Eviction):
+                raise ChangeRefused(ChangeReason.OUTDATED, "only the leader evicts a member")
             else:
                 reply = await self._forward(request)
                 if reply is None:
@@ -313,9 +316,11 @@ class ChangeRequests:
         """Record this member's new address in the configuration, retrying indefinitely."""
         raft = self.raft
         delay = raft.config.election_timeout
+        dialed = "the members that it finds through join, which needs add_self or bootstrap_expect"
+        if any(peer.id for peer in self.peers):
+            dialed = "the addresses in initial_cluster, which has to list all members, on all members"
         _log.warning(
-            "this member has a new address. Until its cluster has recorded that, it dials only the addresses "
-            "in initial_cluster, which has to list all members, on all members"
+            "this member has a new address. Until its cluster has recorded that, it dials only %s", dialed
         )
         while addresses.moved:
             try:
@@ -348,7 +353,10 @@ class ChangeRequests:
         """Return whether this member is neither a voter nor a permanent learner yet."""
         own, configuration = self.raft.id, self.raft.configuration
         is_joining = own not in configuration.ids or own in configuration.joining
-        return is_joining or self.pending_replacement() is not None
+        # Until the last step is committed, a majority may still have to do without this member.
+        committed = self.raft.committed_configuration
+        is_unfinished = own in committed.joining or bool(predecessors(committed, own))
+        return is_joining or is_unfinished or self.pending_replacement() is not None
 
     async def replace_lost_voters(self) -> None:
         """Make this member a voter in place of its old ID, once the member has caught up.

@@ -12,6 +12,8 @@ from oarlock.runtime.replacement import predecessors
 from oarlock.runtime.status import Status
 
 _PAUSE_SECONDS = 0.05
+_SUCCESSOR_TIMEOUTS = 6
+"""For how many election timeouts the last voter waits for a learner to promote itself."""
 _ADVICE = {
     ChangeReason.LAST_VOTER: "Let another member become a voter first, or close this one to end the cluster",
     ChangeReason.NO_QUORUM: "Start the voters that are down, or `remove` them first",
@@ -36,12 +38,18 @@ async def leave(
     if _lacks_majority(status()):
         # The leader counts a voter as running until it has been silent for an election timeout.
         await asyncio.sleep(min(status().election_timeout, timeout / 2))
+    patient_until = clock() + min(_SUCCESSOR_TIMEOUTS * status().election_timeout, 0.75 * timeout)
     while not (current := status()).removed:
         if clock() >= deadline:
             raise RequestTimeout(timeout, False, "this member has not caught up with its cluster")
         own, known = int(current.id, 16), await configuration()
-        if own in known.ids and await _remove(own, known, commit, deadline - clock()):
-            return
+        try:
+            if own in known.ids and await _remove(own, known, commit, deadline - clock()):
+                return
+        except ChangeRefused as refusal:
+            # When all voters leave together, the learners need a moment to take their seats.
+            if not (refusal.reason in _ADVICE and known.learners and clock() < patient_until):
+                raise
         await asyncio.sleep(_PAUSE_SECONDS)
 
 

@@ -17,7 +17,7 @@ from typing import Protocol
 
 import msgspec
 
-from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, WrongVersion
+from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, RequestTimeout, WrongVersion
 from oarlock.host.advice import wording
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.versions import encode_switch
@@ -124,7 +124,10 @@ class Rollout:
             WrongVersion: another member does not have that version, or does not respond.
         """
         wanted = self._machine.code_version
-        await self._runtime.barrier(timeout)
+        try:
+            await self._runtime.barrier(timeout)
+        except RequestTimeout:
+            raise RequestTimeout(timeout, False, self._runtime.explain_timeout()) from None
         deadline = self._clock() + min(timeout, _VALID_SECONDS)
         while self._machine.version < wanted:
             if self._common_version() >= wanted:

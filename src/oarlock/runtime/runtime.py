@@ -84,6 +84,7 @@ class Runtime:
             entries in larger batches.
         on_overdue: called with the `request` and the term of a command that was sent, but has timed out.
         jobs: the work that the application does as the leader, which stops before a planned handover.
+        explain_timeout: returns the reason why membership changes time out, if it is known.
         has_requests: whether this member was given a client's command since its start.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
     """
@@ -121,6 +122,7 @@ class Runtime:
         }
         self.is_watched: Callable[[], bool] = lambda: True
         self.on_overdue: Callable[[Any, Term], None] = lambda request, term: None
+        self.explain_timeout: Callable[[], str] = lambda: ""
         self.has_requests = self.snapshot_at_close = False
         self._paused, self._paused_until = "", 0.0
         self._loop = loop = asyncio.get_running_loop()
@@ -298,6 +300,7 @@ class Runtime:
         )
         number = host.random.getrandbits(48)
         self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed, self._peers)
+        self._changes.explain_timeout = lambda: self.explain_timeout()
         self._addresses = PeerAddresses(raft, self._transport, group, self._peers, self._settled)
         self._transport.connection_observers.append(self._events.connection)
         self._applier = applier = Applier(
@@ -790,6 +793,11 @@ class Runtime:
         return (self._ready_loop or self._started()).raft
 
     @property
+    def addresses(self) -> PeerAddresses:
+        """Where this member dials its peers. They are known once `start` has loaded the log."""
+        return self._addresses
+
+    @property
     def node_id(self) -> NodeId:
         return self._config.id
 
@@ -880,6 +888,14 @@ class Runtime:
     def leader_id(self) -> NodeId:
         """The leader as far as this member knows, or 0."""
         return self.raft.leader_id
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this is a learner whose leader is silent. A voter would campaign, and forget its leader."""
+        raft = self.raft
+        if raft.leader_id in (NOBODY, raft.id) or raft.configuration.is_voter(raft.id):
+            return False
+        return self._clock() - raft.timer.contact_at > 2 * self._config.election_timeout
 
     @property
     def commit_index(self) -> Index:

@@ -86,7 +86,8 @@ class Replica(ClusterHandle[M]):
         cluster_token: str | None = None,
         unsafe_skip_bootstrap_check: bool = False,
         add_self: bool = False,
-        max_voters: int = 5,
+        max_voters: int | None = None,
+        bootstrap_expect: int | None = None,
     ) -> None:
         self._replica = AsyncReplica(
             machine,
@@ -120,6 +121,7 @@ class Replica(ClusterHandle[M]):
             unsafe_skip_bootstrap_check=unsafe_skip_bootstrap_check,
             add_self=add_self,
             max_voters=max_voters,
+            bootstrap_expect=bootstrap_expect,
         )
         super().__init__(self._replica)
         self._shared = shared

@@ -307,7 +307,8 @@ class InboundConnection(asyncio.Protocol):
         if isinstance(first, Fetch):
             self._begin_snapshot(first)
         elif isinstance(first, Join):
-            self._answer(version_rejection(first) or self._inbound.owner.answer_join(first))
+            answer = version_rejection(first) or self._inbound.owner.answer_join(first)
+            self._answer(answer, is_survey=first.presence is not None)
         else:
             raise WireError("it did not begin with a Hello")
         return False
@@ -342,13 +343,13 @@ class InboundConnection(asyncio.Protocol):
             self._deadline.cancel()
         self._transport.write(encode_handshake(answer))
 
-    def _answer(self, answer: HelloRejected | JoinResponse) -> None:
+    def _answer(self, answer: HelloRejected | JoinResponse, *, is_survey: bool = False) -> None:
         """Send a final reply and close.
 
         The handshake timeout stays active, because the peer may never read the reply.
         """
         routine = RejectionCode.UNAVAILABLE, RejectionCode.BUSY
-        if isinstance(answer, HelloRejected) and answer.code not in routine:
+        if isinstance(answer, HelloRejected) and answer.code not in routine and not is_survey:
             self._inbound.warn_once(self._address, answer.reason)
         self._closing = True
         self._transport.write(encode_handshake(answer))

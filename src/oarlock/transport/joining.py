@@ -14,7 +14,9 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+
+from msgspec.structs import replace
 
 from oarlock.errors import UsageError, WireError
 from oarlock.host.addresses import Address, parse_peer_url
@@ -40,6 +42,8 @@ from oarlock.wire.handshake import (
 )
 
 TIMEOUT_SECONDS = 5.0
+_HEAD_START_SECONDS = 1.0
+"""How long one address is asked alone. A host that drops packets must not hide the ones after it."""
 STARTING = HelloRejected(
     "this member is starting and does not know the cluster yet: ask another one", RejectionCode.LATER
 )
@@ -54,6 +58,7 @@ _CANNOT_ADD = (
 
 Ask = Callable[[Address, Join], Awaitable[JoinResponse | HelloRejected]]
 """Sends a join request to an address, and returns the reply. Raises `OSError` or `WireError`."""
+_Outcome = JoinResponse | HelloRejected | Exception
 
 
 class RetryLater(ConnectionError):
@@ -79,6 +84,9 @@ async def ask_to_join(
     ask: Ask | None = None,
     history: History | None = None,
     newcomer: NodeId = 0,
+    token: str = "",
+    by_name: bool = False,
+    former: NodeId = 0,
 ) -> JoinResponse:
     """Send a join request to each address in turn, until a member accepts it.
 
@@ -93,6 +101,7 @@ async def ask_to_join(
         ask: sends the request to one member. The default connects over TCP.
         history: identifies the cluster that this server must rejoin; None accepts any cluster.
         newcomer: the ID under which this server asks to be added, if it is no member and has lost nothing.
+        token, by_name, former: see `Join`.
 
     Raises:
         RetryLater: a member is not ready, or is still replacing this server's previous ID.
@@ -105,29 +114,37 @@ async def ask_to_join(
     """
     urls = tuple(_canonical_url(url) for url in peer_urls)
     join = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, urls, name, successor, lost, history, newcomer)
+    join = replace(join, token=token, by_name=by_name, former=former)
     if len(encode_handshake(join)) - FRAME_HEADER_BYTES > HANDSHAKE_BYTES_MAX:
         raise UsageError("the name and the peer URLs together are too long")
     if not addresses:
         raise UsageError("no member's address to ask: give at least one peer URL of the cluster")
+    members = [parse_peer_url(url) for url in addresses]
+    if ssl_client is None and (secure := [address for address in members if address.tls]):
+        raise UsageError(f"peer URL {secure[0]}: https needs peer certificates, and none are configured")
+
+    async def ask_one(address: Address) -> _Outcome:
+        try:
+            async with asyncio.timeout(timeout):
+                return await (ask_member(address, join, ssl_client) if ask is None else ask(address, join))
+        except TimeoutError as error:
+            return TimeoutError(str(error) or f"no answer within {timeout:g} s")
+        except (OSError, WireError) as error:
+            return error
+
     codes: list[int] = []
     answers = []
     mismatches = 0
-    for address in [parse_peer_url(url) for url in addresses]:
-        if address.tls and ssl_client is None:
-            raise UsageError(f"peer URL {address}: https needs peer certificates, and none are configured")
-        try:
-            async with asyncio.timeout(timeout):
-                answer = await (ask_member(address, join, ssl_client) if ask is None else ask(address, join))
-        except TimeoutError as error:
-            answers.append(f"{address}: {str(error) or f'no answer within {timeout:g} s'}")
-        except (OSError, WireError) as error:
-            mismatches += isinstance(error, SecretMismatch)
-            answers.append(f"{address}: {explained(error, address)}")
-        else:
-            if isinstance(answer, JoinResponse):
-                return answer
+    for address, answer in await _ask_in_turn(members, ask_one):
+        if isinstance(answer, JoinResponse):
+            return answer
+        if isinstance(answer, Exception):
+            mismatches += isinstance(answer, SecretMismatch)
+            answers.append(f"{address}: {explained(answer, address)}")
+            continue
+        answers.append(f"{address}: {_reason(join, answer)}")
+        if answer.presence is None:  # Otherwise, it is in no cluster, and so speaks for none.
             codes.append(answer.code)
-            answers.append(f"{address}: {_reason(join, answer)}")
     line = f"cannot join the cluster: {'; '.join(answers)}"
     if RejectionCode.LATER in codes or RejectionCode.BUSY in codes:
         raise RetryLater(line)
@@ -140,6 +157,34 @@ async def ask_to_join(
     if final:
         raise UsageError(line)
     raise SecretsDiffer(line) if mismatches else ConnectionError(line)
+
+
+async def _ask_in_turn(
+    addresses: list[Address], ask: Callable[[Address], Coroutine[None, None, _Outcome]]
+) -> list[tuple[Address, _Outcome]]:
+    """Return the outcomes at all addresses, or those that are known when one settles the request."""
+    tasks: list[asyncio.Task[_Outcome]] = []
+    try:
+        while not any(task.done() and _is_final(task.result()) for task in tasks):
+            if len(tasks) < len(addresses):
+                tasks.append(asyncio.create_task(ask(addresses[len(tasks)])))
+            if not (pending := [task for task in tasks if not task.done()]):
+                break
+            await asyncio.wait(pending, timeout=_HEAD_START_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+        return [
+            (address, task.result()) for address, task in zip(addresses, tasks, strict=False) if task.done()
+        ]
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
+def _is_final(outcome: _Outcome) -> bool:
+    if isinstance(outcome, HelloRejected):
+        return (
+            outcome.code == RejectionCode.TOKEN
+        )  # The next member may not know the token, and admit anyone.
+    return isinstance(outcome, JoinResponse)
 
 
 def _reason(join: Join, rejection: HelloRejected) -> str:

@@ -323,7 +323,8 @@ class Link:
         if not isinstance(error, HandshakeRejected) and self._address == self._addresses[-1]:
             self._settings.handshaker.guard.unreachable(self._peer)  # only after all addresses were tried
         if why != self._last_error and isinstance(error, HandshakeRejected):
-            _log.warning("peer %s at %s rejected the connection: %s", self.name, self._address, why)
+            level = logging.INFO if error.rejection.code == RejectionCode.BUSY else logging.WARNING
+            _log.log(level, "peer %s at %s rejected the connection: %s", self.name, self._address, why)
             if error.rejection.code == RejectionCode.REMOVED:
                 self._on_removed()
         elif why != self._last_error:

@@ -72,6 +72,8 @@ class RejectionCode(enum.IntEnum):
     """The join request is valid, but names no member. Releases before 0.6 send OTHER instead."""
     SECRET = 10
     """The accepting member has a secret, and the connecting one has none."""
+    TOKEN = 11
+    """The joining server names another cluster token than the cluster has."""
 
 
 class Origin(enum.IntEnum):
@@ -117,6 +119,29 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     """After a forced recovery: the cluster ID and the history ID of the old cluster."""
     landmarks: tuple[Landmark, ...] = ()
     """The first and the last committed entry of recent terms, as far as they are known, oldest first."""
+
+
+class Presence(msgspec.Struct, frozen=True, array_like=True):
+    """Says who runs at an address: see `oarlock.node.survey`."""
+
+    member: Member
+    """Its ID, its name, and the URL at which it runs now."""
+    history: History | None = None
+    """None if it has no data."""
+    token: str = ""
+    expected: int = 0
+    """Its `bootstrap_expect`, or 0."""
+    may_vote: bool = True
+    agreed: int = 0
+    """Without data: a digest of the candidates that it has found, or 0. See `oarlock.node.discovery`."""
+    process: int = 0
+    has_leader: bool = False
+    claims_id: bool = False
+    """Whether it has made sure that it is no copy of a running member. See `oarlock.node.locator`."""
+    last_removed: int = 0
+    """The member whose removal is the latest that it knows, or 0."""
+    connected: tuple[Member, ...] = ()
+    """In a reply to a member of the same history: the peers to which it is connected, and where."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=1):
@@ -195,6 +220,8 @@ class HelloRejected(msgspec.Struct, frozen=True, array_like=True, tag_field="kin
     seen_entry_term: int = 0
     seen_vote: bool = False
     history: History | None = None
+    presence: Presence | None = None
+    """The reply to a survey. A process that is in no cluster gives it to every join request."""
 
 
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=4):
@@ -226,6 +253,14 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     newcomer: int = 0
     """The ID under which the server asks to be added, if it is no member; otherwise 0. Release 0.4 ignores
     it. See `oarlock.node.self_adding`."""
+    token: str = ""
+    """The cluster token that the server names, if any. Releases before 0.6 ignore the fields from here on."""
+    by_name: bool = False
+    """Whether the server's name identifies it, because its address may have been another member's."""
+    former: int = 0
+    """With `by_name` and `lost`: the ID that the server had, if it knows it."""
+    presence: Presence | None = None
+    """If set, this is no request to join, but a survey by this process."""
 
 
 class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=6):
@@ -237,6 +272,8 @@ class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag_field="kind
     members: tuple[Member, ...]
     """All members, including the joining server."""
     history: History | None = None
+    token: str = ""
+    """The cluster token, if the member knows it."""
 
 
 Handshake = Hello | HelloAccepted | HelloRejected | Fetch | Join | JoinResponse
@@ -274,6 +311,10 @@ def _problem(message: Handshake) -> str | None:
         numbers = message.group, message.index, message.offset
         return number_problem(numbers, "Fetch") or _problem(message.hello)
     if problem := number_problem(message.history, "history"):
+        return problem
+    if isinstance(message, Join | HelloRejected) and (
+        problem := number_problem(message.presence, "presence")
+    ):
         return problem
     if isinstance(message, Hello):
         return number_problem(message.incarnation, "incarnation")

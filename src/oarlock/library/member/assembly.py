@@ -18,8 +18,10 @@ from oarlock.errors import DataDirError, UsageError
 from oarlock.host.addresses import is_loopback, parse_peer_url
 from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
+from oarlock.library.connections import secret_mismatch
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.identity import BootstrapArguments
+from oarlock.library.identity import DEFAULT_TOKEN, BootstrapArguments
+from oarlock.library.member.argument_warnings import warn_about_cluster, warn_if_loopback
 from oarlock.library.member.handover import when_released
 from oarlock.library.member.monitoring import MoreMetrics, serve_pages
 from oarlock.library.member.tie_breaker import pass_leadership_on
@@ -87,6 +89,12 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                 "give either secret or tls, because members with a secret use no other certificates among "
                 "themselves. The certificates for remote clients go into serve_tls"
             )
+        hosts = self.address.host, parse_peer_url(self.origin.peer_url).host
+        if self.origin.bootstrap_expect and not (self.authenticates_peers or all(map(is_loopback, hosts))):
+            raise UsageError(
+                "bootstrap_expect lets members add themselves, so beyond loopback it needs secret=…, or "
+                "tls=… with a trusted_ca_file"
+            )
 
     @property
     def authenticates_peers(self) -> bool:
@@ -110,6 +118,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             UsageError, StorageError: See `Replica.start`.
         """
         self._warn_if_in_the_clear()
+        await warn_if_loopback(self.address)
         machine.unload = self.unload
         return await when_released(self.data_dir, lambda: self._start(machine, parts, metrics, describe))
 
@@ -158,6 +167,9 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             auto_replace=self.auto_replace,
             add_self=origin.add_self,
             max_voters=origin.max_voters,
+            bootstrap_expect=origin.bootstrap_expect,
+            token=origin.known_token,
+            names_token=origin.token != DEFAULT_TOKEN,
             callers=Callers.of(self.address.host, authenticated=self.authenticates_peers),
         )
         ssl_server, ssl_client = await self._peer_contexts()
@@ -171,6 +183,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             host=partial(Host, clock=monotonic),
             probes_disk=True,
             watches_former_peers=True,
+            surveys=True,
         )
         node = Node(settings, _Embedded(self, machine), environment, describe)
         async with AsyncExitStack() as opened:
@@ -227,6 +240,8 @@ class _Embedded(Application):
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
         self._check_identity(runtime)
+        warn_about_cluster(self._assembly.origin, runtime, is_new=self._is_new)
+        runtime.explain_timeout = partial(secret_mismatch, runtime)
         loop = asyncio.get_running_loop()
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
         starvation = StarvationLog(runtime.status)

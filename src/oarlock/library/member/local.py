@@ -33,6 +33,7 @@ from oarlock.library.member.components import Components
 from oarlock.library.member.features import Restored
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.reachability import Reachability
+from oarlock.library.members import unseated
 from oarlock.library.methods import Methods
 from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
 from oarlock.library.source_code import code_of, source_files
@@ -325,13 +326,14 @@ class LocalAccess(MemberAccess):
         if self._runtime is None:
             return None
         runtime = self.started()
-        leader = runtime.configuration.member(runtime.leader_id)
+        leader = None if runtime.is_cut_off else runtime.configuration.member(runtime.leader_id)
         view = ClusterView(
             leads=runtime.role is Role.LEADER and leader is not None,  # A leader may be removing itself.
             leader=None if leader is None else leader.name,
             configuration=runtime.committed_configuration,
             leader_term=0 if leader is None else runtime.term,
             unreachable=self._reachability.unreachable,
+            unseated=unseated(runtime.committed_configuration, runtime.node_id, self._assembly.origin.name),
         )
         return view.without_leader() if self._closed or runtime.failed.done() else view
 

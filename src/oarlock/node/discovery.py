@@ -1,0 +1,122 @@
+"""Decides what a member without data does about the processes that it finds at the addresses in `join`.
+
+Such a member is a *candidate*. It has a random ID, which ends with its process. In each round, it asks every
+address, and publishes a digest of the list of candidates that it has found. If a member has data, it joins.
+Otherwise, once all candidates publish the same list, the first of them founds the cluster. It makes the first
+few the voters, and they get their seats by joining, like all others.
+
+Two candidates that see each other cannot both found a cluster: each needs the other to publish a list in
+which it comes first, and neither publishes another list between collecting those replies and acting on them.
+
+These functions are pure. `oarlock.node.lobby` acts on them, and `tests/model/founding.py` explores them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from oarlock.raft.types import Member
+from oarlock.wire.handshake import Presence
+
+_ASKED_MAX = 3
+"""How many members a candidate asks to add it. Each of them proposes the same change."""
+
+
+class Survey(NamedTuple):
+    """The outcome of asking some addresses who runs there, by URL."""
+
+    found: Mapping[str, Presence]
+    silent: Mapping[str, str]
+    """Why an address has given no answer, or a name no address."""
+    older: tuple[str, ...] = ()
+    """The members that reject the question, as those of release 0.5 do. They count as having data."""
+
+
+class Decision(NamedTuple):
+    """The outcome of a candidate's round. One of the first three fields is set."""
+
+    join: tuple[str, ...] = ()
+    """The members to ask for an ID."""
+    founders: tuple[Member, ...] = ()
+    """The voters of the cluster that this candidate founds now."""
+    waits_for: str = ""
+    agreed: int = 0
+    """The digest to publish during the next round."""
+
+
+def decide(own: Presence, survey: Survey) -> Decision:
+    """Decide for a candidate with `bootstrap_expect`.
+
+    Args:
+        own: what the candidate has published during this survey.
+    """
+    if decision := _join_or_wait(survey):
+        return decision._replace(agreed=own.agreed)  # One late answer must not undo the agreement of all.
+    by_id = {each.member.id: each for each in survey.found.values()}
+    if own.member.id not in by_id:  # The others would not find its cluster.
+        return Decision(waits_for=f"`join` to list this member, {', '.join(own.member.peer_urls)}")
+    candidates = [by_id[member_id] for member_id in sorted(by_id)]
+    if problem := _mismatch(own, candidates):
+        return Decision(waits_for=problem)
+    voters = [each.member for each in candidates if each.may_vote]
+    if len(voters) < own.expected:
+        return Decision(waits_for=f"{own.expected - len(voters)} more of {own.expected} members")
+    digest = _digest(candidates)
+    if differing := [each.member.label for each in candidates if each.agreed != digest]:
+        return Decision(waits_for=f"{listed(differing)} to find the same members", agreed=digest)
+    if voters[0].id != own.member.id:
+        return Decision(waits_for=f"{voters[0].label} to found the cluster", agreed=digest)
+    return Decision(founders=tuple(voters[: own.expected]))
+
+
+def decide_as_initial(cluster_id: int, initial: tuple[Member, ...], survey: Survey) -> Decision:
+    """Decide for an initial member that also has `join`. Its fellows may have begun their bootstrap."""
+
+    def is_fellow(presence: Presence) -> bool:
+        history = presence.history
+        is_blank = history is not None and history.cluster_id == cluster_id and not history.landmarks
+        return is_blank and any(each.id == presence.member.id for each in initial)
+
+    found = {url: each for url, each in survey.found.items() if not is_fellow(each)}
+    return _join_or_wait(survey._replace(found=found)) or Decision(founders=initial)
+
+
+def _join_or_wait(survey: Survey) -> Decision | None:
+    """Return a decision, unless every address has answered and none has data."""
+    clusters = {url: each.history.cluster_id for url, each in survey.found.items() if each.history}
+    serving = {cluster: url for url, cluster in clusters.items() if survey.found[url].has_leader}
+    if len(serving) > 1:
+        return Decision(waits_for=f"an operator: {listed(sorted(serving.values()))} are different clusters")
+    led = [url for url in clusters if survey.found[url].has_leader]
+    if members := led[:_ASKED_MAX] or [*survey.older, *clusters]:
+        return Decision(join=tuple(members))
+    if survey.silent:
+        return Decision(waits_for=listed([f"{url} ({why})" for url, why in sorted(survey.silent.items())]))
+    return None
+
+
+def _mismatch(own: Presence, candidates: Sequence[Presence]) -> str:
+    """Return what these candidates need before they can form one cluster, or ""."""
+    others = [
+        each.member.label for each in candidates if (each.expected, each.token) != (own.expected, own.token)
+    ]
+    if others:
+        return f"{listed(others)} to get the same bootstrap_expect and cluster_token as this member"
+    names = {each.member.name for each in candidates}
+    urls = {each.member.peer_urls for each in candidates}
+    if min(len(names), len(urls)) < len(candidates):
+        return "each member to get a name and a peer URL of its own"
+    return ""
+
+
+def _digest(candidates: Sequence[Presence]) -> int:
+    ids = b"".join(each.member.id.to_bytes(8) for each in candidates)
+    return int.from_bytes(hashlib.blake2b(ids, digest_size=7).digest()) or 1
+
+
+def listed(words: Sequence[str]) -> str:
+    """Join one or more words as in "a, b and c"."""
+    *first, last = words
+    return f"{', '.join(first)} and {last}" if first else last

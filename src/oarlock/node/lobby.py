@@ -1,0 +1,83 @@
+"""The peer port of a member that has no ID yet, and its search for a cluster.
+
+It listens before it asks to be added, so a cluster never records an address whose port is in use. It also
+tells the others that it has no data, which is the evidence that `oarlock.node.discovery` needs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from msgspec.structs import replace
+
+from oarlock.node import discovery
+from oarlock.node.discovery import Decision
+from oarlock.node.ports import Environment, NodeSettings
+from oarlock.node.survey import canonical, resolve, survey
+from oarlock.raft import NOBODY, Member, NodeId
+from oarlock.transport.handshake import HandshakePolicy
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Presence, RejectionCode
+
+REMEMBER_SECONDS = 30.0
+"""How long a silent address still counts after DNS has last listed it. Caches of different ages can omit a
+member that has just founded the cluster."""
+_EMPTY = HelloRejected("it is in no cluster yet", RejectionCode.BUSY)
+
+
+def presence_of(settings: NodeSettings, member_id: NodeId) -> Presence:
+    """Return what a member's settings say about it."""
+    return Presence(
+        Member(member_id, settings.name, (canonical(settings.peer_urls[0]),)),
+        token=settings.token,
+        expected=settings.bootstrap_expect,
+        may_vote=settings.max_voters > 0,
+    )
+
+
+class Lobby(HandshakePolicy):
+    """Answers for a member without an ID, and surveys the addresses in its `join`.
+
+    Args:
+        member_id: the ID under which it asks to be added.
+    """
+
+    def __init__(self, settings: NodeSettings, environment: Environment, member_id: NodeId) -> None:
+        self._settings = settings
+        self._environment = environment
+        self._own = presence_of(settings, member_id)
+        self._seen_at: dict[str, float] = {}
+
+    @asynccontextmanager
+    async def listening(self) -> AsyncIterator[None]:
+        """Listen on the peer port. Raises `UsageError` if that is impossible."""
+        transport = await self._environment.make_transport(0, NOBODY, lambda peer, seconds: None)
+        transport.handshaker.guard = self
+        transport.answer_joins(lambda join: replace(_EMPTY, presence=self._own))
+        try:
+            await transport.start()
+            yield
+        finally:
+            await transport.close()
+
+    def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloRejected:
+        return _EMPTY
+
+    async def look(self) -> Decision:
+        """Ask every address once, and decide."""
+        urls, failures = await resolve(self._settings.join)
+        now, bootstrap = asyncio.get_running_loop().time(), self._settings.bootstrap
+        self._seen_at.update(dict.fromkeys(urls, now))
+        result = await survey(self._seen_at, self._own, self._environment.ssl_client)
+        for url in list(self._seen_at):
+            if url not in result.silent:
+                self._seen_at[url] = now
+            elif now - self._seen_at[url] > REMEMBER_SECONDS:
+                del self._seen_at[url]
+        result = result._replace(silent={**failures, **result.silent})
+        if bootstrap is not None:
+            return discovery.decide_as_initial(bootstrap.cluster_id, bootstrap.configuration.members, result)
+        decision = discovery.decide(self._own, result)
+        self._own = replace(self._own, agreed=decision.agreed)
+        return decision

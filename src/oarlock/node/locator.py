@@ -1,0 +1,201 @@
+"""Lets members with data find each other through `join`, when the addresses in the log are out of date.
+
+A member at a new address may have moved, or may be a copy. So it first only asks. If it finds another process
+with its ID, it stops. If no peer is connected to its ID elsewhere, it *claims* the ID in its further
+questions. Its peers then also dial the new address, and it has the leader record the move.
+
+An address is only a hint where to dial. Each connection still has to pass `oarlock.node.admission`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from oarlock.errors import DataDirError, RequestError
+from oarlock.node.history import CONFLICT_SECONDS, HistoryTracker
+from oarlock.node.lobby import presence_of
+from oarlock.node.ports import Environment, NodeSettings, NodeTransport
+from oarlock.node.rules import HistoryRelation
+from oarlock.node.self_adding import is_trusted
+from oarlock.node.survey import canonical, is_valid, resolve, survey
+from oarlock.raft import Member, NodeId
+from oarlock.raft.membership import MEMBERS_MAX
+from oarlock.raft.types import Change
+from oarlock.runtime import Runtime
+from oarlock.runtime.addresses import displaced_by
+from oarlock.runtime.replacement import is_lost_voter
+from oarlock.wire.handshake import HelloRejected, Presence, RejectionCode
+
+_log = logging.getLogger("oarlock.node")
+
+_PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.25, CONFLICT_SECONDS / 2
+"""The pause between two surveys. The longest one keeps a conflict in the status without a gap."""
+_HINT_SECONDS = 15.0
+"""How long an address is dialed in vain after a member was last found there."""
+
+
+class Locator:
+    """Answers the surveys of others, and makes those of one running member.
+
+    Attributes:
+        on_claim: called with each member of this history that claims its ID.
+    """
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        environment: Environment,
+        runtime: Runtime,
+        transport: NodeTransport,
+        history: HistoryTracker,
+    ) -> None:
+        self.on_claim: Callable[[Presence], None] = lambda presence: None
+        self._settings = settings
+        self._ssl_client = environment.ssl_client
+        self._runtime = runtime
+        self._transport = transport
+        self._history = history
+        self._own = presence_of(settings, runtime.node_id)
+        self._url = self._own.member.peer_urls[0]
+        self._is_only_one = not settings.join
+        """Whether the latest survey has shown that no other process has this member's ID."""
+        self._hints: dict[NodeId, tuple[Member, float]] = {}
+        self._clock = asyncio.get_running_loop().time
+        runtime.configuration_observers.append(lambda configuration: self._use_hints())
+
+    def answer(self, caller: Presence) -> HelloRejected:
+        """Reply to another process's survey."""
+        own = self._presence()
+        if is_valid(caller) and self._is_ours(caller):
+            self._meet(caller)
+            own = replace(own, connected=self._connected())
+        return HelloRejected("it is a member", RejectionCode.BUSY, presence=own)
+
+    async def prepare(self) -> None:
+        """Find the peers that can tell a moved member whether its data is stale. Raises `DataDirError`."""
+        if self._runtime.addresses.moved:
+            await self._look()
+
+    async def run(self) -> None:
+        """Survey until cancelled: at first often, because members that start together need several rounds."""
+        pause = _PAUSE_SECONDS
+        while not (self._runtime.removed.done() or self._runtime.failed.done()):
+            await asyncio.sleep(pause)
+            pause = min(pause + _PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
+            try:
+                await self._look()
+            except DataDirError as error:
+                return self._runtime.fail(error)
+            await self._record_move()
+
+    async def ask(self, urls: list[str]) -> list[Presence]:
+        """Return the members of this history at these addresses, and report those of any other."""
+        result = await survey(urls, self._presence(), self._ssl_client)
+        return [each for each in result.found.values() if self._is_ours(each)]
+
+    async def _look(self) -> None:
+        runtime = self._runtime
+        is_lost = self._is_displaced() or not self._has_leader()
+        has_all = bool(runtime.others) and all(map(runtime.is_connected, runtime.others))
+        if has_all and not is_lost and not self._settings.bootstrap_expect:
+            return
+        urls, _ = await resolve(self._settings.join)
+        known = [] if is_lost else [each.peer_urls[0] for each in self._connected()]
+        found = await self.ask([url for url in urls if url not in (self._url, *known)])
+        if is_lost:  # `join` need not list the leader.
+            further = {peer.peer_urls[0] for each in found for peer in each.connected}
+            found += await self.ask(sorted(further - {self._url, *urls}))
+        self._check_for_original(found)
+        for each in found:
+            self._meet(each)
+        self._use_hints()
+
+    def _check_for_original(self, found: list[Presence]) -> None:
+        own = self._own.member
+        for each in found:
+            if each.member.id == own.id and self._is_displaced():
+                raise DataDirError(
+                    f"{self._settings.data_dir}: this is a copy of member {own.label}, which is running at "
+                    f"{each.member.peer_urls[0]}: stop that member first, or use an empty data directory"
+                )
+        places = {peer.peer_urls for each in found for peer in each.connected if peer.id == own.id}
+        self._is_only_one = bool(found) and places <= {own.peer_urls}
+
+    def _is_ours(self, other: Presence) -> bool:
+        if other.history is None or other.process == self._transport.handshaker.process:
+            return False
+        if not is_trusted(self._runtime.configuration, other.member.peer_urls, self._settings.callers):
+            return False
+        return self._history.meet(other.member.id, other.history, learn=False) is HistoryRelation.SAME
+
+    def _meet(self, other: Presence) -> None:
+        member = other.member
+        if member.id == self._runtime.node_id or not (other.claims_id and self._claims_id()):
+            return
+        has_room = member.id in self._hints or len(self._hints) < MEMBERS_MAX
+        if has_room and not self._runtime.is_connected(member.id):
+            self._hints[member.id] = member, self._clock()
+        self._use_hints()
+        self.on_claim(other)
+
+    def _use_hints(self) -> None:
+        self._hints = {key: hint for key, hint in self._hints.items() if self._is_useful(*hint)}
+        self._runtime.addresses.locate([member for member, _ in self._hints.values()])
+
+    def _is_useful(self, hint: Member, found_at: float) -> bool:
+        runtime = self._runtime
+        if self._clock() - found_at > _HINT_SECONDS and not runtime.is_connected(hint.id):
+            return False
+        entry = runtime.configuration.member(hint.id)
+        if entry is None:  # This member's own configuration may be out of date.
+            is_behind = self._is_displaced() or not self._has_leader()
+            return is_behind and hint.id not in runtime.configuration.removed
+        return runtime.addresses.moved or entry.peer_urls != hint.peer_urls
+
+    async def _record_move(self) -> None:
+        runtime = self._runtime
+        entry = runtime.configuration.member(runtime.node_id)
+        if entry is None or is_lost_voter(entry):
+            return
+        if self._is_displaced() and self._is_only_one and self._has_leader():
+            moved = replace(entry, peer_urls=self._settings.peer_urls)
+            update = (moved, *displaced_by(moved, runtime.configuration))
+            with suppress(RequestError):  # The next round tries again.
+                await runtime.change_membership(
+                    Change(update=update, expected_index=runtime.configuration_index)
+                )
+                _log.info("the cluster has recorded this member's new address, %s", self._url)
+
+    def _presence(self) -> Presence:
+        history, removed = self._history.current(), self._runtime.committed_configuration.removed
+        return replace(
+            self._own,
+            history=replace(history, landmarks=history.landmarks[-1:]),
+            process=self._transport.handshaker.process,
+            has_leader=self._has_leader(),
+            claims_id=self._claims_id(),
+            may_vote=self._own.may_vote and self._runtime.halted is None,
+            last_removed=removed[-1] if removed else 0,
+        )
+
+    def _connected(self) -> tuple[Member, ...]:
+        statuses = self._transport.peer_status().items()
+        return tuple(Member(peer, "", (status.address,)) for peer, status in statuses if status.connected)
+
+    def _claims_id(self) -> bool:
+        return not self._runtime.removed.done() and (self._is_only_one or not self._is_displaced())
+
+    def _is_displaced(self) -> bool:
+        """Return whether this member's log does not have it at its present address."""
+        entry = self._runtime.configuration.member(self._runtime.node_id)
+        return entry is None or self._url not in map(canonical, entry.peer_urls)
+
+    def _has_leader(self) -> bool:
+        runtime = self._runtime
+        is_over = runtime.removed.done() or runtime.failed.done()
+        return bool(runtime.leader_id) and not (runtime.is_cut_off or is_over)

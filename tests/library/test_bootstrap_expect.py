@@ -1,0 +1,196 @@
+"""Members that all have the same arguments found one cluster, move and heal, over real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from pathlib import Path
+
+import pytest
+from tests.library.fleet import Counter, fleet_in
+from tests.polling import PATIENCE, until
+
+import oarlock
+from oarlock.node import healing, lobby
+from oarlock.node.instance import MemberInstance
+from oarlock.runtime import recovery
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+async def fleet(tmp_path: Path):
+    async with fleet_in(tmp_path) as fleet:
+        fleet.listed = "abc"
+        yield fleet
+
+
+@pytest.fixture
+def heals_soon(monkeypatch):
+    monkeypatch.setattr(healing, "SILENCE_SECONDS", 1.0)
+    monkeypatch.setattr(healing, "_TICK_SECONDS", 0.1)
+
+
+@pytest.fixture
+def waits(monkeypatch):
+    """Collect what the members without data wait for."""
+    seen, look = [], lobby.Lobby.look
+
+    async def spy(self):
+        seen.append((decision := await look(self)).waits_for)
+        return decision
+
+    monkeypatch.setattr(lobby.Lobby, "look", spy)
+    return seen
+
+
+def names(member):
+    return "".join(sorted(each.name for each in member.members))
+
+
+@pytest.mark.parametrize("has_disks", [True, False])
+async def test_members_that_start_at_once_form_one_cluster(fleet, has_disks):
+    fleet.listed, fleet.directory = "abcde", fleet.directory if has_disks else None
+    await fleet.start("abcde")
+    assert [await fleet[name].submit(Counter.add, 1) for name in "abcde"] == [1, 2, 3, 4, 5]
+    assert len(fleet.voters("e")) == 3
+    await fleet.until_healthy()
+
+
+@pytest.mark.processes
+async def test_a_shared_member_takes_part_and_has_its_address_from_listen(fleet):
+    await asyncio.gather(
+        fleet.start("ab"), fleet.start("c", shared=True, peer_url=None, listen=fleet.url("c"))
+    )
+    await fleet.until_voters("abc")
+    assert await fleet["c"].submit(Counter.add, 1) == 1
+
+
+async def test_empty_members_wait_for_a_silent_address_and_join_the_survivor_there(fleet, waits):
+    fleet.listed = "d"
+    await fleet.start("d", bootstrap_expect=1)
+    await fleet["d"].submit(Counter.add, 7)
+    await fleet.stop("d")
+    fleet.listed = "abcd"
+    starting = asyncio.create_task(fleet.start("abc"))
+    await until(lambda: starting.done() or sum(each.startswith(fleet.url("d")) for each in waits) > 12)
+    assert not starting.done()
+    await fleet.start("d")
+    await starting
+    assert await fleet["a"].query(Counter.read) == 7
+
+
+@pytest.mark.parametrize(("owner", "step"), [(MemberInstance, "_stored_history"), (recovery, "_first_start")])
+async def test_a_founder_that_crashes_before_it_has_a_log_begins_again(fleet, owner, step):
+    def die(*arguments):
+        raise InterruptedError
+
+    fleet.listed = "a"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, step, die)
+        with pytest.raises(InterruptedError):
+            await fleet.start("a", bootstrap_expect=1)
+    await fleet.start("a", bootstrap_expect=1)
+    assert await fleet["a"].submit(Counter.add, 1) == 1
+
+
+async def test_two_clusters_under_one_name_both_report_it_and_get_no_new_member(fleet, waits):
+    for name in "ab":
+        fleet.listed = name
+        await fleet.start(name, bootstrap_expect=1)
+    await fleet.stop("b")
+    fleet.listed = "abc"
+    await fleet.start("b", bootstrap_expect=1)
+    await until(lambda: fleet["a"].status().conflicts and fleet["b"].status().conflicts)
+    starting = asyncio.create_task(fleet.start("c"))
+    await until(lambda: any("are different clusters" in each for each in waits))
+    await fleet.stop("b")
+    await starting
+
+
+@pytest.mark.parametrize("places", ["xyz", "bca"])
+async def test_all_members_move_at_once_even_to_the_addresses_of_each_other(fleet, places):
+    await fleet.start("abc")
+    await fleet["a"].submit(Counter.add, 7)
+    ids = [fleet.id_of(name) for name in "abc"]
+    await fleet.stop("abc")
+    fleet.places = dict(zip("abc", places, strict=True))
+    await fleet.start("abc")
+    await fleet.until_recorded()
+    assert await fleet["c"].query(Counter.read) == 7
+    assert [fleet.id_of(name) for name in "abc"] == ids
+
+
+@pytest.mark.parametrize("loss", ["wiped", "damaged", "stale"])
+async def test_a_member_that_cannot_use_its_data_at_a_new_address_gets_a_new_id(fleet, tmp_path, loss):
+    await fleet.start("abc")
+    before = fleet.id_of("c")
+    await fleet.stop("c")
+    if loss == "stale":
+        shutil.copytree(tmp_path / "c", tmp_path / "copy")
+        await fleet.start("c")
+        await fleet.stop("b")  # The next write needs the acknowledgement of c.
+        await fleet["c"].submit(Counter.add, 1)
+        await fleet.start("b")
+        await fleet.stop("c")
+    shutil.rmtree(tmp_path / ("c/wal" if loss == "damaged" else "c"))
+    if loss == "stale":
+        (tmp_path / "copy").rename(tmp_path / "c")
+    fleet.places = {"c": "x"}
+    await fleet.start("c")
+    await fleet.until_voters("abc")
+    assert fleet.id_of("c") != before
+
+
+async def test_a_second_member_with_the_name_of_a_running_one_does_not_replace_it(fleet, caplog):
+    await fleet.start("abc")
+    await until(lambda: not any(each.status().starting for each in fleet.members.values()))
+    before = fleet["a"].members
+    starting = asyncio.create_task(fleet.start("d", name="c"))
+    await until(lambda: starting.done() or "choose another name" in caplog.text)
+    starting.cancel()
+    assert fleet["a"].members == before
+
+
+async def test_a_learner_takes_the_vote_of_a_member_that_is_down_which_returns_later(fleet, heals_soon):
+    await fleet.start("abc")
+    await fleet.start("e", max_voters=0)
+    before = fleet.id_of("c")
+    await fleet.stop("c")
+    fleet.places = {"d": "c", "c": "x"}
+    await fleet.start("d")
+    await until(fleet["d"].health)
+    assert "d" in fleet.voters("d")
+    await until(lambda: names(fleet["a"]) == "abde")
+    assert fleet.voters("a") == "abd"
+    await fleet["a"].submit(Counter.add, 7)
+    await fleet.start("c")
+    assert (await fleet["c"].query(Counter.read), fleet.id_of("c")) == (7, before)
+    await fleet.stop("ae")
+    await until(lambda: names(fleet["b"]) == fleet.voters("b") == "bcd")
+
+
+async def test_a_member_that_an_operator_has_removed_stays_out(fleet):
+    await fleet.start("abc")
+    await fleet.stop("c")
+    await fleet["a"].remove("c")
+    fleet.places = {"c": "x"}
+    async with fleet.make("c") as removed:
+        await asyncio.wait_for(removed.removed, PATIENCE)
+    assert names(fleet["a"]) == "ab"
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        ({"bootstrap_expect": 0}, "from 1 to 64"),
+        ({"bootstrap_expect": "3"}, "from 1 to 64"),
+        ({"max_voters": 2}, "at least bootstrap_expect"),
+        ({"peer_url": None}, "cannot tell its own address"),
+        ({"listen": "http://0.0.0.0:7001"}, "needs secret"),
+        ({"peer_url": None, "initial_cluster": "a=http://127.0.0.1:1"}, "replaces initial_cluster"),
+    ],
+)
+async def test_wrong_arguments_are_refused(fleet, options, problem):
+    with pytest.raises(oarlock.UsageError, match=problem):
+        fleet.make("a", **options)
