@@ -1,10 +1,12 @@
-"""Compare the library with hashicorp/raft: a replicated counter in three processes that communicate over TCP.
+"""Compare the library with hashicorp/raft: a state machine in three processes that communicate over TCP.
 
-Concurrent callers in the leader's process increment the counter in a loop. Both libraries fsync each command
-on a majority before they respond. hashicorp/raft runs with its default settings and with its largest batches,
-and the faster of the two counts. The first run builds library_member.go from Debian's packages.
+Concurrent callers in the leader's process increment a counter in a loop, or place orders, which every member
+decodes and stores. Both libraries fsync each command on a majority before they respond. hashicorp/raft runs
+with its default settings and with its largest batches, and the faster of the two counts. The first run builds
+library_member.go from Debian's packages.
 
     .venv/bin/python benchmarks/library_calls.py
+    .venv/bin/python benchmarks/library_calls.py --load pydantic --callers 100 1000
     .venv/bin/python benchmarks/library_calls.py --callers 100 --rounds 1 --checkout ../before
     .venv/bin/python benchmarks/library_calls.py --no-hashicorp --previous ../before/.venv/bin/python
 """
@@ -147,6 +149,12 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
+    add(
+        "--load",
+        choices=("counter", "dataclass", "pydantic"),
+        default="counter",
+        help="increment a counter (default), or place orders that have this kind of class",
+    )
     add("--callers", type=int, nargs="+", default=[1, 100, 1000, 10_000], help="numbers of callers")
     add("--seconds", type=float, default=2.0, help="duration of each load (default: 2)")
     add("--rounds", type=int, default=3, help="number of rounds (default: 3)")
@@ -161,6 +169,8 @@ def main() -> None:
     options = parser.parse_args()
     if min(options.rounds, *options.callers) < 1 or not 0 < options.seconds < math.inf:
         parser.error("--callers, --seconds and --rounds must be positive")
+    if options.pysyncobj and options.load != "counter":
+        parser.error("--pysyncobj needs --load counter")
     if options.pysyncobj and not importlib.util.find_spec("pysyncobj"):
         parser.error(f"PySyncObj is not installed: {sys.executable} -m pip install pysyncobj")
     warn_if_unoptimized()
@@ -179,8 +189,9 @@ def main() -> None:
         programs |= {HASHICORP: (member, "default"), BATCHING: (member, "batching")}
     if options.pysyncobj:
         programs["PySyncObj"] = (*MEMBER, "pysyncobj")
+    programs = {name: (*command, options.load) for name, command in programs.items()}
     results = asyncio.run(compare(programs, options.callers, options.seconds, options.rounds))
-    print(f"\n{machine()}; rounds: {options.rounds}")
+    print(f"\n{machine()}; load: {options.load}; rounds: {options.rounds}")
     show(results, list(programs), ours, options.callers)
 
 

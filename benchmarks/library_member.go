@@ -1,4 +1,4 @@
-// A replicated counter on hashicorp/raft with its BoltDB store, which fsyncs every batch of entries.
+// A replicated counter or shop on hashicorp/raft with its BoltDB store, which fsyncs every batch of entries.
 //
 // This program is the counterpart of library_member.py, and has the same arguments and protocol.
 package main
@@ -6,9 +6,11 @@ package main
 import (
 	"bufio"
 	"encoding/binary"
+	"encoding/json"
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,9 +18,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb"
+	"github.com/shopspring/decimal"
 )
+
+// The callers place this many different orders in turn.
+const orderCount = 10_000
 
 type counter struct{ value uint64 }
 
@@ -44,6 +51,79 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 
 func (snapshot) Release() {}
 
+type line struct {
+	SKU   string          `json:"sku"`
+	Count int             `json:"count"`
+	Price decimal.Decimal `json:"price"`
+}
+
+type order struct {
+	ID       uuid.UUID `json:"id"`
+	Customer string    `json:"customer"`
+	Placed   time.Time `json:"placed"`
+	Status   string    `json:"status"`
+	Lines    []line    `json:"lines"`
+	Note     *string   `json:"note"`
+}
+
+func newOrder(number int) *order {
+	made := &order{
+		Customer: fmt.Sprint("customer ", number),
+		Placed:   time.Date(2026, 1, 1, 0, 0, number, 0, time.UTC),
+		Status:   "open",
+	}
+	binary.BigEndian.PutUint64(made.ID[8:], uint64(number))
+	for n := 0; n < 3; n++ {
+		price := decimal.New(int64(number+n), -2)
+		made.Lines = append(made.Lines, line{fmt.Sprint("sku-", number+n), n + 1, price})
+	}
+	return made
+}
+
+// A shop stores and counts orders. A shallow copy of it is its snapshot.
+type shop struct {
+	Orders map[uuid.UUID]*order
+	Value  uint64
+}
+
+func (s *shop) Apply(entry *raft.Log) any {
+	placed := new(order)
+	check(json.Unmarshal(entry.Data, placed))
+	s.Orders[placed.ID] = placed
+	s.Value++
+	return s.Value
+}
+
+func (s *shop) Snapshot() (raft.FSMSnapshot, error) { return &shop{maps.Clone(s.Orders), s.Value}, nil }
+
+func (s *shop) Restore(source io.ReadCloser) error {
+	*s = shop{}
+	return json.NewDecoder(source).Decode(s)
+}
+
+func (s *shop) Persist(sink raft.SnapshotSink) error {
+	if err := json.NewEncoder(sink).Encode(s); err != nil {
+		return err
+	}
+	return sink.Close()
+}
+
+func (*shop) Release() {}
+
+// workload returns the state machine, and a function that encodes its next command.
+func workload(name string) (raft.FSM, func() []byte) {
+	if name == "counter" {
+		return &counter{}, func() []byte { return binary.BigEndian.AppendUint64(nil, 1) }
+	}
+	orders := make([]*order, orderCount)
+	for number := range orders {
+		orders[number] = newOrder(number)
+	}
+	var placed atomic.Uint64
+	next := func() []byte { return must(json.Marshal(orders[placed.Add(1)%orderCount])) }
+	return &shop{Orders: map[uuid.UUID]*order{}}, next
+}
+
 func check(err error) {
 	if err != nil {
 		log.Fatal(err)
@@ -55,7 +135,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func start(variant, directory, own string, addresses []string) *raft.Raft {
+func start(machine raft.FSM, variant, directory, own string, addresses []string) *raft.Raft {
 	config := raft.DefaultConfig()
 	config.LocalID = raft.ServerID(own)
 	config.LogLevel = "error"
@@ -76,42 +156,43 @@ func start(variant, directory, own string, addresses []string) *raft.Raft {
 	}
 	check(raft.BootstrapCluster(config, store, store, snapshots, transport, cluster))
 	entries := must(raft.NewLogCache(cachedEntries, store))
-	return must(raft.NewRaft(config, &counter{}, entries, store, snapshots, transport))
+	return must(raft.NewRaft(config, machine, entries, store, snapshots, transport))
 }
 
-// add replicates an addition, and returns the counter's new value.
-func add(node *raft.Raft, number uint64) uint64 {
-	future := node.Apply(binary.BigEndian.AppendUint64(nil, number), 0)
+// add replicates a command, and returns the counter's new value.
+func add(node *raft.Raft, command []byte) uint64 {
+	future := node.Apply(command, 0)
 	check(future.Error())
 	return future.Response().(uint64)
 }
 
 // load returns the number of completed calls, the growth of the counter, and the elapsed seconds.
-func load(node *raft.Raft, callers int, seconds float64) (uint64, uint64, float64) {
+func load(node *raft.Raft, next func() []byte, callers int, seconds float64) (uint64, uint64, float64) {
 	var calls atomic.Uint64
 	var running sync.WaitGroup
-	before := add(node, 0)
+	before := add(node, next())
 	started := time.Now()
 	for i := 0; i < callers; i++ {
 		running.Add(1)
 		go func() {
 			defer running.Done()
 			for time.Since(started).Seconds() < seconds {
-				add(node, 1)
+				add(node, next())
 				calls.Add(1)
 			}
 		}()
 	}
 	running.Wait()
 	elapsed := time.Since(started).Seconds()
-	return calls.Load(), add(node, 0) - before, elapsed
+	return calls.Load(), add(node, next()) - 1 - before, elapsed
 }
 
 func main() {
-	if len(os.Args) != 5 {
-		log.Fatal("usage: library_member default|batching DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...")
+	if len(os.Args) != 6 {
+		log.Fatal("usage: library_member default|batching LOAD DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...")
 	}
-	node := start(os.Args[1], os.Args[2], os.Args[3], strings.Split(os.Args[4], ","))
+	machine, next := workload(os.Args[2])
+	node := start(machine, os.Args[1], os.Args[3], os.Args[4], strings.Split(os.Args[5], ","))
 	for node.Leader() == "" {
 		time.Sleep(20 * time.Millisecond)
 	}
@@ -120,6 +201,6 @@ func main() {
 		var callers int
 		var seconds float64
 		must(fmt.Sscan(lines.Text(), &callers, &seconds))
-		fmt.Println(load(node, callers, seconds))
+		fmt.Println(load(node, next, callers, seconds))
 	}
 }

@@ -1,27 +1,34 @@
-"""A replicated counter on Oarlock or PySyncObj: one of the three processes of library_calls.py.
+"""A replicated counter or shop on Oarlock or PySyncObj: one of the three processes of library_calls.py.
 
-    library_member.py asyncio|uvloop|pysyncobj DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...
+    library_member.py asyncio|uvloop|pysyncobj LOAD DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...
 
 Once a leader is elected, each member prints ``leader: true`` or ``leader: false``. For each input line
 ``CALLERS SECONDS``, the leader then runs a load, and prints the number of completed calls, the growth of the
-counter, and the elapsed seconds. The member exits at the end of its input.
+counter, and the elapsed seconds. A shop counts its orders. The member exits at the end of its input.
 
 This script uses only Oarlock's public API, so that it also runs with other checkouts.
 """
 
-from __future__ import annotations
-
 import asyncio
+import enum
 import queue
 import sys
 import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from itertools import cycle, repeat
 from typing import Any
+from uuid import UUID
 
 import uvloop
 
 import oarlock
 
 ELECTION_TIMEOUT = 60.0
+ORDERS = 10_000
+"""The callers place this many different orders in turn, so that the state has the same size at any rate."""
 
 
 class Counter(oarlock.StateMachine):
@@ -40,15 +47,98 @@ class Counter(oarlock.StateMachine):
         self.value = value
 
 
-async def run_oarlock(directory: str, own: str, addresses: list[str]) -> None:
+class Status(enum.Enum):
+    OPEN = "open"
+    PAID = "paid"
+
+
+@dataclass
+class Line:
+    sku: str
+    count: int
+    price: Decimal
+
+
+@dataclass
+class Order:
+    id: UUID
+    customer: str
+    placed: datetime
+    status: Status
+    lines: list[Line]
+    note: str | None = None
+
+
+def models() -> tuple[Any, Any]:
+    """Return `Order` and `Line` as Pydantic models."""
+    import pydantic  # The other loads run without it.
+
+    class LineModel(pydantic.BaseModel):
+        sku: str
+        count: int = pydantic.Field(gt=0)
+        price: Decimal
+
+    class OrderModel(pydantic.BaseModel):
+        id: UUID
+        customer: str
+        placed: datetime
+        status: Status
+        lines: list[LineModel]
+        note: str | None = None
+
+    return OrderModel, LineModel
+
+
+def new_order(order_class: Any, line_class: Any, number: int) -> Any:
+    return order_class(
+        id=UUID(int=number),
+        customer=f"customer {number}",
+        placed=datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=number),
+        status=Status.OPEN,
+        lines=[
+            line_class(sku=f"sku-{number + n}", count=n + 1, price=Decimal(number + n) / 100)
+            for n in range(3)
+        ],
+    )
+
+
+def shop_of(order_class: Any) -> Any:
+    class Shop(oarlock.StateMachine):
+        orders: dict[UUID, order_class]
+        value: int
+
+        def __init__(self) -> None:
+            self.orders, self.value = {}, 0
+
+        @oarlock.command
+        def add(self, order: order_class) -> int:
+            self.orders[order.id] = order
+            self.value += 1
+            return self.value
+
+    return Shop
+
+
+def workload(load: str) -> tuple[Any, Iterator[Any]]:
+    """Return the class of the state machine, and the arguments of its command `add`."""
+    if load == "counter":
+        return Counter, repeat(1)
+    order_class, line_class = models() if load == "pydantic" else (Order, Line)
+    return shop_of(order_class), cycle(
+        [new_order(order_class, line_class, number) for number in range(ORDERS)]
+    )
+
+
+async def run_oarlock(load: str, directory: str, own: str, addresses: list[str]) -> None:
+    machine, arguments = workload(load)
     peers = {f"m{number}": f"http://{address}" for number, address in enumerate(addresses)}
     name = f"m{addresses.index(own)}"
-    async with oarlock.Replica(Counter(), name=name, data_dir=directory, initial_cluster=peers) as replica:
+    async with oarlock.Replica(machine(), name=name, data_dir=directory, initial_cluster=peers) as replica:
 
         async def call_until(end: float) -> int:
             calls = 0
             while time.monotonic() < end:
-                await replica.submit(Counter.add, 1)
+                await replica.submit(machine.add, next(arguments))
                 calls += 1
             return calls
 
@@ -56,11 +146,12 @@ async def run_oarlock(directory: str, own: str, addresses: list[str]) -> None:
         print("leader:", str(replica.is_leader).lower(), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             callers, seconds = line.split()
-            before = await replica.submit(Counter.add, 0)
+            before = await replica.submit(machine.add, next(arguments))
             started = time.monotonic()
             calls = await asyncio.gather(*(call_until(started + float(seconds)) for _ in range(int(callers))))
             elapsed = time.monotonic() - started
-            print(sum(calls), await replica.submit(Counter.add, 0) - before, elapsed, flush=True)
+            after = await replica.submit(machine.add, next(arguments)) - 1
+            print(sum(calls), after - before, elapsed, flush=True)
 
 
 def run_pysyncobj(own: str, addresses: list[str]) -> None:
@@ -107,12 +198,12 @@ def call_pysyncobj(counter: Any, callers: int, end: float) -> int:
     return calls
 
 
-def main(variant: str, directory: str, own: str, addresses: str) -> None:
+def main(variant: str, load: str, directory: str, own: str, addresses: str) -> None:
     if variant == "pysyncobj":
         run_pysyncobj(own, addresses.split(","))
     else:
         run = uvloop.run if variant == "uvloop" else asyncio.run
-        run(run_oarlock(directory, own, addresses.split(",")))
+        run(run_oarlock(load, directory, own, addresses.split(",")))
 
 
 if __name__ == "__main__":

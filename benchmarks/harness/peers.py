@@ -107,7 +107,12 @@ def hashicorp_raft() -> Path:
 
     def build(archive: Archive) -> Path:
         _progress("  downloading Go, hashicorp/raft and its BoltDB store")
-        archive.unpack_go("golang-github-hashicorp-raft-dev", "golang-github-hashicorp-raft-boltdb-dev")
+        archive.unpack_go(
+            "golang-github-hashicorp-raft-dev",
+            "golang-github-hashicorp-raft-boltdb-dev",
+            "golang-github-google-uuid-dev",
+            "golang-github-shopspring-decimal-dev",
+        )
         (archive.go_sources / "member").mkdir()
         shutil.copy(RAFT_MEMBER, archive.go_sources / "member")
         _progress(f"  compiling {RAFT_MEMBER.name}")
