@@ -41,7 +41,7 @@ from oarlock.machine.snapshots.uses import Uses, names_in
 from oarlock.machine.values import bounded_encoding
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.constraints import constraints_test, has_validators
-from oarlock.machine.values.details import completed
+from oarlock.machine.values.details import details_of, with_details
 from oarlock.machine.values.gate import reason
 from oarlock.machine.values.graph import Comparison, attributes, is_resource, layout
 from oarlock.machine.values.pydantic_models import encode_value, is_serialized
@@ -114,7 +114,8 @@ def test_the_order_of_an_ordered_dictionary_survives_however_it_is_encoded() -> 
     """See `Details.order`."""
     value = OrderedDict(a=1, b=2)
     value.move_to_end("a")
-    assert list(completed(msgspec.msgpack.decode(encode_value(value)), value, as_0_3=False)) == ["b", "a"]
+    decoded = msgspec.msgpack.decode(encode_value(value))
+    assert list(with_details(decoded, details_of(value, decoded))) == ["b", "a"]
 
 
 # ---- Pydantic and attrs
@@ -154,7 +155,8 @@ def test_all_that_a_model_holds_is_seen_and_restored() -> None:
     account._secret = 3
     assert attributes(account) == {"name": "", "city": "", "number": 1, "more": 2, "_secret": 3}
     codec = Codec(Account)
-    copy = completed(codec.decode(codec.encode(account)), account, as_0_3=False)
+    decoded = codec.decode(codec.encode(account))
+    copy = with_details(decoded, details_of(account, decoded))
     assert not Comparison().differences(account, copy)
     assert copy.model_fields_set == {"number", "more"}
 

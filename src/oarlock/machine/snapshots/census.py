@@ -8,7 +8,7 @@ from itertools import chain, islice
 from typing import Any, NamedTuple, TypeVar, cast
 
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
-from oarlock.machine.values.graph import LEAF, MAP, OBJECT, layout
+from oarlock.machine.values.graph import LEAF, MAP, OBJECT, layout, read_all
 
 T = TypeVar("T")
 Stepwise = Generator[None, None, T]
@@ -130,8 +130,8 @@ def _inside(cls: type, values: list[Any]) -> Iterator[Any]:
     """Return the attributes, keys and items of values that have one class."""
     kind, _, read = layout(cls)
     groups: list[Iterable[Iterable[Any]]] = []
-    if read is not None:
-        groups.append(map(dict.values, map(read, values)))
+    if read is not None and values:
+        groups.append(map(dict.values, read_all(cls, read, values)))
     if kind is MAP:
         groups += [map(list, values), map(list, map(dict.values, values))]  # See `steady_items`.
     elif kind is not OBJECT:

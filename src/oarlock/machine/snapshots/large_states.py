@@ -10,6 +10,7 @@ from oarlock.machine.declare import hooks_of
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.census import Indivisible, Stepwise, repeated_objects
 from oarlock.machine.snapshots.contents import package_of
+from oarlock.machine.snapshots.exact_slices import ExactSlices
 from oarlock.machine.snapshots.incremental import is_incremental
 from oarlock.machine.snapshots.initial import machines_in
 from oarlock.machine.snapshots.methods import LosesZones, SnapshotMethods
@@ -59,9 +60,14 @@ def in_slices(
 def _for_checksums(
     methods: SnapshotMethods, state: Any, tags: bool, slice_values: int, zones: bool
 ) -> Stepwise[_Sliced]:
+    exact, has_decimals = ExactSlices(methods, zones), methods.schema.has_decimals
+
     def encode(some: Any) -> bytes:
+        # Only dates and decimals need the round trip that a proof saves.
+        if (zones or has_decimals) and (proven := exact.for_checksums(some, as_text=not has_decimals)):
+            return proven
         encoded = methods.encode_slice(some, tags=tags, zones=zones)
-        if not methods.schema.has_decimals:
+        if not has_decimals:
             return encoded
         return encode_value(methods.codec.tagged(methods.codec.load(encoded), tags=tags))
 
@@ -100,6 +106,7 @@ def _for_snapshot(
     def attempt(with_details: bool) -> Stepwise[_Sliced]:
         check = SliceCheck(
             methods,
+            ExactSlices(methods, zones),
             decode,
             repeated,
             may_have_details=inspection.detailed,

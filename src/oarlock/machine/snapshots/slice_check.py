@@ -12,6 +12,7 @@ from typing import Any
 
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.census import Indivisible
+from oarlock.machine.snapshots.exact_slices import ExactSlices
 from oarlock.machine.snapshots.incremental import is_incremental, own_attributes
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.shells import Path, Shell, at
@@ -37,6 +38,7 @@ class SliceCheck:
     def __init__(
         self,
         methods: SnapshotMethods,
+        exact: ExactSlices,
         decode: Callable[[bytes], Any],
         repeated: dict[int, Any],
         *,
@@ -46,6 +48,7 @@ class SliceCheck:
     ) -> None:
         self._methods, self._decode, self._repeated, self._tags = methods, decode, repeated, tags
         self._may_have_details, self._with_details = may_have_details, with_details
+        self._exact = exact
         self._sharing = Sharing(repeated, {})
         self._shared: dict[int, Any] = {}
         self._copies: dict[int, Any] = {}
@@ -53,6 +56,16 @@ class SliceCheck:
         self._shells: dict[str, Any] = {}
         """The shells of the attributes that have holes."""
         self._decoded: dict[str, Any] = {}
+
+    def prove(self, state: dict[str, Any], path: Path, shell: Shell) -> tuple[bytes, Details | None] | None:
+        """Encode a small state, and return the details of its slice too. Return None if it needs `verify`."""
+        if (exact := self._exact.for_snapshot(state)) is None:
+            return None
+        details, objects = exact.proof.details, chain(exact.proof.objects, shell.originals)
+        is_shared = bool(self._repeated) and not self._repeated.keys().isdisjoint(map(id, objects))
+        if is_shared or (details is not None and not self._with_details):
+            return None
+        return exact.encoded, _details_at(details, path)
 
     def verify(
         self, state: dict[str, Any], encoded: bytes, path: Path, shell: Shell, *, is_slice: bool
@@ -76,9 +89,7 @@ class SliceCheck:
         else:
             # The container itself was compared in the shell around it, where `restore` may have completed it.
             self._compare(_items(shell.value), _items(copy))
-        for step in path:
-            details = None if details is None or details.inner is None else details.inner.get(step)
-        return details
+        return _details_at(details, path)
 
     def _add_attribute(self, name: str, shell: Shell, copy: Any) -> None:
         self._decoded[name] = copy
@@ -119,6 +130,12 @@ class SliceCheck:
             if is_second and (layout(type(original)).mutable or has_identity(original, copy)):
                 return True
         return False
+
+
+def _details_at(details: Details | None, path: Path) -> Details | None:
+    for step in path:
+        details = None if details is None or details.inner is None else details.inner.get(step)
+    return details
 
 
 def _items(container: Any) -> list[Any]:

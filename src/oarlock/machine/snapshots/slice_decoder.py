@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import chain
 from typing import Any
 
@@ -24,6 +25,7 @@ from oarlock.machine.snapshots.stored_details import StoredDetails
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import Step, header
+from oarlock.machine.values.gate import with_text_dates
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import ENCODED_TAG
@@ -56,10 +58,11 @@ class _Type:
         self._schema = Schema(annotation, subclasses=True)
         self._compare = comparison_for(annotation) if has_annotated_dates(annotation) else None
 
-    def load(self, encoded: bytes, drop: Drop, is_changed: bool) -> Any:
+    def load(self, encoded: bytes, details: Details, drop: Drop, is_changed: bool) -> tuple[Any, Any]:
+        """Return a decoded value, and its details as `placed` returns them."""
         value, schema = self.codec.load(encoded), self._schema
         may_differ = schema.has_fields or schema.validates
-        differs = may_differ and (self.codec.is_extended or encoded != encode_value(value))
+        differs = may_differ and not self._encodes_as(value, encoded)
         for name, each in schema.unknown_fields(encoded) if differs else ():
             drop(name, each)
         was_validated = differs and schema.validates
@@ -68,7 +71,16 @@ class _Type:
             raise NeedsOnePiece
         if was_validated and rewritten_field(self.codec.tree, encoded, self._encode(value)):
             raise NeedsOnePiece
-        return value
+        return value, placed(details, value, encoded, is_exact=may_differ and not differs)
+
+    def _encodes_as(self, value: Any, encoded: bytes) -> bool:
+        """Whether decoding has lost and changed nothing, with datetimes in either of their two forms."""
+        if self.codec.is_extended:
+            return False
+        with suppress(TypeError):  # Records are keys.
+            if self._compare is not None and encoded == with_text_dates(value):
+                return True
+        return encoded == encode_value(value)
 
     def _encode(self, value: Any) -> bytes:
         encoded = encode_value(form := self.codec.tagged(value))
@@ -162,8 +174,8 @@ class SliceDecoder:
     def _decode(self, tree: Tree, is_slice: bool, encoded: bytes, details: Details) -> Any:
         if (known := self._types.get((tree, is_slice))) is None:
             known = self._types[tree, is_slice] = _Type(_slice_of(tree) if is_slice else tree.annotation)
-        value = known.load(encoded, self._drop, self._is_changed)
-        return with_details(value, placed(details, value, encoded), shared=self._shared)
+        value, details = known.load(encoded, details, self._drop, self._is_changed)
+        return with_details(value, details, shared=self._shared)
 
     def _slice(self, tree: Tree, count: int, data: memoryview, details: _ByPosition) -> Any:
         inner = {step: each.whole() for step, each in details.take(count).items()}

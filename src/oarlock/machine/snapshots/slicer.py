@@ -42,7 +42,7 @@ class _Place(NamedTuple):
 
 
 class _Encoded(NamedTuple):
-    """A shell in its place, and the containers that belong into its holes."""
+    """A value encoded without its large containers, and the containers that belong into its holes."""
 
     data: bytes
     filled: dict[int, SlicedContainer]
@@ -87,10 +87,8 @@ class Slicer:
         return SlicedState([whole]), Details(inner) if inner else None
 
     def _shell(self, place: _Place, shell: Shell) -> Stepwise[_Encoded]:
-        state = place.state_with(shell.value)
-        data, filled, details = self._encode(state), {}, None
-        if self._check is not None:
-            details = self._check.verify(state, data, place.path, shell, is_slice=place.is_hole)
+        data, details = self._checked(place, shell)
+        filled = {}
         yield
         for hole in shell.holes:
             offset, container, inner = yield from self._hole(place.inside(shell.value, hole.path), hole, data)
@@ -98,6 +96,16 @@ class Slicer:
             if inner is not None:
                 details = _with_inner(details, shell.value, hole.path, inner)
         return _Encoded(data, filled, details)
+
+    def _checked(self, place: _Place, shell: Shell) -> tuple[bytes, Details | None]:
+        """Return the encoding of a small state that holds a shell, and the details of the shell."""
+        state = place.state_with(shell.value)
+        if self._check is None:
+            return self._encode(state), None
+        if place.is_hole and (proven := self._check.prove(state, place.path, shell)):
+            return proven
+        data = self._encode(state)
+        return data, self._check.verify(state, data, place.path, shell, is_slice=place.is_hole)
 
     def _hole(self, place: _Place, hole: Hole, empty: bytes) -> Stepwise[tuple[int, SlicedContainer, Any]]:
         """Encode a container. Return its offset in the encoded shell, its slices, and its items' details."""

@@ -51,6 +51,7 @@ from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
 from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.encoded import array_header, map_header
+from oarlock.machine.values.exactness import Exactness, Proof
 from oarlock.machine.values.graph import (
     LEAF,
     Checksums,
@@ -93,6 +94,7 @@ class StateWriter:
         self._parts = {name: StateWriter(part) for name, part in reader.parts.items()}
         self._label = f"{methods.name}.snapshot" + (f" of the part {methods.path}" if methods.path else "")
         self._needs_details = False
+        self._exact_items = Exactness(methods.codec.tree.inner[-1]) if methods.incremental else None
         self.slicing = Slicing()
 
     def exceeds(self, values: int) -> bool:
@@ -352,6 +354,11 @@ class StateWriter:
         """Give decoded items their details, and return how they still differ."""
         comparison = inspection.items
         comparison.forget(_SHARED_MAX)
+        if (proof := self._prove_items(items, inspection)) and comparison.add_exact(proof.objects[1:]):
+            if proof.details is not None and proof.details.inner:
+                self._needs_details = True
+                self._add_details(first, map(proof.details.inner.get, range(len(items))), decoded, inspection)
+            return []
         if not (inspection.detailed and self._needs_details):
             seen = comparison.seen
             found = comparison.differences(items, decoded, self.methods.path)
@@ -359,16 +366,32 @@ class StateWriter:
                 return found
             self._needs_details = True
             comparison.rewind(seen)
+        # The search takes one item at a time, because items must not share objects.
+        self._add_details(first, map(self._details_of, items, decoded), decoded, inspection)
+        return comparison.differences(items, decoded, self.methods.path)
+
+    def _prove_items(self, items: list[Any], inspection: Inspection) -> Proof | None:
+        """Return the proof that this capture stores a batch of a battery's items exactly, or None."""
+        if self._exact_items is None or self.methods.codec.has_skipped_validators:
+            return None
+        proof = self._exact_items.prove(items)
+        if proof is None or (proof.has_offsets and not self.methods.has_dates):
+            return None
+        return proof if inspection.detailed or proof.details is None else None
+
+    def _add_details(
+        self, first: int, found: Iterable[Details | None], decoded: list[Any], inspection: Inspection
+    ) -> None:
+        """Give each decoded item its details, and store these in the snapshot."""
         inner: dict[str | int, Details] = {}
-        for place, item in enumerate(items):  # one by one, because items must not share objects
-            if details := self._details_of(item, decoded[place]):
+        for place, details in enumerate(found):
+            if details is not None:
                 inner[first + place] = details
                 decoded[place] = with_details(decoded[place], details, as_0_3=not inspection.tags)
         if inner and inspection.drop is not None:
             inspection.details.setdefault(self.methods.path, []).append(
                 msgspec.Raw(encode_value(Details(inner)))
             )
-        return comparison.differences(items, decoded, self.methods.path)
 
     def add_checksums(self, part: CapturedPart, sums: StateSums, inspection: Inspection) -> Iterator[None]:
         """Add the checksums of what a restore would yield, in steps. Raises `CaptureFailed`."""

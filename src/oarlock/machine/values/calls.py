@@ -325,11 +325,18 @@ class MethodSignature:
     def _with_details(self, arguments: list[Any], call: Call, *, as_0_3: bool = False) -> list[Any]:
         try:
             for place, each in zip(range(len(arguments)), call.details or (), strict=False):
-                details = each if as_0_3 else placed(each, arguments[place], call.arguments[place])
+                if each is None:
+                    continue
+                details = each if as_0_3 else self._placed(each, arguments[place], call, place)
                 arguments[place] = with_details(arguments[place], details, trusted=False, as_0_3=as_0_3)
             return arguments
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise UsageError(f"{self.qualname}: {error}") from None
+
+    def _placed(self, details: Details, argument: Any, call: Call, place: int) -> Details | None:
+        has_our_types = call.shape == self.shape and not call.tagged
+        is_exact = has_our_types and self._gates[place].exactness.covers_type
+        return placed(details, argument, call.arguments[place], is_exact=is_exact)
 
     def has_tags(self, call: Call) -> bool:
         """Whether members would follow tags in a call. In a union of records, they always do."""

@@ -85,11 +85,6 @@ def details_of(
             `OrderedDict` as such. Oarlock 0.3 has no such annotations, and applies no details to these.
         of_state: Whether an immutable record stays shared if its identity matters: see `Comparison`.
     """
-    kind, _, read = layout(cls := type(value))
-    if kind is OBJECT and read and cls is type(decoded):  # a shortcut for the most common case
-        ours = read(value)
-        if ATOMS.issuperset(map(type, ours.values())) and ours == read(decoded):
-            return Details(unset=unset) if (unset := _unset(value)) else None
     search = _Search(containers, of_state, sharing)
     found = search.visit(value, decoded)
     if not search.shared or sharing is not None:
@@ -111,7 +106,7 @@ class _Search:
     def visit(self, value: Any, decoded: Any) -> Details | None:
         kind, mutable, read = layout(cls := type(value))
         if kind is LEAF:
-            return _zone(value) if cls is datetime is type(decoded) else None
+            return zone_of(value) if cls is datetime is type(decoded) else None
         number = id(value)
         if number in self._outer or (cls is not type(decoded) and layout(type(decoded)).kind is not kind):
             return None
@@ -154,7 +149,8 @@ class _Search:
         return list(zip(range(len(items)), items, _items(decoded), strict=True))
 
 
-def _zone(value: datetime) -> Details | None:
+def zone_of(value: datetime) -> Details | None:
+    """Return the details of a datetime, which has some only in a named time zone."""
     zone, offset = value.tzinfo, value.utcoffset()
     if type(zone) is not ZoneInfo or not zone.key or offset is None:
         return None
@@ -169,14 +165,15 @@ def add_keys(found: Details, value: Any) -> None:
                 found.inner[name].key = key
 
 
-def _unset(value: Any) -> list[str] | None:
+def unset_fields(value: Any) -> list[str] | None:
+    """Return `Details.unset` of a value."""
     given = getattr(value, "__pydantic_fields_set__", None)
     return None if given is None else [*filterfalse(given.__contains__, value.__dict__)] or None
 
 
 def _own_attributes(found: Details, value: Any, ours: dict[str, Any], theirs: dict[str, Any]) -> list[Any]:
     """Fill in an object's own details, and return the attributes that may have more."""
-    found.unset = _unset(value)
+    found.unset = unset_fields(value)
     pairs = []
     for name, one in ours.items():
         other = theirs.get(name, _ABSENT)
@@ -326,8 +323,3 @@ def _with_attribute(value: Any, name: str, new: Any) -> Any:
     elif hasattr(value, "__dict__") and name[:2] != "__":
         vars(value)[name] = new
     return value
-
-
-def completed(decoded: Any, value: Any, *, as_0_3: bool) -> Any:
-    """Return a decoded copy of a value, with the value's details."""
-    return with_details(decoded, details_of(value, decoded), as_0_3=as_0_3)

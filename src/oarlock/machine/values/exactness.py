@@ -1,118 +1,436 @@
-"""Recognizes the values that provably survive their encoding, so that the gate need not compare them."""
+"""`Exactness`: proves in one pass that a value survives its encoding, and finds its details on the way.
+
+A value is *exact* if everything in it has the annotated class, no object occurs twice, and none of the
+application's code has a part in encoding or decoding it. Such a value needs no tags, and no comparison with
+its copy. Its only details are time zones and the unset fields of models.
+
+The pass never refuses a value. One that it cannot prove is compared, with the same outcome. It also leaves to
+the encoder what MessagePack cannot represent, and to the decoder what violates a constraint.
+"""
 
 from __future__ import annotations
 
 import enum
+import math
 import typing
-from collections import Counter, defaultdict
-from collections.abc import Callable
-from datetime import UTC, date, datetime, time, timedelta
+from collections.abc import Callable, Iterable
+from datetime import MAXYEAR, MINYEAR, UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from typing import Any
+from itertools import count
+from operator import itemgetter
+from types import MemberDescriptorType, NoneType
+from typing import Any, NamedTuple
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
+import msgspec
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.machine.values.atoms import ATOMS, FLOAT_INTEGER_MAX
+from oarlock.machine.values.caching import cached_property
+from oarlock.machine.values.details import Details, add_keys, unset_fields, zone_of
+from oarlock.machine.values.graph import OBJECT, attributes, caches_of, layout
+from oarlock.machine.values.model_types import dump_exact, load_exact, model_type
 from oarlock.machine.values.records import Style
-from oarlock.machine.values.round_trip import is_plain
+from oarlock.machine.values.tags import TAG
 from oarlock.machine.values.type_tree import Kind, Tree
 
-Test = Callable[[Any], bool]
-_SCALARS = (type(None), bool, int, str, bytes)
-_LOSSLESS = (Decimal, UUID, date, timedelta, bytearray)
-_DICTIONARIES = (dict, Counter, defaultdict)
-"""The dictionaries whose order msgspec gets right. It ignores `move_to_end` of an `OrderedDict`."""
-_FLOAT_INTEGER_MAX = 1 << 53
+_LOSSLESS = (NoneType, bool, int, str, bytes, UUID, date, timedelta)
+_UNTYPED_DEPTH_MAX = 12
+"""Deeper values are compared. This also ends the pass over a value that contains itself."""
+_MINUTE = timedelta(minutes=1)
+
+encode_exact = msgspec.msgpack.Encoder(enc_hook=dump_exact).encode
+"""Like `encode_value`, for an exact value."""
 
 
-def exactness_test(tree: Tree) -> Test | None:
-    """Return a function that recognizes the values of a type that need neither a tag nor a comparison.
+class Proof:
+    """What the pass has found out about an exact value.
 
-    Return None if no value needs them. That is so for scalars, and for lists, tuples and sets of them:
-    whatever decodes as such a type is the value itself, or a listed conversion.
+    Attributes:
+        details: What `details_of` would return.
+        objects: The records and mutable containers, beginning with the outermost.
+        has_offsets: Whether a datetime outside a model keeps its UTC offset only if it is stored as text.
+        has_integers_as_floats: Whether decoding turns an integer into the equal float.
     """
-    return _never if tree.native is None else _test(tree, {})
+
+    details: Details | None = None
+    has_offsets = has_integers_as_floats = False
+
+    def __init__(self) -> None:
+        self.objects: list[Any] = []
 
 
-def _never(value: Any) -> bool:
-    return False
+class _Unproven(Exception):
+    """Ends a pass."""
 
 
-def _test(tree: Tree, records: dict[Tree, Test]) -> Test | None:
-    if tree.kind is Kind.LEAF:
-        return _leaf_test(tree)
-    if tree.kind is Kind.UNTYPED:
-        return is_plain
-    if tree.kind is Kind.RECORD:
-        return records.get(tree) or _record_test(tree, records)
-    tests = [_test(each, records) for each in tree.inner]
-    if not any(tests) and tree.kind is not Kind.PAIRS:
-        return None
-    if tree.kind is Kind.CHOICE:
-        return _choice_test(tree, tests)
-    return _container_test(tree, tests)
+def _give_up(value: Any, proof: Proof) -> None:
+    raise _Unproven
 
 
-def _leaf_test(tree: Tree) -> Test | None:
-    cls = tree.cls
-    if cls in _SCALARS or typing.get_origin(tree.annotation) is typing.Literal:
-        return None
-    if cls is float:
-        return lambda value: type(value) is float or (type(value) is int and abs(value) <= _FLOAT_INTEGER_MAX)
-    if cls in (datetime, time):
-        return lambda value: type(value) is cls and (value.tzinfo is None or value.tzinfo is UTC)
-    if cls in _LOSSLESS or isinstance(cls, enum.EnumType):
-        return lambda value: type(value) is cls
-    return _never
+class _Rule(NamedTuple):
+    """Recognizes the exact values of one type."""
+
+    classes: frozenset[type] = frozenset()
+    """All instances of these classes are exact, and have no details."""
+    check: Callable[[Any, Proof], Details | None] = _give_up
+    """Returns the details of any other value, or raises `_Unproven`."""
+    columns: tuple[frozenset[type], ...] = ()
+    """For a tuple, the `classes` of each position, if all positions have some."""
 
 
-def _choice_test(tree: Tree, tests: list[Test | None]) -> Test:
-    free = {each.cls for each, test in zip(tree.inner, tests, strict=True) if test is None}
-    others = [test for test in tests if test is not None]
-    if len(others) == 1:
-        [only] = others
-        return lambda value: type(value) in free or only(value)
-    return lambda value: type(value) in free or any(test(value) for test in others)
+_NEVER = _Rule()
 
 
-def _container_test(tree: Tree, tests: list[Test | None]) -> Test:
-    cls = tree.cls
-    if tree.kind is Kind.ITEMS:
-        alike = (list, tuple) if cls in (list, tuple) else (cls,)
-        item = typing.cast(Test, tests[0])
-        return lambda value: type(value) in alike and all(map(item, value))
-    if tree.kind is Kind.PLACES:
-        places = [(place, test) for place, test in enumerate(tests) if test]
-        return lambda value: (
-            type(value) is tuple and len(value) == len(tests) and all(test(value[n]) for n, test in places)
-        )
-    key, item_or_none = tests
-    return lambda value: (
-        type(value) in _DICTIONARIES
-        and (key is None or all(map(key, value)))
-        and (item_or_none is None or all(map(item_or_none, value.values())))
+class Exactness:
+    """The pass for one type. It is compiled when it is first needed."""
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+
+    @cached_property
+    def _compiled(self) -> _Compiler:
+        try:
+            return _Compiler(self._tree)
+        except Exception:  # Looking into a class can run its code, which must not decide what a call does.
+            return _Compiler(Tree(None, Kind.LEAF))
+
+    @cached_property
+    def has_constraints(self) -> bool:
+        """Whether decoding may still reject an exact value."""
+        return any(each.metadata or each.is_model for each in self._tree.walk())
+
+    @cached_property
+    def covers_type(self) -> bool:
+        """Whether the pass knows all types inside this one, so that no code can change a decoded value."""
+        return _NEVER not in self._compiled.rules.values()
+
+    @cached_property
+    def decode(self) -> Callable[[bytes], Any]:
+        """Like `Tree.native`, for the encoding of an exact value."""
+        return msgpack_decoder(self._tree.annotation, load_exact).decode
+
+    def prove(self, value: Any) -> Proof | None:
+        """Return the proof that a value is exact, or None if there is none."""
+        proof, (classes, check, _) = Proof(), self._compiled.root
+        if type(value) in classes:
+            return proof
+        try:
+            proof.details = check(value, proof)
+        except (_Unproven, RecursionError, KeyError, AttributeError):  # The last two: a field is missing.
+            return None
+        return proof if len(set(map(id, proof.objects))) == len(proof.objects) else None
+
+
+class _Compiler:
+    """Builds the rules of a type. Those inside a model are stricter, because its fields pass through JSON."""
+
+    def __init__(self, tree: Tree) -> None:
+        self.rules: dict[Tree, _Rule] = {}
+        leaves = [each.cls for each in tree.walk() if each.kind is Kind.LEAF]
+        self._is_plain = not tree.records and ATOMS.issuperset(leaves)
+        """Whether the type has only atoms and containers, whose exact values never get tags or details."""
+        self.root = self._rule(tree, in_model=False)
+
+    def _rule(self, tree: Tree, in_model: bool) -> _Rule:
+        if tree not in self.rules:
+            self.rules[tree] = _NEVER  # A class is unknown inside itself, which limits the depth of a pass.
+            self.rules[tree] = self._build(tree, in_model)
+        return self.rules[tree]
+
+    def _build(self, tree: Tree, in_model: bool) -> _Rule:
+        if tree.kind is Kind.LEAF:
+            return self._leaf(tree, in_model)
+        if tree.kind is Kind.UNTYPED:
+            return self._untyped(in_model)
+        if tree.is_model and not in_model:
+            return self._rule(model_type(tree.cls), in_model=True)
+        inner = [self._rule(each, in_model) for each in tree.inner]
+        if tree.kind is Kind.RECORD:
+            return _record(tree, inner)
+        if tree.kind is Kind.CHOICE:
+            return _choice(tree, inner, in_model)
+        if tree.kind is Kind.PLACES:
+            return _places(inner)
+        if tree.cls in (list, tuple):
+            return _items(tree.cls, inner[0])
+        if tree.cls not in (dict, set, frozenset):
+            return _NEVER
+        key = inner[0] if self._is_plain or _is_key(tree.inner[0], in_model) else _NEVER
+        if key is _NEVER and tree.inner[0].kind is Kind.UNTYPED:
+            key = _Rule(frozenset([str]))
+        return _pairs(key, inner[1], self._is_plain) if tree.cls is dict else _items(tree.cls, key)
+
+    def _leaf(self, tree: Tree, in_model: bool) -> _Rule:
+        cls = tree.cls
+        if cls in _LOSSLESS or _is_simple_enum(cls):
+            return _Rule(frozenset([cls]))
+        if typing.get_origin(tree.annotation) is typing.Literal:
+            return _literal(typing.get_args(tree.annotation))
+        if cls is float:
+            return _Rule(frozenset([float] if self._is_plain else []), _check_float)
+        if cls is datetime:
+            return _Rule(check=_check_datetime_as_text if in_model else _check_datetime)
+        return _Rule(check={Decimal: _check_decimal, time: _check_time}.get(cls, _give_up))
+
+    def _untyped(self, in_model: bool) -> _Rule:
+        atoms = ATOMS if self._is_plain else ATOMS - ({float, bytes} if in_model else {float})
+        key = _Rule(frozenset([str]) if in_model else atoms)
+        rule = _Rule(atoms)
+        for _ in range(_UNTYPED_DEPTH_MAX):
+            containers = {list: _items(list, rule).check, dict: _pairs(key, rule, self._is_plain).check}
+            rule = _by_class(atoms, {float: _check_float, **containers})
+        return rule
+
+
+# ---- Leaves
+
+
+def _is_simple_enum(cls: Any) -> bool:
+    """Whether a class is an enum with a fixed set of members, whose values are all text or all integers."""
+    if not isinstance(cls, enum.EnumType):
+        return False
+    members: list[enum.Enum] = list(cls)
+    if any("_missing_" in vars(base) for base in cls.__mro__ if base is not enum.Enum):
+        return False
+    return {type(each.value) for each in members} in ({str}, {int}) and all(
+        each.value is each._value_ and cls._value2member_map_.get(each.value) is each for each in members
     )
 
 
-def _record_test(tree: Tree, records: dict[Tree, Test]) -> Test:
-    record, cls = tree.record, tree.cls
-    if record.has_code or (record.style is Style.ATTRS and any(name[0] == "_" for name in record.names)):
-        return _never
-    tests: list[tuple[str, Test]] = []
-    names, has_dict = record.names, bool(cls.__dictoffset__)
+def _literal(values: tuple[Any, ...]) -> _Rule:
+    classes = set(map(type, values))
 
-    def is_exact_dict(value: Any) -> bool:
-        if type(value) is not dict or not value.keys() <= names:
-            return False
-        return all(test(value[name]) for name, test in tests if name in value)
+    def check(value: Any, proof: Proof) -> None:
+        if type(value) not in classes or value not in values:
+            raise _Unproven
 
-    def is_exact_object(value: Any) -> bool:
-        if type(value) is not cls or (has_dict and not names.issuperset(value.__dict__)):
-            return False
-        for name, test in tests:  # noqa: SIM110 (A generator would double the time.)
-            if not test(getattr(value, name, _never)):
-                return False
-        return True
+    return _Rule(check=check) if classes <= {str, int, NoneType} else _NEVER
 
-    # The test is registered first, because the class may be recursive.
-    records[tree] = is_exact_dict if record.style is Style.TYPED_DICT else is_exact_object
-    tests += [(name, test) for name, inner in tree.fields.values() if (test := _test(inner, records))]
-    return records[tree]
+
+def _check_float(value: Any, proof: Proof) -> None:
+    if type(value) is int and abs(value) <= FLOAT_INTEGER_MAX:
+        proof.has_integers_as_floats = True
+    elif type(value) is not float or not math.isfinite(value):
+        raise _Unproven
+
+
+def _check_decimal(value: Any, proof: Proof) -> None:
+    if type(value) is not Decimal or not value.is_finite():
+        raise _Unproven
+
+
+def _check_time(value: Any, proof: Proof) -> None:
+    if type(value) is not time or value.tzinfo is not None:
+        raise _Unproven
+
+
+def _check_datetime(value: Any, proof: Proof) -> Details | None:
+    details = _check_datetime_as_text(value, proof)
+    if value.tzinfo is not UTC and value.utcoffset():
+        proof.has_offsets = True
+    return details
+
+
+def _check_datetime_as_text(value: Any, proof: Proof) -> Details | None:
+    # In the first and the last year, the same instant may not exist in UTC.
+    if type(value) is not datetime or not MINYEAR < value.year < MAXYEAR:
+        raise _Unproven
+    if (zone := value.tzinfo) is None or zone is UTC:
+        return None
+    is_fixed = type(zone) is timezone or type(zone).__module__ == "pydantic_core._pydantic_core"
+    if not (is_fixed or _is_installed(zone)) or (offset := value.utcoffset()) is None or offset % _MINUTE:
+        raise _Unproven
+    if is_fixed:
+        return None
+    if value.replace(fold=1 - value.fold).utcoffset() != offset:  # It equals no time in another zone.
+        raise _Unproven
+    return zone_of(value)
+
+
+def _is_installed(zone: Any) -> bool:
+    """Whether a time zone is the one that a reader finds under its name."""
+    try:
+        return type(zone) is ZoneInfo and bool(zone.key) and ZoneInfo(zone.key) is zone
+    except (LookupError, OSError, ValueError):
+        return False
+
+
+# ---- Unions and containers
+
+
+def _choice(tree: Tree, rules: list[_Rule], in_model: bool) -> _Rule:
+    classes = frozenset[type]().union(*(each.classes for each in rules))
+    others = [pair for pair in zip(tree.inner, rules, strict=True) if pair[0].cls is not NoneType]
+    if len(others) == 1:
+        return _Rule(classes, others[0][1].check)
+    checks = {each.cls: rule.check for each, rule in others}
+    if in_model:
+        are_distinct = checks.keys() <= ATOMS - {bytes}
+    else:
+        are_distinct = checks.keys() <= ATOMS or (
+            tree.native is not None
+            and all(each.cls in ATOMS or each.kind is Kind.RECORD for each in tree.inner)
+        )
+    return _by_class(classes, checks) if are_distinct and len(checks) == len(others) else _NEVER
+
+
+def _by_class(classes: frozenset[type], checks: dict[Any, Any]) -> _Rule:
+    return _Rule(classes, lambda value, proof: checks.get(type(value), _give_up)(value, proof))
+
+
+def _is_key(tree: Tree, in_model: bool) -> bool:
+    """Whether the exact values of a type are also exact as keys, and as items of a set."""
+    if tree.cls is tuple and not in_model:
+        return all(_is_key(each, in_model) for each in tree.inner)
+    return tree.cls in (str, int, UUID, date) or _is_simple_enum(tree.cls)
+
+
+def _check_all(rule: _Rule, items: Iterable[Any], steps: Iterable[int], proof: Proof) -> Details | None:
+    classes, check = rule.classes, rule.check
+    if classes and classes.issuperset(map(type, items)):
+        return None
+    if rule.columns and _have_columns(items, rule.columns):
+        return None
+    inner: dict[str | int, Details] = {}
+    for step, each in zip(steps, items, strict=False):
+        if type(each) not in classes and (details := check(each, proof)):
+            inner[step] = details
+    return Details(inner) if inner else None
+
+
+def _have_columns(rows: Iterable[Any], columns: tuple[frozenset[type], ...]) -> bool:
+    """Check tuples a column at a time, which leaves the loops over a large dictionary's pairs to C."""
+    if set(map(type, rows)) != {tuple} or set(map(len, rows)) != {len(columns)}:
+        return False
+    return all(each.issuperset(map(type, map(itemgetter(place), rows))) for place, each in enumerate(columns))
+
+
+def _items(cls: Any, item: _Rule) -> _Rule:
+    is_mutable = layout(cls).mutable
+
+    def check(value: Any, proof: Proof) -> Details | None:
+        if type(value) is not cls:
+            raise _Unproven
+        if is_mutable:
+            proof.objects.append(value)
+        return _check_all(item, value, count(), proof)
+
+    return _Rule(check=check)
+
+
+def _pairs(key: _Rule, item: _Rule, is_plain: bool) -> _Rule:
+    def check(value: Any, proof: Proof) -> Details | None:
+        if type(value) is not dict or (TAG in value and not is_plain):
+            raise _Unproven
+        proof.objects.append(value)
+        _check_all(key, value, count(0, 2), proof)
+        return _check_all(item, value.values(), count(1, 2), proof)
+
+    return _Rule(check=check)
+
+
+def _places(rules: list[_Rule]) -> _Rule:
+    places = [(place, rule.classes, rule.check) for place, rule in enumerate(rules)]
+
+    def check(value: Any, proof: Proof) -> Details | None:
+        if type(value) is not tuple or len(value) != len(places):
+            raise _Unproven
+        inner: dict[str | int, Details] = {}
+        for place, classes, check_item in places:
+            if type(each := value[place]) not in classes and (details := check_item(each, proof)):
+                inner[place] = details
+        return Details(inner) if inner else None
+
+    columns = tuple(rule.classes for rule in rules)
+    return _Rule(check=check, columns=columns if all(columns) else ())
+
+
+# ---- Records
+
+
+def _record(tree: Tree, rules: list[_Rule]) -> _Rule:
+    by_name = {field.name: rule for field, rule in zip(tree.record.fields, rules, strict=True)}
+    if tree.record.style is Style.TYPED_DICT:
+        return _typed_dict(by_name, {each.name for each in tree.record.fields if each.required})
+    return _object(tree, by_name) if _has_only_fields(tree) else _NEVER
+
+
+def _has_only_fields(tree: Tree) -> bool:
+    """Whether a class keeps all its fields either in `__dict__` or in slots, and has no code around them."""
+    cls, record = tree.cls, tree.record
+    if layout(cls).kind is not OBJECT or not caches_of(cls).isdisjoint(record.names):
+        return False
+    members = {name: each for base in reversed(cls.__mro__) for name, each in vars(base).items()}
+    slots = {
+        name for name, each in members.items() if type(each) is MemberDescriptorType and name[:2] != "__"
+    }
+    if tree.is_model:
+        return not slots
+    if record.style is Style.NAMED_TUPLE:
+        return "_fields" in vars(cls) and not cls.__dictoffset__
+    if record.has_code or _has_hooks(cls) or any(name.startswith("_") for name in record.names):
+        return False
+    if cls.__dictoffset__:
+        return not slots and not any(hasattr(members.get(name), "__set__") for name in record.names)
+    return slots == record.names
+
+
+def _has_hooks(cls: type) -> bool:
+    names = ("__new__", "__getattr__", "__getattribute__", "__attrs_pre_init__")
+    return any(hasattr(getattr(cls, name, None), "__code__") for name in names)
+
+
+def _typed_dict(rules: dict[str, _Rule], required: set[str]) -> _Rule:
+    def check(value: Any, proof: Proof) -> Details | None:
+        if type(value) is not dict or not value.keys() >= required:
+            raise _Unproven
+        proof.objects.append(value)
+        inner: dict[str | int, Details] = {}
+        for place, (name, each) in enumerate(value.items()):
+            classes, check_field, _ = rules[name] if type(name) is str else _NEVER
+            if type(each) not in classes and (details := check_field(each, proof)):
+                inner[2 * place + 1] = details
+        return Details(inner) if inner else None
+
+    return _Rule(check=check)
+
+
+def _object(tree: Tree, rules: dict[str, _Rule]) -> _Rule:
+    cls, names, is_model = tree.cls, tree.record.names, tree.is_model
+    fields, has_dict = (
+        [(name, rule.classes, rule.check) for name, rule in rules.items()],
+        bool(cls.__dictoffset__),
+    )
+
+    def check(value: Any, proof: Proof) -> Details | None:
+        if type(value) is not cls or (has_dict and len(own := value.__dict__) != len(fields)):
+            raise _Unproven
+        proof.objects.append(value)
+        inner: dict[str | int, Details] = {}
+        for name, classes, check_field in fields:
+            each = own[name] if has_dict else getattr(value, name)
+            if type(each) not in classes and (details := check_field(each, proof)):
+                inner[name] = details
+        unset = None
+        if is_model:
+            if value.__pydantic_extra__ or value.__pydantic_private__:
+                raise _Unproven
+            if value.__pydantic_fields_set__ != names and not (unset := unset_fields(value)):
+                raise _Unproven
+        if inner:
+            return _details_of_object(value, inner, unset)
+        return Details(unset=unset) if unset else None
+
+    return _Rule(check=check)
+
+
+def _details_of_object(value: Any, inner: dict[str | int, Details], unset: list[str] | None) -> Details:
+    if (
+        len(inner) > 1
+    ):  # They are stored in the order of the attributes, which need not be that of the fields.
+        inner = {name: inner[name] for name in attributes(value) if name in inner}
+    details = Details(inner, unset=unset)
+    add_keys(details, value)
+    return details

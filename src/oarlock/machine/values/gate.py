@@ -2,7 +2,8 @@
 
 Arguments, results, the items of batteries and the values of named structures all pass a gate. It encodes the
 value, decodes it again, and compares both (`oarlock.machine.values.graph`). If they differ, and no rule of
-`oarlock.machine.values.conversions` explains that, the value is refused.
+`oarlock.machine.values.conversions` explains that, the value is refused. Most values need no comparison,
+because `oarlock.machine.values.exactness` proves that they survive.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.values.atoms import ATOMS
+from oarlock.machine.values.atoms import ATOMS, atoms_in
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.constraints import constraints_test, has_only_instances, has_validators
 from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
 from oarlock.machine.values.details import Details, details_of, with_details
-from oarlock.machine.values.exactness import exactness_test
-from oarlock.machine.values.flat_results import atoms_in
+from oarlock.machine.values.exactness import Exactness, encode_exact
+from oarlock.machine.values.exemptions import exemption_test
 from oarlock.machine.values.graph import Comparison, is_plainly_equal
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of
 from oarlock.machine.values.reader import Reader
@@ -73,6 +74,8 @@ class Passed(msgspec.Struct, frozen=True):
     """Whether a record is built from a dictionary or from another object."""
     is_verbatim: bool = False
     """Whether a result has to be read with `Codec.rebuild`."""
+    is_exact: bool = False
+    """Whether the value was proven exact, so that it has no further details."""
 
 
 class Gate:
@@ -95,7 +98,8 @@ class Gate:
         # A snapshot refuses a model that only its details would restore, such as one with a `SecretStr`.
         has_models = any(each.is_model for each in self.codec.tree.records)
         self._is_trusted = boundary is Boundary.RESULT or (boundary is Boundary.ITEM and not has_models)
-        self._is_exact = exactness_test(self.codec.tree)
+        self.exactness = Exactness(self.codec.tree)
+        self._is_exempt = exemption_test(self.codec.tree)
         self._encodes_first = self.codec.tree.has_untyped and not self.codec.is_extended
         self._schema = Schema(annotation)
         self._is_untyped_result = boundary is Boundary.RESULT and annotation is Any
@@ -103,22 +107,43 @@ class Gate:
             None if boundary in (Boundary.ITEM, Boundary.RESULT) else constraints_test(self.codec.tree)
         )
         self.atoms = frozenset() if self.validate else atoms_in(annotation)
-        self.is_needed = self._is_exact is not None and not self._is_untyped_result
+        self.is_needed = self._is_exempt is not None and not self._is_untyped_result
         """Whether a value can be refused, or need details. A result without an annotation cannot."""
 
     def needs_check(self, value: Any) -> bool:
         """Whether a value may need more than its plain encoding to arrive exactly."""
-        if self._is_exact is None or (self._is_untyped_result and has_warned(self)):
+        if self._is_exempt is None or (self._is_untyped_result and has_warned(self)):
             return False
-        return self._schema.has_details or not self._is_exact(value)
+        return self._schema.has_details or not self._is_exempt(value)
 
     def pass_(self, value: Any) -> Passed:
         """Encode a value. Raises `Rejected`, or `RecursionError` for a value that is nested too deeply."""
         if type(value) in self.atoms:
             return Passed(_encode(value), value)
+        return self.pass_exact(value) or self.pass_inexact(value)
+
+    def pass_exact(self, value: Any, plain: bytes = b"") -> Passed | None:
+        """Encode a value if it is exact and valid. Otherwise, return None.
+
+        Args:
+            plain: The plain encoding of the value, if it is known.
+        """
+        if self._is_exempt is None or self.codec.is_extended or not (proof := self.exactness.prove(value)):
+            return None
+        try:
+            encoded = with_text_dates(value) if proof.has_offsets else plain or encode_exact(value)
+            received = self.validated(self.exactness.decode(encoded))
+        except (*ENCODE_ERRORS, *DECODE_ERRORS):
+            return None
+        if proof.details is not None:
+            received = with_details(received, proof.details)
+        return Passed(encoded, received, proof.details, is_exact=True)
+
+    def pass_inexact(self, value: Any) -> Passed:
+        """Like `pass_`, without the attempt to prove the value exact."""
         # The encoder fails for a value that contains itself, at which the test would never end.
         encoded = _encode(value) if self._encodes_first else b""
-        if self._is_exact is None or self._is_exact(value):
+        if self._is_exempt is None or self._is_exempt(value):
             encoded = encoded or _encode(value)
             received = self._decode(self.codec.decode_untagged, encoded)
             return self._with_details(value, Passed(encoded, received), self._schema.has_details)
@@ -138,7 +163,7 @@ class Gate:
 
     def copy(self, value: Any) -> Any:
         """Return what the receiver of a value would get. Raises like `pass_`."""
-        if self._is_exact is None:
+        if self._is_exempt is None:
             return self._decode(self.codec.decode_untagged, _encode(value))
         return self.pass_(value).received
 
@@ -185,7 +210,7 @@ class Gate:
         received = self._first_decode(decode, encoded, untyped, form is not value)
         if may_lose_zones(encoded):
             with suppress(TypeError, Rejected, *DECODE_ERRORS):  # TypeError: records are keys.
-                text = _with_text_dates(form)
+                text = with_text_dates(form)
                 local = self._decode(decode, text, untyped=untyped)
                 if _differ(local, received) and self._has_kept_types(value, local, received):
                     encoded, received = text, local
@@ -300,7 +325,7 @@ def _encode(value: Any) -> bytes:
         raise Rejected(reason(error)) from None
 
 
-def _with_text_dates(value: Any) -> bytes:
+def with_text_dates(value: Any) -> bytes:
     """Encode a value with its datetimes as text, which has their UTC offsets. Every release decodes that."""
     kept = (bytes, bytearray, memoryview)
     return encode_value(msgspec.to_builtins(value, builtin_types=kept, enc_hook=fields_of))

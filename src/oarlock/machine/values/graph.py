@@ -22,6 +22,7 @@ from decimal import Decimal
 from functools import cached_property, lru_cache
 from itertools import chain, count
 from typing import Any, NamedTuple
+from uuid import UUID
 from zlib import crc32
 
 import msgspec
@@ -43,6 +44,7 @@ _RESOURCE_MODULES = frozenset(
 _CODE = (type, types.FunctionType, types.BuiltinFunctionType, types.MethodType, types.ModuleType)
 _NUMBERS = frozenset({bool, int, float, Decimal})
 _EXACT = ATOMS - {float}
+_INTEGER = re.compile(r"-?[0-9]{1,18}")
 _COLUMNS_MAX = 1000
 """Checksums are sent to all members. Only a state whose attribute names are data has more columns."""
 _encode = msgspec.msgpack.Encoder().encode
@@ -172,10 +174,12 @@ def token(leaf: Any) -> Any:
         return leaf
     if cls is float:
         return int(leaf) if leaf.is_integer() else repr(leaf)
+    if cls is UUID:
+        return str(leaf)
     if isinstance(leaf, enum.Enum):
         return leaf.name or leaf.value
     if cls is Decimal:
-        return int(text) if re.fullmatch(r"-?[0-9]{1,18}", text := str(leaf)) else text
+        return int(text) if _INTEGER.fullmatch(text := str(leaf)) else text
     if hasattr(cls, "isoformat"):
         return f"{leaf.isoformat()} {getattr(getattr(leaf, 'tzinfo', None), 'key', '')}".rstrip()
     if isinstance(leaf, _CODE):
@@ -250,6 +254,14 @@ class Comparison:
         """Return the copies with which some objects were compared. Both go by the objects' IDs."""
         return {number: self._copies[number] for number in self._copies.keys() & objects.keys()}
 
+    def add_exact(self, objects: list[Any]) -> bool:
+        """Count the objects of an exact value as compared. Return False instead if one was seen before."""
+        new = dict(zip(map(id, objects), objects, strict=True))
+        if not self._copies.keys().isdisjoint(new.keys()):
+            return False
+        self._copies |= new
+        return True
+
     def forget(self, above: int) -> None:
         """Release the objects that were seen, if there are more than a number."""
         if len(self._copies) > above:
@@ -290,7 +302,7 @@ class Comparison:
         if mutable or kind is OBJECT:
             ours, theirs = self._unseen(path, mutable, ours, theirs)
         if read is not None and ours:
-            yield from self._attributes(path, cls, _read_all(cls, read, ours), _read_all(cls, read, theirs))
+            yield from self._attributes(path, cls, read_all(cls, read, ours), read_all(cls, read, theirs))
         if kind is not OBJECT:
             yield from self._items(path, cls, kind, ours, theirs)
         elif is_model(cls) and not self.unset_differs:
@@ -403,7 +415,7 @@ def is_plainly_equal(original: Any, copy: Any, depth: int = 16) -> bool:
     return True
 
 
-def _read_all(cls: Any, read: Callable[[Any], Any], values: list[Any]) -> list[Any]:
+def read_all(cls: Any, read: Callable[[Any], Any], values: list[Any]) -> list[Any]:
     """Return the attributes of many objects. For most dataclasses, `vars` does that much faster."""
     fields = getattr(cls, "__dataclass_fields__", None)
     if fields and cls.__dictoffset__ and read(values[0]) is vars(values[0]):

@@ -10,15 +10,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from copy import deepcopy
-from functools import wraps
+from functools import lru_cache, wraps
 from typing import Any, Protocol, TypeVar
 
 from oarlock.machine.clock import running_extensions
 from oarlock.machine.levels import Since
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.copying import deep_copy
-from oarlock.machine.values.details import completed
+from oarlock.machine.values.details import Details, details_of, with_details
+from oarlock.machine.values.exactness import Exactness
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.type_tree import Kind, tree_of
 
 T = TypeVar("T")
 
@@ -97,11 +99,27 @@ def _copy(item: Any, decoded: Any, encoded: bytes | None) -> Any:
     extensions = running_extensions()
     as_0_3 = extensions is not None and extensions.level < Since.EXACT_DETAILS  # compat-data: 0.3
     if encoded is not None and encoded == _encoded(item) and not hasattr(item, "__post_init__"):
-        return completed(decoded, item, as_0_3=as_0_3)
+        return with_details(decoded, _details(item, decoded), as_0_3=as_0_3)
     try:
         return deepcopy(item) if as_0_3 else deep_copy(item)
     except (TypeError, ValueError):  # the next snapshot reports it
         return item
+
+
+def _details(item: Any, decoded: Any) -> Details | None:
+    exactness = _exactness_of(item.__class__) if type(item) is type(decoded) else None
+    proof = None if exactness is None else exactness.prove(item)
+    return details_of(item, decoded) if proof is None else proof.details
+
+
+@lru_cache(maxsize=4096)
+def _exactness_of(cls: type) -> Exactness | None:
+    """Return the pass for a record, unless a battery's annotation may give its fields other types."""
+    try:
+        tree = tree_of(cls)
+    except Exception:  # Evaluating the annotations of a subclass can raise anything.
+        return None
+    return Exactness(tree) if tree.kind is Kind.RECORD and not getattr(cls, "__parameters__", ()) else None
 
 
 def _encoded(item: Any) -> bytes | None:

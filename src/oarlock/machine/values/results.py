@@ -10,29 +10,34 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from types import GenericAlias
+from typing import Any, Never, Union, cast, get_args, get_origin
 
 import msgspec
 from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
+from oarlock.machine.values.atoms import atoms_in
 from oarlock.machine.values.bounded_encoding import encode_within
 from oarlock.machine.values.codec import was_interrupted
 from oarlock.machine.values.details import Details, with_details
-from oarlock.machine.values.flat_results import atoms_in, flat_test_for
+from oarlock.machine.values.exactness import Exactness
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Passed, Rejected, reason
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.round_trip import comparison_for, may_lose_zones, with_zones
 from oarlock.machine.values.schema import Schema
-from oarlock.machine.values.type_tree import Kind
+from oarlock.machine.values.type_tree import Kind, tree_of
 from oarlock.machine.values.unordered_checksum import unordered
 
 _WITH_DETAILS = b"\xc1"
 """A byte that MessagePack never uses. It precedes a result that has details."""
 _decode_detailed = msgpack_decoder(tuple[msgspec.Raw, Details]).decode
+_COLLECTIONS = (list, set, dict)
+_LONG = 1000
+"""A flat collection of this length gets a shallow copy, because a round trip would block the member."""
 
 
 class UnreadableResult(UsageError):
@@ -65,7 +70,7 @@ class Results:
             each.kind is Kind.UNTYPED for each in self._codec.tree.inner
         )
         self.immutable = atoms_in(annotation)
-        self._is_flat = flat_test_for(annotation)
+        self._flat = _flat_exactness(annotation)
         self._compare_zones = comparison_for(annotation)
         self._decode_plain: Callable[[bytes], Any] = self._codec.decode_untagged
         if self._codec.tree.records:  # Only these have validators, which may have to be overruled.
@@ -75,11 +80,13 @@ class Results:
         """Copy a result for a caller in this process. Raises `UsageError` if it cannot arrive exactly."""
         if type(result) in self.immutable:
             return result
-        if self._is_flat is not None and self._is_flat(result):
+        if self._flat is not None and _is_long_and_flat(result, self._flat):
             return result.copy()
+        if passed := self.gate.pass_exact(result):
+            return passed.received
         encoded = self.encode(result)
         try:
-            passed = self._pass(result)
+            passed = self._pass_inexact(result)
         except Rejected as error:
             raise UnreadableResult(self._text(error), encoded) from None
         return self.decode(encoded) if passed is None else passed.received
@@ -93,7 +100,7 @@ class Results:
         """
         plain = plain or self.encode(result)
         try:
-            if type(result) in self.immutable or (passed := self._pass(result)) is None:
+            if type(result) in self.immutable or (passed := self._pass(result, plain)) is None:
                 return plain
         except Rejected as error:
             encoded, details = self._with_zones(result, plain), Details(refusal=str(error))
@@ -110,11 +117,16 @@ class Results:
             return self._with_zones(result, plain), replace(details, tagged=passed.encoded)
         return passed.encoded, details
 
-    def _pass(self, result: Any) -> Passed | None:
+    def _pass(self, result: Any, plain: bytes) -> Passed | None:
         """Send a result through the gate, or return None if its plain encoding is all there is to send."""
+        if self.schema.has_details and (passed := self.gate.pass_exact(result, plain)):
+            return passed
+        return self._pass_inexact(result)
+
+    def _pass_inexact(self, result: Any) -> Passed | None:
         try:
             try:
-                return self.gate.pass_(result) if self.gate.needs_check(result) else None
+                return self.gate.pass_inexact(result) if self.gate.needs_check(result) else None
             except RecursionError:
                 self.gate.copy_plainly(result)
                 return None
@@ -193,6 +205,29 @@ class Results:
 
     def _text(self, error: Exception) -> str:
         return f"{self._qualname} ran, but its result cannot be returned: {reason(error)}"
+
+
+def _flat_exactness(annotation: Any) -> Exactness | None:
+    """Return the pass for a collection's values whose items are all atoms, or tuples of atoms."""
+    cls, items = get_origin(annotation), get_args(annotation)
+    if cls not in _COLLECTIONS or len(items) != (2 if cls is dict else 1):
+        return None
+    narrowed = [
+        GenericAlias(tuple, tuple(map(_only_atoms, get_args(each))))
+        if get_origin(each) is tuple
+        else _only_atoms(each)
+        for each in items
+    ]
+    return Exactness(tree_of(GenericAlias(cls, tuple(narrowed))))
+
+
+def _only_atoms(annotation: Any) -> Any:
+    return cast(Any, Union)[tuple(atoms_in(annotation)) or Never]
+
+
+def _is_long_and_flat(result: Any, flat: Exactness) -> bool:
+    proof = flat.prove(result) if type(result) in _COLLECTIONS and len(result) >= _LONG else None
+    return proof is not None and not proof.has_integers_as_floats
 
 
 def split_result(encoded: bytes) -> tuple[bytes, Details | None]:

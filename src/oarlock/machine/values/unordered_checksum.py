@@ -120,12 +120,14 @@ class _Checksummer(NamedTuple):
             exact = _EXACT.issuperset(map(type, items))
             sums = list(map(crc32, map(_encode, items)) if exact else map(self.of, items))
         else:
-            for name in self.optional.keys() & items.keys():
+            for name in self.optional.keys() & items.keys() if self.optional else ():
                 if checksum(items[name]) in self.optional[name]:
                     del items[name]
             pairs = items.items()
-            if not (_EXACT.issuperset(map(type, items.values())) and _EXACT.issuperset(map(type, items))):
+            if not _EXACT.issuperset(map(type, items)):
                 pairs = [(self._reduced(key), self._reduced(item)) for key, item in pairs]
+            elif not _EXACT.issuperset(map(type, items.values())):
+                pairs = [(key, item if type(item) in _EXACT else self._reduced(item)) for key, item in pairs]
             sums = list(map(crc32, map(_encode, pairs)))
         # Sum the squares: CRC is linear, so a plain sum would often miss two swapped values.
         return sum(map(mul, sums, sums))
@@ -134,7 +136,7 @@ class _Checksummer(NamedTuple):
         """Normalize a value: a float such as 1.0 becomes an int, and a container becomes `[checksum]`."""
         kind = type(value)
         if kind is list or kind is dict:
-            value, kind = _ContainerChecksum(kind is dict, self.total(value)), _ContainerChecksum
+            return [crc32(b"%d %d" % (kind is dict, self.total(value)))]
         if kind is _ContainerChecksum:
             return [crc32(b"%d %d" % value)]
         return int(value) if kind is float and value.is_integer() and abs(value) < 2**63 else value

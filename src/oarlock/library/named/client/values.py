@@ -105,7 +105,9 @@ class Values:
             written, details = self._types.untagged, None
         else:
             written = self._types.of(passed.encoded)
-            details = passed.details or details_of(value, passed.received)
+            details = passed.details
+            if details is None and not passed.is_exact:
+                details = details_of(value, passed.received)
         return msgspec.msgpack.encode(StoredValue(msgspec.Raw(passed.encoded), written, details))
 
     def has_tags(self, encoded: bytes) -> bool:
@@ -142,7 +144,8 @@ class Values:
         if self._has_floats and (problem := rounding_in(raw, partial(codec.encode, value))):
             raise Untranslatable(problem)
         if details is not None:
-            is_exact = bool(is_own) and not (self._tree.has_code or self.has_tags(encoded))
+            may_change = self._tree.has_code and not self._gate.exactness.covers_type
+            is_exact = bool(is_own) and not (may_change or self.has_tags(encoded))
             value = with_details(value, placed(details, value, raw, is_exact=is_exact), trusted=False)
         return value, translation.dropped(raw) if self._classes else []
 
