@@ -11,7 +11,13 @@ from typing import Any
 from django.apps import apps
 
 from oarlock.django.framework import InvalidTask, Task
-from oarlock.machine.values.annotations import signature_of
+
+_SIGNATURE_OPTIONS: dict[str, Any] = {}
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    # A parameter's type may be imported only under `TYPE_CHECKING`.
+    _SIGNATURE_OPTIONS["annotation_format"] = Format.FORWARDREF
 
 
 def find_task(module: str, name: str) -> Any:
@@ -30,7 +36,9 @@ def check_arguments(task: Any, args: Sequence[object], kwargs: Mapping[str, obje
     context = [None] if task.takes_context else []
     try:
         # A decorator may take other arguments than the function that it wraps.
-        signature_of(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
+        inspect.signature(task.func, follow_wrapped=False, **_SIGNATURE_OPTIONS).bind(
+            *context, *args, **kwargs
+        )
     except TypeError as error:
         raise TypeError(f"{task.module_path}(): {error}") from None
 

@@ -17,10 +17,10 @@ _FORWARD_REFERENCES = 3
 """`annotationlib.Format.FORWARDREF`, which leaves undefined names as they are."""
 
 
-def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Like `inspect.signature`, but an undefined name in an annotation is no error on any Python."""
     options: dict[str, Any] = {"annotation_format": _FORWARD_REFERENCES} if _IS_DEFERRED else {}
-    return inspect.signature(function, follow_wrapped=follow_wrapped, **options)
+    return inspect.signature(function, **options)
 
 
 def attribute_hints(cls: type) -> dict[str, Any]:
