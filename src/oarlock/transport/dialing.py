@@ -154,7 +154,8 @@ class OutboundConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Close the connection after the buffered bytes are sent."""
-        self._transport.close()
+        if not self.closing:  # On Python 3.11, a TLS transport that is closed twice can no longer be aborted.
+            self._transport.close()
 
     def abort(self) -> None:
         self._transport.abort()
