@@ -15,7 +15,7 @@ from tests.machine.snapshots.test_caches import call, member
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.machine import CaptureFailed
 from oarlock.machine.snapshots import reach
-from oarlock.machine.snapshots.contents import items_of
+from oarlock.machine.snapshots.contents import is_installed, items_of
 
 PROGRAM = """
 import collections, contextvars, enum, functools, io, itertools, logging, queue, random, types, typing
@@ -72,6 +72,13 @@ COUNTING = "LOG = []\ndef count(): LOG.append(1); return len(LOG)\n"
         ("last", "last = contextvars.ContextVar('last', default=0)", "last.set(last.get() + 1)"),
         ("box", "box = types.SimpleNamespace(n=0)", "box.n += 1; n = box.n"),
         ("box", "box = collections.UserList()", "box.append(1); n = len(box)"),
+        ("total", "import hashlib\ntotal = hashlib.sha256()", "total.update(b'a'); n = total.digest()"),
+        ("total", "import hashlib\ntotal = hashlib.shake_128()", "total.update(b'a'); n = total.digest(4)"),
+        (
+            "LOG",
+            COUNTING + "import wrapt\ntraced = wrapt.FunctionWrapper(count, lambda f, *_: f())",
+            "traced()",
+        ),
         ("box", "box = queue.Queue()", "box.put(1); n = box.qsize()"),
         ("box", "box = io.StringIO()", "n = box.write('a') + box.tell()"),
         ("LOG", COUNTING + "TABLE = {'a': count}", "TABLE['a']()"),
@@ -134,6 +141,7 @@ def test_a_sentinel_in_the_state_keeps_the_log_while_it_is_there(
         ("request = contextvars.ContextVar('request')", "request.set(len(self.seats))"),
         ("n = contextvars.ContextVar('n')", "before = n.set(1); n.get(); n.reset(before)"),
         ("log = logging.getLogger('hall')", "log.debug('%s', len(self.seats))"),
+        ("import hashlib\nsalt = hashlib.sha256()", "new = salt.copy(); new.update(b'a'); n = new.digest()"),
         ("events = queue.Queue()", "events.put(1)"),
         ("from sys import stderr", "print(end='', file=stderr)"),
         ("decoder = msgspec.json.Decoder(int)", "n = decoder.decode('1')"),
@@ -142,6 +150,14 @@ def test_a_sentinel_in_the_state_keeps_the_log_while_it_is_there(
 )
 def test_constants_and_outlets_do_not(monkeypatch: pytest.MonkeyPatch, definitions: str, body: str) -> None:
     run(monkeypatch, definitions, body).capture().close()
+
+
+def test_a_library_is_recognized_in_the_directory_of_the_application(tmp_path, monkeypatch) -> None:
+    (tmp_path / "meter-1.0.dist-info").mkdir()
+    (tmp_path / "meter-1.0.dist-info/RECORD").write_text("meter/core.py,sha256=abc,12\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert is_installed(str(tmp_path / "meter/core.py"))
+    assert not is_installed(str(tmp_path / "shop.py"))
 
 
 def test_what_only_other_methods_change_is_no_state(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, lru_cache, partial
+from inspect import getattr_static
 from itertools import count, islice
 from typing import Any
 
@@ -181,6 +182,8 @@ class OutsideState:
         ):
             return object()
         if layout(type(value)).kind is OBJECT and not self._program.has(type(value).__module__):
+            if _is_hash(value) and uses.consults(name):
+                return _digest(value)
             is_random = "random" in str(type(value).__module__).split(".")
             if not (is_random or (is_collection(value) and uses.consults(name))):
                 return None  # a client or a metric of some library
@@ -249,6 +252,17 @@ def _is_unique(value: Any) -> bool:
 def _is_iterator(value: Any) -> bool:
     cls = type(value)
     return hasattr(cls, "__next__") and cls.__module__ in ("builtins", "itertools") and cls is not count
+
+
+def _is_hash(value: Any) -> bool:
+    """Whether an object has the interface of `hashlib`, through which it reveals its state."""
+    names = ("update", "copy", "digest", "digest_size")
+    return all(getattr_static(value, name, None) is not None for name in names)
+
+
+def _digest(value: Any) -> object:
+    copy = value.copy()  # Some libraries refuse updates after a digest.
+    return copy.digest() if copy.digest_size else copy.digest(32)  # SHAKE needs a length.
 
 
 def _is_stream(value: Any) -> bool:

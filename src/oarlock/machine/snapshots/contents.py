@@ -63,7 +63,19 @@ def file_of(module: str) -> str:
 
 def is_installed(file: str) -> bool:
     """Whether a file is among this interpreter's libraries, or among another's that are on the path."""
-    return file.startswith(_library_directories()) or "site-packages" in file or "dist-packages" in file
+    if file.startswith(_library_directories()) or "site-packages" in file or "dist-packages" in file:
+        return True
+    roots = (os.path.abspath(each) for each in sys.path if isinstance(each, str))
+    return any(file.startswith(root) and file in _installed_into(root) for root in roots)
+
+
+@cache
+def _installed_into(directory: str) -> frozenset[str]:
+    """Return the files that `pip install --target` has put into a directory."""
+    from importlib.metadata import distributions  # It is slow to import, and clients never need it.
+
+    records = "\n".join(each.read_text("RECORD") or "" for each in distributions(path=[directory]))
+    return frozenset(os.path.join(directory, *line.split(",")[0].split("/")) for line in records.splitlines())
 
 
 @cache

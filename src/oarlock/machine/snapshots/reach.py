@@ -169,10 +169,12 @@ def _is_machine_class(scope: Any) -> bool:
 def _wrapped_by(value: Any) -> list[Any]:
     """Return the functions behind a method, a property, a command or a decorator."""
     cls = type(value)
-    if package_of(cls.__module__) not in ("builtins", "functools", "oarlock") or issubclass(
-        cls, type | ModuleType
-    ):
+    if issubclass(cls, type | ModuleType):
         return []
+    if package_of(cls.__module__) not in ("builtins", "functools", "oarlock"):
+        # A library's decorator, such as wrapt's, binds like a function. A lazy proxy must stay asleep.
+        is_decorator = hasattr(cls, "__get__") and getattr_static(value, "__wrapped__", None) is not None
+        return [value.__wrapped__] if is_decorator else []
     inner = (getattr(value, name, None) for name in ("__func__", "fget", "fset", "func", "__wrapped__"))
     return [each for each in inner if each is not None]
 
