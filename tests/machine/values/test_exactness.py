@@ -226,6 +226,16 @@ def test_a_model_that_overrides_its_encoding_is_not_exact():
     assert Gate(Redacted, Boundary.ARGUMENT, "").pass_exact(Redacted(text="secret")) is None
 
 
+@pytest.mark.parametrize("limit", [{"str_max_length": 2}, {"str_min_length": 4}])
+def test_a_limit_in_the_configuration_does_not_turn_text_into_a_number(limit):
+    class Article(pydantic.BaseModel, **limit):
+        code: int | str
+
+    article = Article(code=1)
+    article.code = "007"
+    assert Results(Article, "query").copy(article).code == "007"
+
+
 @dataclass
 class Link:
     made: datetime

@@ -32,11 +32,14 @@ _STRUCTURE = frozenset(
 _CONSTRAINTS = frozenset(
     [
         *("gt", "ge", "lt", "le", "multiple_of", "max_digits", "decimal_places", "allow_inf_nan"),
-        *("min_length", "max_length", "str_min_length", "str_max_length", "pattern", "regex_engine"),
+        *("min_length", "max_length", "pattern", "regex_engine"),
         *("strict", "tz_constraint", "version", "fail_fast"),
     ]
 )
-"""These can reject a value, but do not change it."""
+"""These can reject a value, but do not change it.
+
+A model's `str_min_length` and `str_max_length` can change one: a union converts the text that they reject.
+"""
 _WITHOUT_EFFECT = frozenset(
     [
         *("default", "default_factory", "default_factory_takes_data", "validate_default", "frozen"),
