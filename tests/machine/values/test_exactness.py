@@ -216,6 +216,27 @@ def test_a_snapshot_of_ordinary_records_compares_only_the_slice_that_shows_the_n
     assert sum(compared) == 1
 
 
+def test_a_time_zone_in_an_inherited_slot_still_counts_as_lost_at_feature_level_2(monkeypatch):
+    @dataclass(slots=True)
+    class Event:
+        at: datetime
+
+    @dataclass(slots=True)
+    class Visit(Event):
+        pass
+
+    visits = [Visit(datetime(2030, 1, 1, tzinfo=orders.ZONES[2])) for _ in range(20)]
+
+    def outcomes():
+        battery = member(List[Visit](), level=2)
+        battery.machine._items = visits
+        return sums(battery, SLICES), outcome(snapshot, filled(list[Visit], visits, level=2), SLICES)
+
+    with_pass = outcomes()
+    monkeypatch.setattr(Exactness, "prove", lambda self, value: None)
+    assert with_pass == outcomes()
+
+
 def test_a_model_that_overrides_its_encoding_is_not_exact():
     class Redacted(pydantic.BaseModel):
         text: str

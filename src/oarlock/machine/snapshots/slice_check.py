@@ -63,7 +63,8 @@ class SliceCheck:
             return None
         details, objects = exact.proof.details, chain(exact.proof.objects, shell.originals)
         is_shared = bool(self._repeated) and not self._repeated.keys().isdisjoint(map(id, objects))
-        if is_shared or (details is not None and not self._with_details):
+        # Before feature level 3, members ignore the details of an inherited slot.
+        if is_shared or (details is not None and not (self._with_details and self._tags)):
             return None
         return exact.encoded, _details_at(details, path)
 

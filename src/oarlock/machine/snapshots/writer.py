@@ -377,7 +377,8 @@ class StateWriter:
         proof = self._exact_items.prove(items)
         if proof is None or (proof.has_offsets and not self.methods.has_dates):
             return None
-        return proof if inspection.detailed or proof.details is None else None
+        # Before feature level 3, members ignore the details of an inherited slot.
+        return proof if (inspection.detailed and inspection.tags) or proof.details is None else None
 
     def _add_details(
         self, first: int, found: Iterable[Details | None], decoded: list[Any], inspection: Inspection
