@@ -11,7 +11,7 @@ from tests.library.fleet import Counter, fleet_in
 from tests.polling import PATIENCE, until
 
 import oarlock
-from oarlock.node import healing, lobby
+from oarlock.node import healing, lobby, node
 from oarlock.node.instance import MemberInstance
 from oarlock.runtime import recovery
 
@@ -92,6 +92,27 @@ async def test_a_founder_that_crashes_before_it_has_a_log_begins_again(fleet, ow
             await fleet.start("a", bootstrap_expect=1)
     await fleet.start("a", bootstrap_expect=1)
     assert await fleet["a"].submit(Counter.add, 1) == 1
+
+
+async def test_a_candidate_that_has_seen_data_does_not_found_when_dns_drops_it(fleet, waits, monkeypatch):
+    await fleet.start("abc")
+    await fleet["a"].submit(Counter.add, 7)
+    await fleet.stop("bc")
+
+    async def running(urls):
+        return [*map(fleet.url, fleet.members)], {}
+
+    monkeypatch.setattr(lobby, "resolve", running)
+    monkeypatch.setattr(lobby, "REMEMBER_SECONDS", 0.0)
+    monkeypatch.setattr(node, "_JOIN_SECONDS", 0.5)
+    waits.clear()
+    starting = asyncio.create_task(fleet.start("d", bootstrap_expect=1))
+    await until(lambda: "" in waits)
+    await fleet.stop("a")
+    await until(lambda: starting.done() or sum(each.startswith(fleet.url("a")) for each in waits) > 3)
+    await fleet.start("abc")
+    await starting
+    assert await fleet["d"].query(Counter.read) == 7
 
 
 async def test_two_clusters_under_one_name_both_report_it_and_get_no_new_member(fleet, waits):

@@ -48,6 +48,8 @@ class Lobby(HandshakePolicy):
         self._environment = environment
         self._own = presence_of(settings, member_id)
         self._seen_at: dict[str, float] = {}
+        self._with_data: set[str] = set()
+        """The addresses whose latest answer came from a member. Its disk outlasts any silence."""
 
     @asynccontextmanager
     async def listening(self) -> AsyncIterator[None]:
@@ -73,7 +75,12 @@ class Lobby(HandshakePolicy):
         for url in list(self._seen_at):
             if url not in result.silent:
                 self._seen_at[url] = now
-            elif now - self._seen_at[url] > REMEMBER_SECONDS:
+                is_member = url in result.older or result.found[url].history is not None
+                if is_member and self._settings.data_dir is not None:
+                    self._with_data.add(url)
+                else:
+                    self._with_data.discard(url)
+            elif url not in self._with_data and now - self._seen_at[url] > REMEMBER_SECONDS:
                 del self._seen_at[url]
         result = result._replace(silent={**failures, **result.silent})
         if bootstrap is not None:
