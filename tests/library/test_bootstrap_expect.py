@@ -163,6 +163,23 @@ async def test_a_member_that_cannot_use_its_data_at_a_new_address_gets_a_new_id(
     assert fleet.id_of("c") != before
 
 
+async def test_a_member_that_has_lost_its_data_stays_out_of_a_cluster_with_another_token(
+    fleet, tmp_path, caplog
+):
+    fleet.listed = "b"
+    await fleet.start("bc", bootstrap_expect=1, cluster_token="staging")
+    await until(lambda: not fleet["c"].status().starting)
+    await fleet.stop("bc")
+    (tmp_path / "d").mkdir()
+    shutil.copy(tmp_path / "c/PEERS", tmp_path / "d")
+    fleet.listed = "a"
+    await fleet.start("a", bootstrap_expect=1, cluster_token="production")
+    starting = asyncio.create_task(fleet.start("d", cluster_token="staging"))
+    await until(lambda: starting.done() or "'production', not 'staging'" in caplog.text)
+    starting.cancel()
+    assert names(fleet["a"]) == "a"
+
+
 async def test_a_second_member_with_the_name_of_a_running_one_does_not_replace_it(fleet, caplog):
     await fleet.start("abc")
     await until(lambda: not any(each.status().starting for each in fleet.members.values()))

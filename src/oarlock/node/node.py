@@ -435,6 +435,8 @@ class Node:
         settings, environment = self._settings, self._environment
         self._log_once(logging.INFO, f"asking {', '.join(addresses)} to join their cluster")
         new_id, by_name = self._draw_id(), settings.bootstrap_expect > 0
+        # Only its ID, its history or its recorded address shows that a member has been in this cluster.
+        is_returning = own or (lost and (history is not None or not by_name))
 
         async def ask() -> JoinResponse:
             urls, unknown = await resolve(addresses) if by_name else (addresses, {})
@@ -446,7 +448,7 @@ class Node:
                 history=history,
                 newcomer=newcomer_id(new_id) if settings.add_self and not own else 0,
                 # A member that has been in the cluster returns whatever its token, as after a restore.
-                token=settings.token if settings.names_token and not (lost or own) else "",
+                token=settings.token if settings.names_token and not is_returning else "",
                 by_name=by_name,
                 former=self.identity.member_id if by_name and lost else 0,
             )
