@@ -208,6 +208,18 @@ async def test_a_learner_takes_the_vote_of_a_member_that_is_down_which_returns_l
     await until(lambda: names(fleet["b"]) == fleet.voters("b") == "bcd")
 
 
+async def test_a_promoted_learner_is_healthy_only_once_the_dead_voter_is_evicted(fleet, heals_soon):
+    await fleet.start("abc")
+    await fleet.stop("c")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(healing, "eviction", lambda *arguments: None)
+        await fleet.start("d")
+        await fleet.until_voters("abcd")
+        assert not fleet["d"].health()
+    await fleet.until_healthy()
+    assert fleet.voters("d") == "abd"
+
+
 async def test_a_member_that_an_operator_has_removed_stays_out(fleet):
     await fleet.start("abc")
     await fleet.stop("c")

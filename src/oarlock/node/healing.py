@@ -81,7 +81,10 @@ class Healer:
         """
         runtime, voters = self._runtime, self._runtime.committed_configuration.voters
         if not self._was_whole and runtime.node_id in runtime.committed_configuration.ids:
-            self._was_whole = runtime.node_id in voters or all(map(runtime.is_connected, voters))
+            # Until it is evicted, the voter that this member replaces still counts towards the majority.
+            has_seat = runtime.node_id in voters and len(voters) <= self._voters
+            others = (voter for voter in voters if voter != runtime.node_id)
+            self._was_whole = has_seat or all(map(runtime.is_connected, others))
         return self._was_whole
 
     async def run(self) -> None:
