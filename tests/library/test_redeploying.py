@@ -17,6 +17,7 @@ from oarlock.host.addresses import Address
 from oarlock.library.member.argument_warnings import warn_if_loopback
 from oarlock.library.member.monitoring import check_health
 from oarlock.node import admission, replacement, waiting
+from oarlock.raft import pauses
 
 pytestmark = pytest.mark.slow
 
@@ -125,6 +126,18 @@ async def test_a_learner_that_is_cut_off_is_not_healthy(fleet):
     await fleet.until_healthy()
     fleet["a"]._access.started()._transport._send = lambda *arguments: None
     await until(lambda: "knows no leader" in fleet["b"].health().reason and fleet["b"].leader is None)
+
+
+async def test_a_learner_keeps_a_leader_whose_pause_is_excused(fleet):
+    await fleet.start("a")
+    await fleet.start("b", max_voters=0)
+    await fleet.until_healthy()
+    runtime = fleet["b"]._access.started()
+    raft, now = runtime.raft, runtime._clock()
+    raft.timer.heard_leader_at = raft.timer.leader_active_at = now - 3 * raft.config.election_timeout
+    pauses.peer_paused(raft, raft.leader_id, now)
+    assert fleet["b"].leader == "a"
+    assert fleet["b"].health()
 
 
 async def test_a_member_whose_disk_is_full_is_not_healthy(fleet):

@@ -895,7 +895,7 @@ class Runtime:
         raft = self.raft
         if raft.leader_id in (NOBODY, raft.id) or raft.configuration.is_voter(raft.id):
             return False
-        return self._clock() - raft.timer.contact_at > 2 * self._config.election_timeout
+        return self._clock() - raft.timer.silent_since > 2 * self._config.election_timeout
 
     @property
     def commit_index(self) -> Index:
