@@ -95,6 +95,18 @@ async def test_a_copy_of_a_running_member_does_not_start(fleet, tmp_path):
     await fleet.until_recorded()
 
 
+async def test_a_copy_finds_its_original_at_the_recorded_address(fleet, tmp_path):
+    await fleet.start("abc")
+    await fleet.until_voters("abc")
+    await fleet.stop("c")
+    shutil.copytree(tmp_path / "c", tmp_path / "d")
+    await fleet.start("c")
+    await fleet.stop("a")
+    with pytest.raises(oarlock.DataDirError, match="copy of member c"):
+        async with fleet.make("d", name="c"):
+            pass
+
+
 async def test_the_voters_leave_together_beside_learners(fleet):
     await fleet.start("a")
     await fleet.start("bc", max_voters=3)

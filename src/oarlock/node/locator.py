@@ -110,6 +110,10 @@ class Locator:
         if is_lost:  # `join` need not list the leader.
             further = {peer.peer_urls[0] for each in found for peer in each.connected}
             found += await self.ask(sorted(further - {self._url, *urls}))
+        entry = runtime.configuration.member(runtime.node_id)
+        if entry is not None and self._is_displaced() and not self._is_only_one:
+            # The original may be neither in `join` nor connected to a member that is.
+            found += [each for each in await self.ask([*entry.peer_urls]) if each.member.id == entry.id]
         self._check_for_original(found)
         for each in found:
             self._meet(each)
