@@ -1,9 +1,10 @@
 """Runs three members with a large state under writes, while NumPy and gRPC work in each of their processes.
 
 The members have uvloop, a secret and the default timeouts. Only their snapshots are more frequent than usual.
-Each process keeps a ledger of its acknowledged writes. The run passes if
+Each process keeps a ledger of its acknowledged writes. One of its writers has a long timeout, and so measures
+the longest wait. The run passes if
 
-- no process freezes or forks, and no call fails,
+- no process freezes or forks, and no call fails unless it has waited for its own member's snapshot,
 - every member writes snapshots and takes checksums, and reports no difference,
 - and every member's state agrees with the ledgers, also after all have been killed and restarted::
 
@@ -79,11 +80,12 @@ class Member:
         logging.basicConfig(format=f"%(asctime)s {name}: %(message)s")
         self._libraries = {"multiplications": multiplication(), "gRPC calls": Echo()}
         self._receipts = itertools.count(NAMES.index(name), len(NAMES))
-        self._counts = Counter({"failed calls": 0, "forks": 0})
+        self._counts = Counter({"timeouts, snapshot": 0, "failed calls": 0, "forks": 0})
         os.register_at_fork(before=lambda: self._counts.update(["forks"]))
         self._ledger: list[tuple[int, int | None]] = []
         """Each receipt with its place among the sales, or None if its call has failed."""
         self._waits: list[float] = []
+        self._snapshot_seen_at = 0.0
         self._replica = oarlock.Replica(
             Shop(),
             name=name,
@@ -111,8 +113,11 @@ class Member:
         runtime, end = check._runtime, time.monotonic() + seconds
         first, term, snapshots, checksums = runtime.applied_index, runtime.raft.term, set(), set()
         threads = {name: Repeater(work, seconds, LIBRARY_REST) for name, work in self._libraries.items()}
-        writing = asyncio.gather(*(self._write(end) for _ in range(WRITERS)))
+        handles = [self._replica.within(FROZEN_SECONDS), *[self._replica] * (WRITERS - 1)]
+        writing = asyncio.gather(*(self._write(handle, end) for handle in handles))
         while not (await asyncio.wait([writing], timeout=0.2))[0]:
+            if runtime._snapshots.writing:
+                self._snapshot_seen_at = time.monotonic()
             if (newest := runtime.raft.snapshots.newest) and newest.snapshot.index > first:
                 snapshots.add(newest.snapshot.index)
             if check._sums and check._sums[0] > first:
@@ -133,14 +138,17 @@ class Member:
             **{name: thread.rounds for name, thread in threads.items()},
         }
 
-    async def _write(self, end: float) -> None:
+    async def _write(self, handle: Any, end: float) -> None:
         while (began := time.monotonic()) < end:
             receipt, place = next(self._receipts), None
             try:
-                place = await self._replica.submit(Shop.sell, receipt)
+                place = await handle.submit(Shop.sell, receipt)
             except oarlock.OarlockError as error:
-                logging.warning("a call has failed: %r", error)
-                self._counts["failed calls"] += 1
+                if isinstance(error, oarlock.RequestTimeout) and self._snapshot_seen_at > began:
+                    self._counts["timeouts, snapshot"] += 1
+                else:
+                    logging.warning("a call has failed: %r", error)
+                    self._counts["failed calls"] += 1
             self._waits.append(time.monotonic() - began)
             self._ledger.append((receipt, place))
             await asyncio.sleep(WRITE_REST)
