@@ -13,6 +13,7 @@ from functools import partial
 from typing import Annotated, Any, Literal
 from uuid import UUID, uuid4
 
+import msgspec
 import pydantic
 import pytest
 
@@ -137,7 +138,7 @@ def compare(seed):
 
 @pytest.mark.slow
 def test_random_values_have_the_same_outcome_with_and_without_the_pass():
-    proven = [compare(seed_or(0) + number) for number in range(scaled(40, nightly=400))]
+    proven = [compare(seed_or(0) + number) for number in range(scaled(60, nightly=400))]
     assert 2 < sum(proven) / len(proven) < 10, "the pass has to prove some of the 12 values, but not all"
 
 
@@ -296,3 +297,11 @@ def test_a_long_result_is_still_converted_checked_and_separated_from_the_state()
     assert Results(list[Any], "query").copy(nested)[0] is not nested[0]
     with pytest.raises(UsageError, match="Expected `int`, got `str`"):
         Results(list[int], "query").copy([*range(1000), "text"])
+
+
+def test_the_offset_of_an_omitted_default_is_left_to_the_comparison():
+    class Stay(msgspec.Struct, omit_defaults=True):
+        start: datetime
+        end: datetime = datetime.fromisoformat("2031-01-01T00:00+02:00")
+
+    assert Gate(Stay, Boundary.ARGUMENT, "").exactness.prove(Stay(datetime(2030, 1, 1, tzinfo=UTC))) is None

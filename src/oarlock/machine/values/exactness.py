@@ -354,7 +354,13 @@ def _record(tree: Tree, rules: list[_Rule]) -> _Rule:
     by_name = {field.name: rule for field, rule in zip(tree.record.fields, rules, strict=True)}
     if tree.record.style is Style.TYPED_DICT:
         return _typed_dict(by_name, {each.name for each in tree.record.fields if each.required})
-    return _object(tree, by_name) if _has_only_fields(tree) else _NEVER
+    return _object(tree, by_name) if _has_only_fields(tree) and not _may_omit_dates(tree) else _NEVER
+
+
+def _may_omit_dates(tree: Tree) -> bool:
+    """Whether the encoder may leave out a datetime, whose offset then must not count."""
+    omits_defaults = issubclass(tree.cls, msgspec.Struct) and tree.cls.__struct_config__.omit_defaults
+    return omits_defaults and any(each.cls is datetime for each in tree.walk())
 
 
 def _has_only_fields(tree: Tree) -> bool:
@@ -427,9 +433,8 @@ def _object(tree: Tree, rules: dict[str, _Rule]) -> _Rule:
 
 
 def _details_of_object(value: Any, inner: dict[str | int, Details], unset: list[str] | None) -> Details:
-    if (
-        len(inner) > 1
-    ):  # They are stored in the order of the attributes, which need not be that of the fields.
+    # Details are stored in the order of the attributes, which need not be that of the fields.
+    if len(inner) > 1:
         inner = {name: inner[name] for name in attributes(value) if name in inner}
     details = Details(inner, unset=unset)
     add_keys(details, value)
