@@ -214,17 +214,11 @@ class Replica(ClusterHandle[M]):
             address=address if secret is None else address._replace(tls=True),
             secrets=None if secret is None else Secrets.of(secret),
             certificates=(tls or Certificates()).absolute(),
-            config=Config(
-                id=1,
-                election_timeout=ELECTION_TIMEOUT if election_timeout is None else election_timeout,
-                pause_tolerance=PAUSE_TOLERANCE if election_timeout is None else 0.0,
-                heartbeat_interval=heartbeat_interval,
-                commit_delay=COMMIT_DELAY,
-                clock_interval=CLOCK_INTERVAL,
-                spare_interval=SPARE_INTERVAL,
-                unwatched_interval=0.0 if serve is None or shared else UNWATCHED_INTERVAL,
-                early_bytes_max=EARLY_BYTES_MAX,
+            config=_core_config(
+                election_timeout,
+                heartbeat_interval,
                 lease_reads=lease_reads,
+                may_batch=serve is not None and not shared,
             ),
             monitor=pages,
             own=MemberAttributes(
@@ -435,6 +429,24 @@ class Replica(ClusterHandle[M]):
         leader_id = await self._access.transfer_leadership(target, self._timeout)
         member = (await self._access.configuration()).member(leader_id)
         return f"{leader_id:x}" if member is None else member.name
+
+
+def _core_config(
+    election_timeout: float | None, heartbeat_interval: float, *, lease_reads: bool, may_batch: bool
+) -> Config:
+    """Return the settings of the core. With `may_batch`, an unwatched follower applies in batches."""
+    return Config(
+        id=1,
+        election_timeout=ELECTION_TIMEOUT if election_timeout is None else election_timeout,
+        pause_tolerance=PAUSE_TOLERANCE if election_timeout is None else 0.0,
+        heartbeat_interval=heartbeat_interval,
+        commit_delay=COMMIT_DELAY,
+        clock_interval=CLOCK_INTERVAL,
+        spare_interval=SPARE_INTERVAL,
+        unwatched_interval=UNWATCHED_INTERVAL if may_batch else 0.0,
+        early_bytes_max=EARLY_BYTES_MAX,
+        lease_reads=lease_reads,
+    )
 
 
 def _adapter_for(machine: Any, shared: bool) -> MachineAdapter:
