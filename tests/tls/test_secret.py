@@ -57,7 +57,7 @@ def test_a_secret_is_the_same_however_it_was_saved(saved: Any) -> None:
         ([], "1 to 4 secrets"),
         ({SECRET}, "not set"),
         ([None], "not NoneType"),
-        (Path(SECRET), "read_text"),
+        (Path(SECRET), "read_bytes"),
         (SecretStr(SECRET), r"not SecretStr: pass its \.get_secret_value\(\)$"),
         ([SecretBytes(SECRET.encode())], r"secret\[0\] .* not SecretBytes: pass its \.get_secret_value"),
         (1234, "not int: pass the text of the secret$"),

@@ -135,7 +135,7 @@ def _how_to_pass(secret: object) -> str:
     if hasattr(type(secret), "get_secret_value"):  # Pydantic's `SecretStr` and `SecretBytes`
         return "pass its .get_secret_value()"
     if isinstance(secret, os.PathLike):
-        return "to use a file, pass Path(…).read_text()"
+        return "to use a file, pass Path(…).read_bytes()"
     return "pass the text of the secret"
 
 
@@ -162,5 +162,5 @@ def _normalized(secret: object, name: str) -> bytes:
             f"connect to a member can test guesses offline: {HOW_TO_CREATE}"
         )
     if os.path.isfile(os.path.expanduser(text)):
-        raise UsageError(f"{name} is the path of a file, which is easy to guess: pass Path(…).read_text()")
+        raise UsageError(f"{name} is the path of a file, which is easy to guess: pass Path(…).read_bytes()")
     return text.encode()
