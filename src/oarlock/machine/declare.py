@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import FunctionType, MethodType
 from typing import Any, NamedTuple, TypeVar, overload
 
 from oarlock.errors import UsageError
@@ -198,6 +199,9 @@ def _mark(function: Function, kind: str) -> Function:
 
 def kind_of(function: object) -> str | None:
     """Return "command", "query", "upgrade", "hook", or None for anything else."""
+    if type(original_function(function)) in (FunctionType, MethodType):
+        # Every call comes this way, and must not swallow the exception of a signal handler.
+        return getattr(function, _KIND, None)
     try:
         kind = getattr(function, _KIND, None) if callable(function) else None
     except Exception:  # A class may hold a lazy proxy, whose target does not exist yet.
