@@ -8,9 +8,6 @@ from typing import NamedTuple
 
 from oarlock.host.clock import monotonic
 
-if sys.platform == "linux":
-    import resource
-
 _SHARE_MIN = 0.2
 """The share of a delay that the evidence has to cover. A busy machine gives a process only part of a core."""
 
@@ -31,6 +28,8 @@ class ThreadUsage(NamedTuple):
     def now(cls) -> ThreadUsage:
         own, sleeps = time.thread_time(), None
         if sys.platform == "linux":
+            import resource
+
             sleeps = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
         return cls(monotonic(), own, time.process_time() - own, sleeps)
 
