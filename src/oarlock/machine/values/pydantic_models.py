@@ -83,7 +83,7 @@ def _check_release(kind: Any) -> None:
         if tuple(map(int, re.findall(r"\d+", VERSION)[:2])) < (2, 11):
             raise TypeError(
                 f"{kind.__name__} is a model of Pydantic {VERSION}, but Oarlock needs 2.11 or later: run "
-                'pip install --upgrade "pydantic>=2.11"'
+                'pip install "pydantic>=2.11"'
             )
 
 
