@@ -46,4 +46,4 @@ def has_waited_for_gil(before: ThreadUsage, after: ThreadUsage, delay: float) ->
     if have_others_computed:
         return share >= _SHARE_MIN
     # An extension may also hold the GIL while it blocks. This thread then does nothing but wake up on time.
-    return 0.7 <= share <= 1.1 and own < delay / 100
+    return 0.7 <= share <= 1.1 and own < 0.03 * delay
