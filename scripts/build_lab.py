@@ -62,7 +62,8 @@ def sources() -> dict[str, bytes]:
     """Return the files of Oarlock that the browser needs: the modules imported so far, and the page."""
     root = Path(oarlock.__file__).parent.parent
     paths = [Path(m.__file__ or "") for name, m in sys.modules.items() if name.split(".")[0] == "oarlock"]
-    paths += (root / "oarlock" / "lab" / "page").iterdir()
+    paths += root.glob("oarlock/lab/page/*")
+    paths += root.glob("oarlock/web/page/*")
     return {path.relative_to(root).as_posix(): path.read_bytes() for path in sorted(paths)}
 
 

@@ -13,7 +13,7 @@ SOURCE = Path(__file__).parents[1] / "src/oarlock"
 READERS_OF_TEXTS = {
     "client/watch.py": ["etcd's reason for cancelling a watch"],
     "errors.py": ["shortens a quoted timeout, and decides nothing"],
-    "lab/live.py": ["edits HTML"],
+    "lab/site.py": ["edits HTML"],
     "machine/error_texts.py": ["our own, from older releases and cached outcomes"],
     "machine/values/gate.py": ["msgspec's"],
     "machine/values/reader.py": ["msgspec's"],

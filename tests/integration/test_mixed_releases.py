@@ -11,8 +11,8 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.errors import OarlockError
-from oarlock.lab.live import Live
 from oarlock.server.processes import MemberProcess, ProcessCluster
+from oarlock.web.live import Live
 from tests.integration.conftest import UNSYNCED
 from tests.integration.test_returning import put, returns
 from tests.integration.traffic import agreed_hash, leader_of, status_of, write_keys

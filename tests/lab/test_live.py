@@ -13,11 +13,11 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.errors import UsageError
-from oarlock.lab.live import Live
-from oarlock.lab.site import Site
+from oarlock.lab.site import Site, live_pages
 from oarlock.monitoring import doctor
 from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import MemberProcess, ProcessCluster
+from oarlock.web.live import Live
 from tests.lab.test_site import ask
 from tests.polling import PATIENCE, comes_below, comes_true
 from tests.slow_writes import outweigh_slow_writes
@@ -130,7 +130,7 @@ async def test_keys_and_values_never_reach_the_page_or_the_ticket(three: Process
         leader = leading(await seen(live, fine))[0]
         next(member for member in three.members if member.name == leader).kill()
         await seen(live, lambda view: view["headline"].endswith(f". {leader} does not answer."))
-        site = Site(more=live.pages)
+        site = Site(more=live_pages(live))
         await site.start()
         try:
             for path in ("/live", "/ticket"):

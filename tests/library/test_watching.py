@@ -24,13 +24,13 @@ import oarlock
 from oarlock.batteries import Counter
 from oarlock.cli import run
 from oarlock.host.addresses import advertised_urls
-from oarlock.lab.live import Live
 from oarlock.library.member.monitoring import page_address
 from oarlock.library.shared import access as shared_access
 from oarlock.runtime.cluster_events import EventHistory
 from oarlock.server.processes import HOST, PortReservation, http_get
 from oarlock.sync import Replica
 from oarlock.tls.authority import Authority
+from oarlock.web.live import Live
 
 Team = dict[str, tuple[Replica[Counter[str]], int]]
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from oarlock.lab.run import Run
+from oarlock.web.files import files_of_page
 
 _IMPORT = re.compile(r'(from |import\()"\./(\w+\.js)"')
 _SAFE = " !$&'()*+,-./:;=?@[]^_`{|}~"
@@ -22,9 +23,7 @@ _SAFE = " !$&'()*+,-./:;=?@[]^_`{|}~"
 
 def page_files() -> dict[str, str]:
     """Return the HTML, CSS and JavaScript files of the lab's web page, by name."""
-    return {
-        file.name: file.read_text(encoding="utf-8") for file in Path(__file__).with_name("page").iterdir()
-    }
+    return files_of_page(Path(__file__).with_name("page"))
 
 
 def modules_of(page: Iterable[str]) -> list[str]:

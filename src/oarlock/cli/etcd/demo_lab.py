@@ -10,10 +10,11 @@ import msgspec
 
 from oarlock.cli.tools.lab import open_lab
 from oarlock.errors import OarlockError
-from oarlock.lab.live import Live
-from oarlock.lab.site import is_json_post, say
+from oarlock.lab.site import live_pages
 from oarlock.rpc.http2.exchange import Exchange
 from oarlock.server.processes import MemberProcess, ProcessCluster
+from oarlock.web.live import Live
+from oarlock.web.site import is_json_post, say
 
 _ACTS = {
     "kill": MemberProcess.kill,
@@ -30,7 +31,7 @@ async def show(cluster: ProcessCluster, browser: bool) -> AsyncIterator[str]:
     """Serve a web page that shows the members of this cluster, and yield its URL."""
     buttons = Buttons(cluster)
     live = Live(cluster.endpoints, processes=buttons.processes)
-    async with live, open_lab(0, browser, {**live.pages, "/process": buttons.press}) as address:
+    async with live, open_lab(0, browser, {**live_pages(live), "/process": buttons.press}) as address:
         yield address
 
 

@@ -153,9 +153,10 @@ async def _play(port: int, browser: bool, fragment: str) -> int:
 
 
 async def _watch(port: int, browser: bool, endpoints: list[str], ssl: SSLContext | None) -> int:
-    from oarlock.lab.live import Live
+    from oarlock.lab.site import live_pages
+    from oarlock.web.live import Live
 
-    async with Live(endpoints, ssl) as live, open_lab(port, browser, live.pages) as address:
+    async with Live(endpoints, ssl) as live, open_lab(port, browser, live_pages(live)) as address:
         click.echo(f"The cluster is shown at {address}\nCtrl-C closes it.")
         await until_stopped()
     return 0

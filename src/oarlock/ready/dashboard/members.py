@@ -9,8 +9,6 @@ from msgspec.structs import replace
 
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, OarlockError, UsageError
-from oarlock.lab.live import TEXT_MAX, Live
-from oarlock.lab.polling import Polling
 from oarlock.library.remote.messages import GetEvents, GetStatus
 from oarlock.monitoring.ready_findings import CERTIFICATE_DAYS
 from oarlock.ready.addresses import serve_url_of
@@ -19,6 +17,8 @@ from oarlock.ready.dashboard.reader import Reader
 from oarlock.ready.stuck_queues import explain_total
 from oarlock.ready.wording import counted
 from oarlock.runtime.status import MemberStatus, ReadyStatus, Status
+from oarlock.web.live import TEXT_MAX, Live
+from oarlock.web.polling import Polling
 
 Answer = TypeVar("Answer")
 

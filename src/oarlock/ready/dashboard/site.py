@@ -1,7 +1,7 @@
 """`DashboardSite`: serves the page and its data, on loopback and below a secret path.
 
-`Site` rejects the requests of other sites. The secret also keeps out the other users of this machine, who
-could otherwise act with the operator's file.
+`LocalSite` rejects the requests of other sites. The secret also keeps out the other users of this machine,
+who could otherwise act with the operator's file.
 """
 
 from __future__ import annotations
@@ -17,8 +17,6 @@ import msgspec
 
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, OarlockError, UsageError
-from oarlock.lab.export import page_files
-from oarlock.lab.site import Site, _file, is_json_post, say
 from oarlock.library.named.state.job_queue import JobState
 from oarlock.library.remote.client import Cluster
 from oarlock.ready.dashboard.actions import Action, perform
@@ -26,8 +24,9 @@ from oarlock.ready.dashboard.members import Members
 from oarlock.ready.dashboard.reader import Reader
 from oarlock.ready.dashboard.views import jobs_view, structures_view
 from oarlock.rpc.http2.exchange import Exchange, Handler
+from oarlock.web.files import files_of_page
+from oarlock.web.site import LocalSite, file_handler, is_json_post, say
 
-_FROM_THE_LAB = ("style.css", "live.css", "live.js", "dom.js")
 _REQUESTS_MAX = 32
 """Limit on the requests that wait for the cluster."""
 
@@ -38,7 +37,7 @@ class _JobsQuery(msgspec.Struct):
     count: int
 
 
-class DashboardSite(Site):
+class DashboardSite(LocalSite):
     """The web server of the dashboard.
 
     Args:
@@ -50,11 +49,10 @@ class DashboardSite(Site):
         self._secret = f"/{secrets.token_urlsafe(16)}/"
         self._invitation = ""
         self._requests: set[asyncio.Task[None]] = set()
-        files = {name: content for name, content in page_files().items() if name in _FROM_THE_LAB}
-        files |= {each.name: each.read_text("utf-8") for each in Path(__file__).with_name("page").iterdir()}
+        files = files_of_page(Path(__file__).with_name("page"))
         pages: dict[str, Handler] = {
-            **{name: _file(name, content) for name, content in files.items()},
-            "": _file("index.html", files["index.html"]),
+            **{name: file_handler(name, content) for name, content in files.items()},
+            "": file_handler("index.html", files["index.html"]),
             "live": members.pages["/live"],
             "ticket": members.pages["/ticket"],
             "structures": self._structures,

@@ -1,4 +1,4 @@
-// The view of a running cluster: fetches `oarlock.lab.live.Live.view` once a second, and draws it.
+// The view of a running cluster: fetches `oarlock.web.live.Live.view` once a second, and draws it.
 //
 // Every value is shown with its age. An unresponsive member's last known state is never shown as current.
 

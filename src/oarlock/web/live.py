@@ -1,6 +1,6 @@
 """Shows a running cluster: problems, the leader, replication lag and recent events.
 
-The lab's page fetches the result of `Live.view` once a second. For an unresponsive member, the result
+The page fetches the result of `Live.view` once a second. For an unresponsive member, the result
 contains the error (`problem`) and the last known state. The page cannot show keys and values, because members
 do not publish them.
 """
@@ -17,12 +17,11 @@ from typing import Any, Final
 
 import msgspec
 
-from oarlock.lab.export import page_files
-from oarlock.lab.polling import Polling, Source
 from oarlock.monitoring.doctor import Finding, Severity, diagnose, leader_among
 from oarlock.rpc.http2.exchange import Exchange, Handler
 from oarlock.runtime.cluster_events import ClusterEvent
 from oarlock.runtime.status import PeerReport, Status
+from oarlock.web.polling import Polling, Source
 
 STORY_MAX: Final = 300
 """Maximum number of cluster events on the page. The downloadable report contains all events."""
@@ -34,7 +33,7 @@ _ONLY_MEMBER_DOWN: Final = "The only known member does not answer."
 
 
 class Live:
-    """The state of a running cluster, as the lab's page shows it.
+    """The state of a running cluster, as the lab and the dashboard show it.
 
     Args:
         endpoints: client addresses of one or more members. The other members are discovered automatically.
@@ -62,8 +61,8 @@ class Live:
 
     @property
     def pages(self) -> Mapping[str, Handler]:
-        """The pages that `oarlock.lab.site.Site` serves for this cluster."""
-        return {"/index.html": _index, "/live": self._answer, "/ticket": self._save}
+        """The handlers that respond with the view, and with the downloadable report."""
+        return {"/live": self._answer, "/ticket": self._save}
 
     def view(self) -> dict[str, Any]:
         """Return the current view of the cluster.
@@ -274,9 +273,3 @@ def _plain(finding: Finding) -> dict[str, str]:
         "text": finding.text[:TEXT_MAX],
         "advice": finding.advice[:TEXT_MAX],
     }
-
-
-def _index(exchange: Exchange) -> None:
-    """Serve the lab's page in the mode that shows a running cluster."""
-    page = page_files()["index.html"].replace('<html lang="en">', '<html lang="en" data-source="live">', 1)
-    exchange.respond(200, [("content-type", "text/html; charset=utf-8")], page.encode())
