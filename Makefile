@@ -30,10 +30,8 @@ $(READY): pyproject.toml requirements/dev.txt
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --editable .
 	@touch $(READY)
 
-demo: $(READY) ## Start three members, kill them under load, verify that nothing was lost.
-	$(BIN)/oarlock demo --check
-	@echo
-	@echo "To keep a cluster running and try it yourself:  $(BIN)/oarlock demo"
+demo: $(READY) ## Run a class in three processes, kill them under load, and verify that nothing was lost.
+	@$(BIN)/python scripts/demo.py
 
 lint: $(READY) ## Lint, complexity, spelling and types.
 	$(BIN)/ruff check .
