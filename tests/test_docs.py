@@ -64,7 +64,7 @@ def anchors(path: Path) -> set[str]:
 def test_the_readme_repeats_the_figures_of_the_performance_page() -> None:
     number = re.compile(r"\d[\d,.]*\d")
     _, _, rest = (ROOT / "README.md").read_text().partition("**Performance.**")
-    headlines = set(number.findall(rest.partition("\n\n")[0]))
+    headlines = set(number.findall(rest.partition("\n## ")[0]))
     assert len(headlines) >= 3
     assert headlines <= set(number.findall((ROOT / "docs/reference/performance.md").read_text()))
 
@@ -78,6 +78,21 @@ def test_every_link_has_a_target(path: Path) -> None:
         assert page.exists(), f"{name(path)} links to {target}"
         if anchor:
             assert anchor in anchors(page), f"{name(path)} links to {target}#{anchor}"
+
+
+def test_every_page_can_be_reached_from_the_readme() -> None:
+    """A link to a directory leads to a list of its pages."""
+    reached: set[Path] = set()
+    waiting = [ROOT / "README.md"]
+    while waiting:
+        if (page := waiting.pop()) in reached:
+            continue
+        reached.add(page)
+        if page.is_dir():
+            waiting += page.glob("*.md")
+        elif page in DOCUMENTS:
+            waiting += [(page.parent / to).resolve() for to, _ in LINK.findall(page.read_text()) if to]
+    assert [name(page) for page in DOCUMENTS if page not in reached] == []
 
 
 def commands(path: Path) -> list[str]:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.server.processes import HOST, PortReservation
-from tests.polling import insist
+from tests.polling import PATIENCE, insist
 from tests.test_docs import ROOT, blocks
 
 pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("fork_programs")]
@@ -100,14 +100,31 @@ def terminals(tmp_path: Path) -> Iterator[Terminals]:
 
 @pytest.mark.promise
 def test_the_counter_in_the_readme_survives_the_loss_of_a_process(terminals: Terminals) -> None:
+    def shows_total(name: str, total: str) -> None:
+        assert terminals.type(name, "") == total
+
     terminals.save("counter.py", blocks(ROOT / "README.md", "python")[0])
     for name in "abc":
         terminals.start(f"python counter.py {name}")
     assert [terminals.type(name, "5") for name in "abc"] == ["5", "10", "15"]
+    assert terminals.type("a", "five").startswith("failed: ")
+    insist(lambda: shows_total("a", "15"))
     terminals.kill("a")
     assert terminals.type("b", "1") == "16"
     terminals.start("python counter.py a")
     assert terminals.type("a", "1") == "17"
+
+
+def test_the_counter_in_the_readme_says_that_the_others_are_missing_and_goes_on(terminals: Terminals) -> None:
+    program = terminals.with_free_ports(blocks(ROOT / "README.md", "python")[0])
+    (terminals.directory / "counter.py").write_text(
+        program.replace("=PEERS)", "=PEERS, request_timeout=0.2)")
+    )
+    terminals.start("python counter.py a")
+    for line in ("5", ""):
+        assert terminals.type("a", line).startswith("failed: no answer within 0.2 s")
+    terminals.processes["a"].stdin.close()
+    assert terminals.processes["a"].wait(PATIENCE) == 0
 
 
 def test_the_votes_survive_the_leader_and_reach_a_fourth_member(terminals: Terminals) -> None:
