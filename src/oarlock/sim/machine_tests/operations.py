@@ -15,7 +15,7 @@ from oarlock.errors import UsageError
 from oarlock.machine import StateMachine
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.values.generics import hints_of
-from oarlock.sim.machine_tests.values import draw_value
+from oarlock.sim.machine_tests.values import values_of
 
 Method = Callable[..., Any]
 Draw = Callable[[random.Random], Any]
@@ -109,6 +109,7 @@ class Operations:
 def _from_types(method: Method, machine: object) -> Draw:
     hints = hints_of(method, machine)
     parameters = list(inspect.signature(method).parameters.values())[1:]
+    draws = {each.name: values_of(hints[each.name]) for each in parameters if each.name in hints}
 
     def draw(rng: random.Random) -> tuple[Any, ...]:
         values: list[Any] = []
@@ -116,7 +117,9 @@ def _from_types(method: Method, machine: object) -> Draw:
             if parameter.default is not parameter.empty and rng.random() < 0.3:
                 break
             try:
-                values.append(draw_value(hints.get(parameter.name, Any), rng))
+                if parameter.name not in draws:
+                    raise UsageError("no random values for a parameter without an annotation")
+                values.append(draws[parameter.name](rng))
             except UsageError as error:
                 name = method.__qualname__
                 raise UsageError(

@@ -1,129 +1,137 @@
 """Draws random arguments for the methods of a tested state machine, based on their type annotations.
 
 Values come from a deliberately small set, because clients that contend for the same keys find more bugs. Some
-arguments are boundary values of their type.
+arguments are boundary values of their type. A value that a validator rejects is drawn again.
 """
 
 from __future__ import annotations
 
 import random
-import string
+from collections import Counter, defaultdict
+from collections.abc import Callable
 from typing import Any
 
-import msgspec.inspect as types
+from msgspec import NODEFAULT
 
 from oarlock.errors import UsageError
-from oarlock.machine.values.type_info import info_of
-from oarlock.machine.values.type_tree import tree_of
+from oarlock.machine.values.constraints import constraints_test
+from oarlock.machine.values.records import Style
+from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of
+from oarlock.sim.machine_tests.scalars import Constraints, draw_scalar
 
-_WORDS = ("a", "b", "c", "ann", "bob", "oar")
-_ODD_WORDS = ("", "é", "a b", "x" * 40)
 _DEPTH_MAX = 3
+_ATTEMPTS = 200
+"""How often a value is drawn before its validators are taken to reject everything."""
+_PLAIN_DATA = tree_of(int | str | bool | list[int] | dict[str, str] | None)
+"""What an argument under `Any` may be."""
+_INTEGER = tree_of(int)
+_CONSTANT_FACTORIES = (NODEFAULT, None, list, dict, set, frozenset, tuple)
+"""Any other default factory may be like `uuid4`, with which a seed would not repeat its run."""
 
 
-def draw_value(annotation: Any, rng: random.Random) -> Any:
-    """Draw a value of a type.
+def values_of(annotation: Any) -> Callable[[random.Random], Any]:
+    """Return a function that draws values of a type. It raises `UsageError` if it finds none."""
+    tree = tree_of(annotation)
+    validate = constraints_test(tree)
 
-    Raises:
-        UsageError: the type is not specific enough.
-    """
-    try:
-        info = info_of(tree_of(annotation))
-    except TypeError as error:
-        raise UsageError(f"no random values for {annotation!r}: {error}") from None
-    return _draw(info, rng, 0)
+    def draw(rng: random.Random) -> Any:
+        value = _draw(tree, Constraints(), rng, 0)
+        if validate is not None:
+            validate(value)
+        return value
 
-
-def _draw(info: types.Type, rng: random.Random, depth: int) -> Any:
-    match info:
-        case types.NoneType():
-            return None
-        case types.BoolType():
-            return rng.random() < 0.5
-        case types.IntType():
-            return _integer(info, rng)
-        case types.FloatType():
-            return _float(info, rng)
-        case types.StrType():
-            return _text(info, rng)
-        case types.BytesType():
-            return _text(types.StrType(info.min_length, info.max_length), rng).encode()
-        case types.EnumType():
-            return rng.choice(list(info.cls))
-        case types.LiteralType():
-            return rng.choice(list(info.values))
-        case types.UnionType():
-            none = [each for each in info.types if isinstance(each, types.NoneType)]
-            return _draw(rng.choice(none if none and depth > _DEPTH_MAX else info.types), rng, depth)
-        case types.TupleType():
-            return tuple(_draw(each, rng, depth + 1) for each in info.item_types)
-        case types.ListType() | types.VarTupleType() | types.SetType() | types.FrozenSetType():
-            items = [_draw(info.item_type, rng, depth + 1) for _ in range(_length(info, rng, depth))]
-            return _KINDS[type(info)](items)
-        case types.DictType():
-            size = _length(info, rng, depth)
-            return {
-                _draw(info.key_type, rng, depth + 1): _draw(info.value_type, rng, depth + 1)
-                for _ in range(size)
-            }
-        case types.StructType() | types.DataclassType() | types.NamedTupleType() | types.TypedDictType():
-            return _fields(info, rng, depth)
-        case _:
-            raise UsageError(f"no random values for {type(info).__name__.removesuffix('Type').lower()}")
+    return lambda rng: _until_valid(tree, lambda: draw(rng))
 
 
-_KINDS: dict[type, Any] = {
-    types.ListType: list,
-    types.VarTupleType: tuple,
-    types.SetType: set,
-    types.FrozenSetType: frozenset,
-}
+def _until_valid(tree: Tree, draw: Callable[[], Any]) -> Any:
+    for _ in range(_ATTEMPTS):
+        try:
+            return draw()
+        except UsageError:
+            raise
+        except Exception as error:  # A validator can raise anything.
+            reason = " ".join(str(error).split())
+    name = tree.cls.__name__ if tree.kind is Kind.RECORD else tree.annotation
+    raise UsageError(f"no random values for {name}: {_ATTEMPTS} were rejected, the last one with: {reason}")
 
 
-def _integer(info: types.IntType, rng: random.Random) -> int:
-    low = info.ge if info.ge is not None else info.gt + 1 if info.gt is not None else None
-    high = info.le if info.le is not None else info.lt - 1 if info.lt is not None else None
-    if low is None and high is None and info.multiple_of is None:
-        return rng.choice((0, 1, -1, 2**31, -(2**53))) if rng.random() < 0.1 else rng.randint(0, 9)
-    first = low if low is not None else min(0, high or 0) - 10
-    last = high if high is not None else first + 10
-    if rng.random() < 0.8:
-        last = min(last, first + 10)
-    number = rng.randint(first, last)
-    if info.multiple_of:
-        number -= number % info.multiple_of
-        number += info.multiple_of if number < first else 0
-    return number
+def _draw(tree: Tree, limits: Constraints, rng: random.Random, depth: int) -> Any:
+    limits = limits.extended(tree.metadata) if tree.metadata else limits
+    match tree.kind:
+        case Kind.LEAF:
+            return _until_valid(tree, lambda: draw_scalar(tree, limits, rng))
+        case Kind.UNTYPED:
+            return _draw(_PLAIN_DATA, Constraints(), rng, depth)
+        case Kind.CHOICE:
+            none = [each for each in tree.inner if each.cls is type(None)]
+            return _draw(rng.choice(none if none and depth > _DEPTH_MAX else tree.inner), limits, rng, depth)
+        case Kind.PLACES:
+            return tuple(_draw(each, Constraints(), rng, depth + 1) for each in tree.inner)
+        case Kind.ITEMS | Kind.PAIRS:
+            return _until_valid(tree, lambda: _collection(tree, limits, rng, depth))
+        case Kind.RECORD:
+            return _until_valid(tree, lambda: _record(_choose_class(tree, rng, depth), rng, depth))
 
 
-def _float(info: types.FloatType, rng: random.Random) -> float:
-    low = info.ge if info.ge is not None else info.gt
-    high = info.le if info.le is not None else info.lt
-    first = low if low is not None else (high - 10.0 if high is not None else 0.0)
-    last = high if high is not None else first + 10.0
-    return first + (last - first) * rng.choice((0.25, 0.5, 0.75))
+def _collection(tree: Tree, limits: Constraints, rng: random.Random, depth: int) -> Any:
+    def draw(inner: Tree) -> Any:
+        return _draw(inner, Constraints(), rng, depth + 1)
+
+    least = limits.min_length or 0
+    most = least + 3 if limits.max_length is None else min(limits.max_length, least + 3)
+    size = least if depth >= _DEPTH_MAX else rng.randint(least, most)
+    if tree.kind is Kind.ITEMS:
+        value = tree.cls([draw(tree.inner[0]) for _ in range(size)])
+    else:
+        keys, values = tree.inner[0], _INTEGER if tree.cls is Counter else tree.inner[1]
+        pairs = {draw(keys): draw(values) for _ in range(size)}
+        value = defaultdict(None, pairs) if tree.cls is defaultdict else tree.cls(pairs)
+    if len(value) < least:
+        raise ValueError(f"fewer than {least} different items")
+    return value
 
 
-def _text(info: types.StrType, rng: random.Random) -> str:
-    if info.pattern is not None:
-        raise UsageError("no random values for a string with a pattern")
-    word = rng.choice(_ODD_WORDS if rng.random() < 0.05 else _WORDS)
-    word = word.ljust(info.min_length or 0, rng.choice(string.ascii_lowercase))
-    return word if info.max_length is None else word[: info.max_length]
+def _choose_class(tree: Tree, rng: random.Random, depth: int) -> Tree:
+    """Pick a record's class or a subclass. A fresh process may only import those of the same module."""
+    if "drawn classes" not in tree.memo:
+        subclasses = [] if tree.record.style is Style.TYPED_DICT else subclass_trees(tree)
+        tree.memo["drawn classes"] = [
+            each
+            for each in subclasses
+            if each.cls.__module__ == tree.cls.__module__ and each.cls.__qualname__.isidentifier()
+        ]
+    others: list[Tree] = tree.memo["drawn classes"]
+    return rng.choice([tree, *others]) if others and depth <= _DEPTH_MAX else tree
 
 
-def _length(info: Any, rng: random.Random, depth: int) -> int:
-    least: int = info.min_length or 0
-    most: int = least + 3 if info.max_length is None else info.max_length
-    return least if depth >= _DEPTH_MAX else rng.randint(least, min(most, least + 3))
-
-
-def _fields(info: Any, rng: random.Random, depth: int) -> Any:
+def _record(tree: Tree, rng: random.Random, depth: int) -> Any:
+    cls, values = tree.cls, {}
     if depth > 2 * _DEPTH_MAX:
-        raise UsageError(f"no random values for {info.cls.__name__}: it contains itself")
-    values = {
-        field.name: _draw(field.type, rng, depth + 1)
-        for field in info.fields
-        if field.required or (depth < _DEPTH_MAX and rng.random() < 0.7)
-    }
-    return info.cls(**values)
+        raise UsageError(f"no random values for {cls.__name__}: it contains itself")
+    declared = getattr(cls, "__pydantic_fields__", {})
+    for field, inner in zip(tree.record.fields, tree.inner, strict=True):
+        info = declared.get(field.name)
+        factory = field.factory if info is None else info.default_factory
+        required = field.required if info is None else info.is_required()
+        if required or factory not in _CONSTANT_FACTORIES or (depth < _DEPTH_MAX and rng.random() < 0.7):
+            try:
+                values[field.name] = _draw(inner, Constraints().extended([info]), rng, depth + 1)
+            except UsageError:
+                if required:
+                    raise
+    if not tree.is_model:
+        return _construct(tree, values)
+    given = values.get("root") if cls.__pydantic_root_model__ else values
+    return cls.model_validate(given, by_alias=False, by_name=True)
+
+
+def _construct(tree: Tree, values: dict[str, Any]) -> Any:
+    """Call a record's class, which may compute some fields itself, and have other names for the rest."""
+    cls = tree.cls
+    if tree.record.style is Style.ATTRS:
+        names = {each.name: each.alias for each in cls.__attrs_attrs__ if each.init}
+    elif tree.record.style is Style.DATACLASS:
+        names = {name: name for name, each in cls.__dataclass_fields__.items() if each.init}
+    else:
+        return cls(**values)
+    return cls(**{names[name]: each for name, each in values.items() if name in names})
