@@ -76,7 +76,7 @@ def test_queues_take_turns_up_to_the_prefetch_and_an_ack_shares_the_next_take(cl
         consumer.take()
 
 
-def test_a_job_is_requeued_rejected_or_acknowledged_once(cluster, oarlock_member):
+def test_a_job_is_requeued_rejected_or_acknowledged_once(cluster, oarlock_member, caplog):
     queue = cluster.queue("q", str)
     a, b, c = queue.put_many(["a", "b", "c"])
     consumer = cluster.consumer(queue, prefetch=3, attempts=2, ttl=3600)
@@ -94,6 +94,10 @@ def test_a_job_is_requeued_rejected_or_acknowledged_once(cluster, oarlock_member
     assert consumer.ack(first)
     assert consumer.requeue(third, error="still busy")
     assert (queue.job(a), queue.job(c).state) == (None, "dead")
+    assert [each for each in caplog.messages if "is dead" in each] == [
+        f"job {b} is dead after attempt 1, and is kept as a dead letter: KeyError: 'to'",
+        f"job {c} is dead after attempt 2, and is kept as a dead letter: still busy",
+    ]
 
 
 class Seconds(float):

@@ -201,6 +201,13 @@ def test_a_late_acknowledgement_ends_the_job(cluster, oarlock_member, meanwhile)
     assert queue.size() == 0
 
 
+def test_an_unreadable_job_is_logged_under_its_id(cluster, caplog):
+    job = cluster.queue("q", str).put("no mail")
+    cluster.queue("q", Mail).take(timeout=0, attempts=2, retry_delay=0).run(print)
+    assert caplog.text.count(f"of job {job} has failed") == 2
+    assert caplog.text.count(f"job {job} is dead after attempt 2") == 1
+
+
 def test_an_item_that_cannot_be_decoded_hides_no_other_dead_letter(cluster, caplog):
     queue = cluster.queue("mail", Mail)
     queue.put(Mail("ann"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import re
 import signal
 import subprocess
 import sys
@@ -29,7 +30,25 @@ async def test_an_unreadable_item_fails_like_any_other_and_stays_whole(members, 
 
     await members.connect(kind=Queue[Old]).take(timeout=0, attempts=2, retry_delay=0).run(handle)
     assert (seen, await replica.query(Queue.dead_letters)) == ([Old.OAR], [New.SAIL])
-    assert caplog.text.count("cannot read the item") == 2
+    assert caplog.text.count("has failed, because this worker cannot read the item") == 2
+    assert len(set(re.findall(r"job (\w+) (?:has failed|is dead)", caplog.text))) == 1
+    assert "is dead after attempt 2" in caplog.text
+
+
+async def test_all_attempts_and_the_death_of_a_job_are_logged_under_one_id(members, caplog):
+    replica = await members.start(kind=Queue[list[str]])
+    for item in ("anvil", "piano"):
+        await replica.submit(Queue.put, [item])
+
+    async def handle(job):
+        job.item.append(str(job.attempt))
+        raise ValueError("too heavy")
+
+    await replica.take(timeout=0, attempts=3, retry_delay=0).run(handle)
+    failed = re.findall(r"attempt \d of job (\w+) has failed", caplog.text)
+    dead = re.findall(r"job (\w+) is dead after attempt 3, .*: ValueError: too heavy", caplog.text)
+    assert len(set(dead)) == 2
+    assert failed == 3 * dead
 
 
 async def test_the_last_attempt_is_buried_at_once_and_a_cancelled_future_ends_no_worker(members):

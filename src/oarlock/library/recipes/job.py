@@ -44,15 +44,26 @@ from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.long_polls import GLANCE_SECONDS
 from oarlock.library.recipes.job_source import BatterySource, JobSource
 from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
-from oarlock.library.recipes.verdicts import REFUND, Verdict, backoff, judge, judge_unreadable
+from oarlock.library.recipes.verdicts import REFUND, Verdict, backoff, judge, judge_unreadable, log_death
 from oarlock.library.recipes.watch import OUTAGE, pause_after
+from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.results import UnreadableResult, split_result
 
 T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
 
-_decode_task = msgpack_decoder(Task[msgspec.Raw]).decode
+
+class _RawTask(msgspec.Struct):
+    """A task of a `Queue` or of a named queue, whose item is still encoded."""
+
+    token: int
+    item: msgspec.Raw
+    attempt: int
+    job: int = 0
+
+
+_decode_task = msgpack_decoder(_RawTask).decode
 _NO_TASK = msgspec.msgpack.encode(None)
 _entered: ContextVar[tuple[weakref.ref[Job[Any]], ...]] = ContextVar("oarlock_jobs", default=())
 """The jobs whose blocks the current thread or task has entered. Some may have ended since."""
@@ -65,6 +76,11 @@ def items_in_progress() -> list[Any]:
 
 def _jobs_in_progress() -> list[Job[Any]]:
     return [job for each in _entered.get() if (job := each()) is not None and not job._ended]
+
+
+def _label_of(job: int, item: Any) -> str:
+    """Return the name of a job in the log. A token would not do, because each delivery has a new one."""
+    return str(job) if job else f"{checksum(item):08x}"
 
 
 class _Stop:
@@ -97,6 +113,7 @@ class Job(Lease, Generic[T]):
     item: T
     attempt: int
     id = 0
+    _label = ""
     _may_be_incomplete = False
     """See `judge`."""
 
@@ -184,9 +201,9 @@ class Job(Lease, Generic[T]):
         if not self.token or _is_worker_stopping(error):
             raise error
         if isinstance(error, Retry):
-            _log.info("attempt %d of job %d asks for a retry: %s", self.attempt, self.id or self.token, error)
+            _log.info("attempt %d of job %s asks for a retry: %s", self.attempt, self._label, error)
         else:
-            _log.error("attempt %d of job %d has failed", self.attempt, self.id or self.token, exc_info=error)
+            _log.error("attempt %d of job %s has failed", self.attempt, self._label, exc_info=error)
         return True
 
     def _in_transaction(self) -> Any:
@@ -307,7 +324,8 @@ class Job(Lease, Generic[T]):
             return False
         except UnreadableResult as error:
             raw = _decode_task(error.encoded)
-            verdict = judge_unreadable(error, raw.token, raw.attempt, self._attempts, self._retry_delay)
+            self._label, self.attempt = _label_of(raw.job, raw.item), raw.attempt
+            verdict = judge_unreadable(error, self._label, raw.attempt, self._attempts, self._retry_delay)
             await self._try(raw.token, verdict)
             task = None
         if task is None:
@@ -316,6 +334,7 @@ class Job(Lease, Generic[T]):
             return False
         self.token, self.item, self.attempt = task.token, task.item, task.attempt
         self._note_taken(task)
+        self._label = _label_of(self.id, task.item)  # The handler may change the item.
         self._claiming = None
         latency = self._now() - self._renewed_at
         try:
@@ -396,11 +415,20 @@ class Job(Lease, Generic[T]):
 
     async def _try(self, token: int, verdict: Verdict) -> None:
         """Report an attempt that has not succeeded, for a limited time."""
+        maybe_applied = False
+
+        async def settle(handle: Handle) -> bool:
+            nonlocal maybe_applied
+            try:
+                return await self._source.settle(handle, token, 0, verdict) or maybe_applied
+            except RequestError as error:
+                maybe_applied |= error.outcome_unknown
+                raise
+
         with suppress(OarlockError):  # the task then expires
-            await self._retry(
-                lambda handle: self._source.settle(handle, token, 0, verdict),
-                self._loop.time() + min(self._handle.timeout, self._ttl),
-            )
+            is_settled = await self._retry(settle, self._loop.time() + min(self._handle.timeout, self._ttl))
+            if is_settled and verdict.outcome == "bury":
+                log_death(self._label, self.attempt, verdict.error)
 
     async def _release_lost(self, completed: bool) -> bool:
         if self._ended == self._overdue:

@@ -58,12 +58,18 @@ def judge(
 
 
 def judge_unreadable(
-    error: Exception, job: int, attempt: int, attempts: int | None, retry_delay: float = 1.0
+    error: Exception, job: int | str, attempt: int, attempts: int | None, retry_delay: float = 1.0
 ) -> Verdict:
     """Log that an item cannot be decoded, and fail its attempt. A worker with newer code may get the next."""
     text = f"this worker cannot read the item: {error}"
-    _log.error("attempt %d of job %d has failed, because %s", attempt, job, text)
+    _log.error("attempt %d of job %s has failed, because %s", attempt, job, text)
     return judge(text, attempt, attempts, backoff(retry_delay, attempt))
+
+
+def log_death(job: int | str, attempt: int, error: BaseException | str) -> None:
+    """Log that a job has become a dead letter."""
+    reason = error.partition("\n")[0] if isinstance(error, str) else f"{type(error).__name__}: {error}"
+    _log.error("job %s is dead after attempt %d, and is kept as a dead letter: %.500s", job, attempt, reason)
 
 
 def backoff(retry_delay: float, attempt: int) -> float:

@@ -58,7 +58,7 @@ from oarlock.library.named.state.job_messages import (
     check_sources,
 )
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.recipes.verdicts import judge, judge_unreadable
+from oarlock.library.recipes.verdicts import judge, judge_unreadable, log_death
 from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.library.requests import Requests
 from oarlock.machine.clock import SECONDS_MAX
@@ -351,6 +351,8 @@ class ConsumerCalls(Generic[V]):
             item = queue._item(taken.item)
         except UsageError as error:
             verdict = judge_unreadable(error, taken.job, taken.attempt, self._attempts)
+            if verdict.outcome == "bury":
+                log_death(taken.job, taken.attempt, verdict.error)
             self._unsent[taken.token] = report_of(taken.queue, taken.token, taken.job, verdict)
             return None
         self._held[taken.token] = delivery = Delivery(queue, item, taken, Holder(self, arrival.lease))
@@ -464,14 +466,22 @@ class ConsumerCalls(Generic[V]):
             return False
         if error is None:
             return await self._settle(Report(found.source.name, found.token, "refund", delay=seconds))
-        return await self._settle(self._report(found, error_text(error), seconds))
+        return await self._fail(found, self._report(found, error_text(error), seconds))
 
     @Either
     async def reject(self, delivery: Delivery[Any] | int, error: BaseException | str = "rejected") -> bool:
         """Make a job a dead letter. Return False if this consumer no longer holds it."""
         if (found := self._find(delivery)) is None:
             return False
-        return await self._settle(Report(found.source.name, found.token, "bury", error=error_text(error)))
+        return await self._fail(
+            found, Report(found.source.name, found.token, "bury", error=error_text(error))
+        )
+
+    async def _fail(self, delivery: Delivery[Any], report: Report) -> bool:
+        is_applied = await self._settle(report)
+        if is_applied and report.outcome == "bury":
+            log_death(delivery.id, delivery.attempt, report.error)
+        return is_applied
 
     def _find(self, delivery: Delivery[Any] | int) -> Delivery[V] | None:
         self._check_process()
