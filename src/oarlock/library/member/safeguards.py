@@ -11,6 +11,7 @@ from pathlib import Path
 
 from oarlock.errors import IncompatibleCode, Stopped, StorageError
 from oarlock.host.timeouts import wait_for
+from oarlock.library.consistency.chance_in_commands import chance_warnings
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.code_rules import Obstacle, obstacle_of
 from oarlock.library.consistency.peer_code import PeerCode
@@ -94,6 +95,9 @@ class Safeguards:
         runtime = self._runtime
         if why := self._machine.adapter.backend.no_snapshots:
             _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
+        with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
+            for warning in chance_warnings(self._machine.adapter):
+                _log.warning("%s", warning)
         self.spawn(parts, self._peers.run)
         self.spawn(parts, self._take_peer_states)
         with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.

@@ -22,6 +22,18 @@ _FUNCTIONS = frozenset(
         *("now", "today", "utcnow", "uuid1", "uuid4", "uuid6", "uuid7"),
     ]
 )
+_STEADY = frozenset(
+    ["asctime", "compare_digest", "ctime", "gmtime", "localtime", "mktime", "sleep", "strftime", "strptime"]
+)
+"""The functions of `_MODULES` whose result usually follows from their arguments."""
+
+
+def is_source_name(path: str) -> bool:
+    """Whether a full name, such as `uuid.uuid4`, surely belongs to a source of chance or of the time."""
+    owner, _, name = path.rpartition(".")
+    if owner in _MODULES:
+        return name.islower() and name not in _STEADY  # `random.Random(seed)` is deterministic.
+    return name in _FUNCTIONS and name != "generate"  # Many libraries mean something else by that word.
 
 
 def drawn_attributes(cls: type) -> set[str]:
