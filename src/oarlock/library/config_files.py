@@ -50,6 +50,9 @@ class MemberFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     priority: int | None = None
     auto_upgrade: bool | None = None
     auto_replace: bool | None = None
+    archive_seconds: float | None = None
+    archive_bytes: int | None = None
+    """These two are fields of `SnapshotPolicy`."""
     client_tokens: list[str]
     admin_tokens: list[str]
     tls: str

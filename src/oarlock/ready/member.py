@@ -30,7 +30,7 @@ from oarlock.ready.files import is_ip
 from oarlock.ready.metrics import state_metrics
 from oarlock.ready.own_file import OwnFile
 from oarlock.ready.upkeep import Upkeep
-from oarlock.runtime import Runtime, Status
+from oarlock.runtime import Runtime, SnapshotPolicy, Status
 from oarlock.runtime.settings import ELECTION_TIMEOUT
 from oarlock.tls import Certificates
 
@@ -72,6 +72,10 @@ def _arguments_of(file: MemberFile, credentials: Credentials) -> dict[str, Any]:
     """Return the arguments of `Replica` that a file stands for."""
     arguments = {key: value for key, value in asdict(file).items() if value is not None}
     del arguments["machine"], arguments["client_tokens"], arguments["admin_tokens"]
+    if budget := {
+        key: arguments.pop(key) for key in ("archive_seconds", "archive_bytes") if key in arguments
+    }:
+        arguments["snapshots"] = SnapshotPolicy(**budget)
     arguments["tls"] = Certificates(cert_file=credentials, key_file=credentials, trusted_ca_file=credentials)
     arguments["token_file"] = arguments["admin_token_file"] = credentials
     return arguments

@@ -83,13 +83,18 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     """Whether a forked child may capture a large state for a snapshot, a checksum or a backup. Otherwise, the
     member applies no commands while it captures such a state itself. None forks only where that is safe:
     not beside the native threads of a library such as NumPy or gRPC."""
+    archive_seconds: float = 24 * 60 * 60.0
+    """How far back a `Replica` can go after a mistake. Its archive keeps older snapshots and the log since
+    then, including data that was deleted, for a quarter longer than this. 0 turns the archive off."""
+    archive_bytes: int = 1024 * 1024 * 1024
+    """Maximum size of the archive. It never takes more than half of the otherwise free disk space."""
 
     def __post_init__(self) -> None:
         for name in ("entries", "bytes", "bytes_max"):
             if getattr(self, name) < 1:
                 raise UsageError(f"snapshot policy: {name} must be at least 1, not {getattr(self, name)}")
-        for name in ("ratio", "trailing_entries", "trailing_bytes"):
-            if getattr(self, name) < 0:
+        for name in ("ratio", "trailing_entries", "trailing_bytes", "archive_seconds", "archive_bytes"):
+            if not getattr(self, name) >= 0:
                 raise UsageError(f"snapshot policy: {name} must not be negative, not {getattr(self, name)}")
         if not self.retry_after > 0:
             raise UsageError(f"snapshot policy: retry_after must be positive, not {self.retry_after}")

@@ -7,6 +7,7 @@ Read the modules in this order:
   commit).
 - For snapshots: `snapshot_file` (one file), `snapshots` (the directory).
 - Then `datadir` (lock, identity, and whether the key-value store is intact) and `space` (disk budget).
+- For going back: `archive` (old files that are kept), `stored_log` (reading them with the log).
 - For a server's key-value store: `dirty_marker` (whether the store is intact after SIGKILL), `write_back`
   (background writeback).
 

@@ -14,6 +14,7 @@
     FORMER        the peers that a forced recovery has left behind (`oarlock.node.former_peers`)
     LOST          exists while the member's data is suspected to be stale (`oarlock.node.suspect_data`)
     PEERS         the addresses of the other members, in case the log is lost
+    archive/      library only: old snapshots and the log since then (`oarlock.storage.archive`)
     quarantine/   the data from before the member was replaced (`oarlock.node.quarantine`)
     wal/          the write-ahead log, and a copy of HISTORY, because it may be a separate volume
     snapshots/    the newest snapshot, and possibly an unfinished one
@@ -31,6 +32,7 @@ from __future__ import annotations
 
 import logging
 import shutil
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
@@ -41,6 +43,7 @@ import msgspec
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, DataLost, DiskFailure, NotAvailable, StorageError
 from oarlock.storage import space
+from oarlock.storage.archive import Archive, clear_archive
 from oarlock.storage.dirty_marker import DirtyMarkerFile, reason_to_distrust, remove_marker
 from oarlock.storage.disk import disk_failure
 from oarlock.storage.files import FULL, DirectoryReplaced, Files, Lock, RealFiles
@@ -136,6 +139,7 @@ class DataDir:
         wal_dir: the log's directory, for `DiskStorage`.
         snapshots_dir: the snapshots' directory, for `DiskSnapshots`.
         kv_dir: the directory of the state machine's store. `kv_dir` is empty if the store has to be rebuilt.
+        archive: takes the files that are no longer needed, once `open_archive` has been called.
         created: whether the directory is new: no member had used it before.
         extended: whether the directory has the format `EXTENDED_VERSION`.
         boot_id_matches: whether the machine has not rebooted since the directory was last used.
@@ -148,6 +152,8 @@ class DataDir:
         self.wal_dir = path / "wal"
         self.snapshots_dir = path / "snapshots"
         self.kv_dir = path / "kv"
+        self.archive: Archive | None = None
+        self._member_id = 0
         self.created = False
         self.extended = False
         self.boot_id_matches = False
@@ -192,6 +198,7 @@ class DataDir:
             try:
                 directory._boot_id = current_boot_id() if boot_id is None else boot_id
                 directory._uses_marker = boot_id is None
+                directory._member_id = member_id
                 space.begin(directory._files, path)
                 directory._check_identity(cluster_id, member_id, token)
                 directory._prepare_for_use()
@@ -275,6 +282,16 @@ class DataDir:
             except OSError as error:
                 raise unusable(self.path, error, "cannot write IDENTITY") from error
             self.extended = True
+
+    def open_archive(self, seconds: float, bytes_max: int, date: Callable[[], float]) -> Archive:
+        """Keep an archive with this budget: see `Archive`. Call this before the log is opened."""
+        if self.created:  # What is there belongs to another log, whose member may have had the same ID.
+            clear_archive(self._files, self.path)
+        self.archive = archive = Archive(
+            self._files, self.path, self._member_id, seconds=seconds, bytes_max=bytes_max, date=date
+        )
+        archive.trim()
+        return archive
 
     def mark_store(self) -> DirtyMarkerFile:
         """Return the marker file that tracks whether the key-value store can be trusted after a kill.

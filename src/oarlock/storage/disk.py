@@ -150,6 +150,7 @@ class DiskStorage:
                 self._snapshot_index,
                 self._entries_kept,
                 rereads=self._rereads,
+                archive=None if self._space is None else self._space.archive,
             )
             self._truncations = log.truncations
             self._paths = [self._directory / segment_name(each.number) for each in log.state.segments]

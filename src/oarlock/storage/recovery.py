@@ -30,6 +30,7 @@ from typing import NamedTuple
 
 from oarlock.errors import CorruptLog, WireError
 from oarlock.raft.types import CompactedPrefix, Index, Recovered
+from oarlock.storage.archive import Archive
 from oarlock.storage.entry_cache import ENTRIES_KEPT, EntryCache
 from oarlock.storage.files import File, Files, write_zeros
 from oarlock.storage.log_state import SUMMARY_BYTES, LogState, decode_summary, split_base
@@ -115,6 +116,7 @@ def recover(
     *,
     repair: bool = True,
     rereads: bool = False,
+    archive: Archive | None = None,
 ) -> tuple[Log, LogTail | None]:
     """Read all segments, remove a torn write, and return what is stored.
 
@@ -129,6 +131,7 @@ def recover(
             and the caller must not append.
         rereads: whether the committed entries after a snapshot are unneeded, because the caller reads them
             again with `oarlock.storage.replay`.
+        archive: takes the obsolete segments, which are deleted otherwise.
 
     Raises:
         CorruptLog: the log is corrupt. Nothing was changed.
@@ -175,9 +178,11 @@ def recover(
                 tail.file.close()
         tail = LogTail(file, path, segment.header, offset)
         del segment  # frees the memory for the next one
-    for name in names:
-        number = segment_number(name)
-        if repair and (name == PREPARED_NAME or (number is not None and number < begin)):
+    for name in names if repair else ():
+        is_obsolete = (number := segment_number(name)) is not None and number < begin
+        if is_obsolete and archive is not None:
+            archive.retire(directory / name, log.state.base.index)
+        elif is_obsolete or name == PREPARED_NAME:
             files.remove(directory / name)
     log.kept.evict(log.state.commit_index)
     return log, tail

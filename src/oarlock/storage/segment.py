@@ -123,6 +123,8 @@ class SegmentAllocator:
     def prepare(self, size: int) -> File:
         """Preallocate the next segment, unless it exists. Raises OSError, for instance on a full disk."""
         if self._file is None:
+            if self._space is not None:
+                self._space.make_way(size)
             self._file, self._size = self._files.create(self._directory / PREPARED_NAME), size
             try:
                 self._file.preallocate(size)
@@ -138,12 +140,13 @@ class SegmentAllocator:
 
         Raises OSError. The call can be retried after ENOSPC, because the segment has no records yet.
         """
-        try:
-            return self._make(header, first_record)
-        except OSError as error:
-            if error.errno not in FULL or self._space is None or not self._space.release():
-                raise
-        return self._make(header, first_record)
+        while True:
+            try:
+                return self._make(header, first_record)
+            except OSError as error:
+                space = self._space
+                if error.errno not in FULL or space is None or not (space.clear_archive() or space.release()):
+                    raise
 
     def _make(self, header: SegmentHeader, first_record: bytes) -> File:
         file = self.prepare(header.size)

@@ -64,6 +64,7 @@ class DiskSnapshots:
         space: DiskSpace | None = None,
     ) -> None:
         self._space = space
+        self._archive = None if space is None else space.archive
         self._directory = directory
         self._files: Files = RealFiles() if files is None else files
         self._block_bytes = block_bytes
@@ -74,7 +75,7 @@ class DiskSnapshots:
         self._receiving = threading.Lock()
         """Held while transfers are started or removed."""
         self._naming = threading.Lock()
-        """Held while snapshots are renamed or deleted. No other lock is acquired while this one is held."""
+        """Held while snapshots are renamed or deleted. Only the archive's lock is acquired after this one."""
         self._loaded = False
 
     def newest_index(self) -> Index:
@@ -110,6 +111,7 @@ class DiskSnapshots:
             newest = _newest(names)
             stored = self._check(newest) if newest else None
             self._remove_obsolete(names, newest)
+            self._want_archived(newest)  # This process may run other code than the previous one.
             return stored
         except OSError as error:
             if error.errno in FULL or error.errno == errno.EIO:
@@ -140,18 +142,37 @@ class DiskSnapshots:
         """Delete older snapshots and leftovers."""
         parts = [name for name in names if (match := _PART.fullmatch(name)) and int(match[1], 16) > newest]
         for name in names:
-            match = _NAME.fullmatch(name)
-            older = match is not None and int(match[1], 16) < newest
+            index = snapshot_index(name)
             temporary = _TEMPORARY.fullmatch(name) and name != RESERVE_NAME
             leftover = temporary or (_PART.fullmatch(name) and name not in parts[-1:])
-            if older or leftover:
+            if index is not None and index < newest:
+                self._retire(index)
+            elif leftover:
                 self._files.remove(self._directory / name)
+
+    def _retire(self, index: Index) -> None:
+        if self._archive is None:
+            self._files.remove(self._path(index))
+        else:
+            self._archive.retire(self._path(index), index)
+
+    def _want_archived(self, index: Index) -> None:
+        if self._archive is not None:
+            self._archive.want_snapshot(index)
+
+    def _failure(self, error: OSError, path: Path) -> StorageError:
+        """Delete an unfinished file, and on a full disk also the archive. Return the error to raise."""
+        self._discard(path)
+        if error.errno in FULL and self._space is not None:
+            self._space.clear_archive()
+        return snapshot_failure(error, path)
 
     def check_space(self, size: int) -> None:
         """Raise `DiskFull` if a snapshot of `size` bytes would not fit even in the reserved disk space."""
         if self._space is None:
             return
         try:
+            self._space.make_way(size)
             if size > self._space.free and self._space.release():
                 _log.warning("%s: using the reserved disk space for a snapshot", self._directory)
             free = self._space.free
@@ -173,6 +194,7 @@ class DiskSnapshots:
         temporary = self._path(snapshot.index).with_suffix(".tmp")
         if self._space is not None:
             self._space.writing = True
+            self._space.make_way(max((each.size for each, _ in self._stored.copy().values()), default=0))
         try:
             file = self._files.create(temporary)
             try:
@@ -184,8 +206,7 @@ class DiskSnapshots:
                 file.close()
             self._publish(temporary, stored)
         except OSError as error:
-            self._discard(temporary)
-            raise snapshot_failure(error, temporary) from error
+            raise self._failure(error, temporary) from error
         except Exception:
             self._discard(temporary)
             raise
@@ -234,14 +255,15 @@ class DiskSnapshots:
                 # Complete but not yet renamed. Start over: another version's footer may be longer than ours.
                 file.close()
                 file = self._files.create(path)
+            if self._space is not None:
+                self._space.make_way(needed)
             file.preallocate(needed)
             # Not sparse: zeros must be written too, because the file may contain old data.
             blocks, so_far = valid_blocks(file, size, self._block_bytes) if name in names else (0, 0)
         except OSError as error:
             if file is not None:
                 file.close()
-            self._discard(path)
-            raise snapshot_failure(error, path) from error
+            raise self._failure(error, path) from error
         writer = BlockWriter(file, self._block_bytes, blocks=blocks, checksum=so_far)
         expected = StoredSnapshot(snapshot, size, checksum)
         self._receivers[name] = receiver = DiskReceiver(self, expected, path, file, writer)
@@ -272,7 +294,7 @@ class DiskSnapshots:
                 wanted = {*indexes, newest}
                 for index in [index for index in self._stored if index not in wanted]:
                     del self._stored[index]
-                    self._files.remove(self._path(index))
+                    self._retire(index)
             with self._receiving:
                 names = self._files.list_dir(self._directory)
                 self._remove_parts(
@@ -285,7 +307,7 @@ class DiskSnapshots:
         """Do nothing: readers and receivers have their own `close`."""
 
     def _path(self, index: Index) -> Path:
-        return self._directory / f"{index:016x}.snap"
+        return self._directory / snapshot_name(index)
 
     def _publish(self, temporary: Path, stored: StoredSnapshot) -> None:
         """Give a complete file its final name."""
@@ -310,8 +332,18 @@ class DiskSnapshots:
                 self._files.remove(self._directory / name)
 
 
+def snapshot_name(index: Index) -> str:
+    return f"{index:016x}.snap"
+
+
+def snapshot_index(name: str) -> Index | None:
+    """Return the index in a snapshot's file name; None for any other file."""
+    match = _NAME.fullmatch(name)
+    return int(match[1], 16) if match else None
+
+
 def _newest(names: list[str]) -> Index:
-    return max((int(match[1], 16) for name in names if (match := _NAME.fullmatch(name))), default=0)
+    return max((snapshot_index(name) or 0 for name in names), default=0)
 
 
 class DiskReceiver:
@@ -366,6 +398,7 @@ class DiskReceiver:
             try:
                 stored = self._writer.finish(expected.snapshot)
                 self._storage._publish(self._path, stored)
+                self._storage._want_archived(stored.snapshot.index)  # The log has a gap before it.
             except OSError as error:
                 self._abort()
                 raise snapshot_failure(error, self._path) from error

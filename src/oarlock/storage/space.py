@@ -9,7 +9,8 @@ small, and grows with the log and the snapshots.
 
     |<------ the log: at most half ------>|<---- store, snapshots, reserve ---->|
 
-The log usually takes about an eighth of the disk, or 1 GiB if that is less.
+The log usually takes about an eighth of the disk, or 1 GiB if that is less. The space of the archive counts
+as free, because the archive makes way for every other file.
 
 `oarlock.server.api.background.quota` decides when the server rejects requests, and
 `oarlock.library.member.disk_limit` when a ready member does.
@@ -22,6 +23,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from oarlock.host.file_system import is_remote, kind_of
+from oarlock.storage.archive import Archive, clear_archive
 from oarlock.storage.files import FULL, Files
 
 _log = logging.getLogger(__name__)
@@ -57,9 +59,13 @@ class DiskSpace:
     Args:
         snapshots: the directory of the snapshots. It must exist.
         segment_bytes: the size to which log segments grow; None: 64 MiB, or less on a small disk.
+        archive: takes the segments and snapshots that are no longer needed; None: they are deleted.
     """
 
-    def __init__(self, files: Files, snapshots: Path, segment_bytes: int | None = None) -> None:
+    def __init__(
+        self, files: Files, snapshots: Path, segment_bytes: int | None = None, archive: Archive | None = None
+    ) -> None:
+        self.archive = archive
         self._files = files
         self._directory = snapshots
         self._path = snapshots / RESERVE_NAME
@@ -91,8 +97,17 @@ class DiskSpace:
 
     @property
     def free(self) -> int:
-        """Free bytes on the disk, not counting the space that the ballast file holds. Raises OSError."""
-        return self._files.space(self._directory).free
+        """Free bytes on the disk, with the archive's space but without the ballast file's. Raises OSError."""
+        return self._files.space(self._directory).free + (0 if self.archive is None else self.archive.size)
+
+    def make_way(self, size: int) -> None:
+        """Shrink the archive, if necessary, for a file of this size."""
+        if self.archive is not None and self.archive.size:
+            self.archive.trim(size)
+
+    def clear_archive(self) -> bool:
+        """Empty the archive after ENOSPC, and return whether that has freed space."""
+        return self.archive is not None and self.archive.clear()
 
     @property
     def _spare(self) -> int:
@@ -167,6 +182,7 @@ class DiskSpace:
                 size = self._wanted_bytes
                 if self.free < 2 * size:
                     return False
+                self.make_way(size)
                 file = self._files.create(self._path)
                 try:
                     file.preallocate(size)
@@ -188,6 +204,7 @@ class DiskSpace:
         if self.has_reserve and self._file_bytes < size:
             with suppress(OSError):  # The smaller reserve stays, and the next write notices a failed disk.
                 if self._spare >= 2 * size:
+                    self.make_way(size)
                     with closing(self._files.open(self._path)) as file:
                         file.preallocate(size)
                     self._file_bytes = size
@@ -201,6 +218,8 @@ class DiskSpace:
 def begin(files: Files, directory: Path) -> None:
     """Free some space on a full disk, so that a member can start in this data directory."""
     snapshots = directory / "snapshots"
+    if files.space(directory).free < SEGMENT_BYTES_MIN:
+        clear_archive(files, directory)
     if files.space(directory).free < SEGMENT_BYTES_MIN:
         remove_reserve(files, snapshots)
 

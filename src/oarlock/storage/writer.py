@@ -128,7 +128,13 @@ class LogWriter:
         if needed == oldest or not self._record_first_segment(needed):
             return False
         # No sync is needed: if the file reappears after a power cut, recovery deletes it.
-        self._files.remove(self._directory / segment_name(oldest))
+        path = self._directory / segment_name(oldest)
+        if self._space is None or self._space.archive is None:
+            self._files.remove(path)
+        else:
+            # Whatever this segment has after the start of a later one was replaced.
+            last = min(each.covered for each in state.segments[1:] if each.covered is not None)
+            self._space.archive.retire(path, last)
         del state.segments[0]
         self._tried_preallocating = False
         return needed > oldest + 1
@@ -214,8 +220,10 @@ class LogWriter:
         self._erase_fragments()
         try:
             self._open_file().write_through(record, self._offset)
-        except OSError:
+        except OSError as error:
             self._torn = self._offset + len(record)
+            if error.errno in FULL and self._space is not None:
+                self._space.clear_archive()
             raise
         self._record_bytes = size
         self._offset += size

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -35,6 +36,7 @@ from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.runtime.pacing import with_rests
+from oarlock.storage.archive import Archive
 from oarlock.storage.datadir import DataDir, unusable
 
 _log = logging.getLogger("oarlock.library")
@@ -56,6 +58,7 @@ class CheckedMachine:
 
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
+        archive: Takes the checksum files that a snapshot covers, once the data directory is open.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
         captures: Captures a large state in the background, once the member runs.
@@ -74,6 +77,7 @@ class CheckedMachine:
     ) -> None:
         self.adapter = adapter
         self.files: ChecksumFiles | None = None
+        self.archive: Archive | None = None
         self.halted = halted
         self._is_suspect = is_suspect
         self.closing = False
@@ -157,6 +161,8 @@ class CheckedMachine:
         if not self._opened:
             self.open()
         self.replay.check_meaning(commands)
+        if commands and self.files is not None:
+            self.files.note_date(commands[0].index, commands[-1], time.time())
         first = self.adapter.applied_index + 1
         if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.stage is not None:
             return run_steps(self._steps(commands, applied_index))
@@ -289,7 +295,7 @@ class CheckedMachine:
                 recorded = RecordedChecksums()
         except OSError as error:
             raise unusable(directory, error) from None
-        self.files = ChecksumFiles(directory, owner, recorded.last, self.code)
+        self.files = ChecksumFiles(directory, owner, recorded.last, self.code, self.archive)
         if recorded.code is not None:
             is_same = recorded.code.sources == self.code.sources
             self._previous_sources = recorded.canary_of if is_same else recorded.code.sources

@@ -4,16 +4,19 @@ The directory contains files of about a megabyte, each named after the first log
 contain. A record is written before its commands are acknowledged, but fsync runs only in the background.
 Records therefore survive a process crash, but a power failure can lose the latest records. A command without
 a stored checksum is not verified on replay.
+
+The files also say how the cluster clock relates to the wall clock, which tells when a command ran.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import os
 import re
 import struct
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -23,8 +26,11 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.library.consistency.code_identity import Code
+from oarlock.machine import Command
 from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
+from oarlock.storage.archive import ARCHIVE, Archive, archived_files
+from oarlock.storage.files import RealFiles
 
 _log = logging.getLogger("oarlock.library")
 
@@ -40,8 +46,11 @@ _HEADER = struct.Struct("<BQI")
 """A record's header: kind, index and data size. The data follows, then a CRC-32 of header and data."""
 _CRC_BYTES = 4
 _decode_code = msgpack_decoder(Code).decode
-_OWNER, _RESULTS, _STATE, _CODE, _CANARY = 1, 2, 3, 4, 5
+_OWNER, _RESULTS, _STATE, _CODE, _CANARY, _OFFSET = 1, 2, 3, 4, 5, 6
 """Kinds of records. A file starts with an owner record, which has the member ID in the index field."""
+_SECONDS = struct.Struct("<d")
+_DRIFT_SECONDS = 1.0
+"""The offset between the clocks is recorded again when it has changed by this much."""
 
 
 class RecordedChecksums:
@@ -53,6 +62,9 @@ class RecordedChecksums:
         last: The last index with a result.
         code: The code of the latest run, which has verified the earlier ones; None for Oarlock 0.2.
         canary_of: If the majority still ran this member's previous code: its `Code.sources`. Otherwise, 0.
+        codes: The code that has computed the results from an index on, in order.
+        offsets: By how many seconds the wall clock was ahead of the cluster clock when the member applied the
+            commands from an index on, in order.
     """
 
     def __init__(self) -> None:
@@ -61,20 +73,64 @@ class RecordedChecksums:
         self.last = 0
         self.code: Code | None = None
         self.canary_of = 0
+        self.codes: list[tuple[int, Code | None]] = []
+        self.offsets: list[tuple[int, float]] = []
 
     def add_results(self, first: int, sums: bytes) -> None:
+        if not self.codes or self.codes[-1][1] is not self.code:
+            self.codes.append((first, self.code))
         if self.results and first == self.last + 1:
             self.results[-1][1].extend(sums)
         else:
             self.results.append((first, bytearray(sums)))
         self.last = first + len(sums) // SUM_BYTES - 1
 
+    def ranges(self) -> list[range]:
+        """Return the indexes that have a result."""
+        return [range(first, first + len(sums) // SUM_BYTES) for first, sums in self.results]
+
+    def codes_from(self, index: int) -> list[Code | None]:
+        """Return the codes that have computed the results from an index on."""
+        earlier = [code for first, code in self.codes if first <= index]
+        return earlier[-1:] + [code for first, code in self.codes if first > index]
+
+    def between(self, after: int, until: int | None) -> RecordedChecksums:
+        """Return a copy with what concerns the entries after one index and up to another, or to the end."""
+        part, end = RecordedChecksums(), math.inf if until is None else until
+        for first, sums in self.results:
+            low = max(first, after + 1)
+            stop = None if until is None else SUM_BYTES * max(until + 1 - first, 0)
+            if kept := sums[SUM_BYTES * (low - first) : stop]:
+                part.add_results(low, bytes(kept))
+        part.states = {index: sums for index, sums in self.states.items() if after < index <= end}
+        part.codes = [each for each in self.codes if each[0] <= end]
+        part.code = self.code if until is None or not part.codes else part.codes[-1][1]
+        return part
+
 
 def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
     """Read the records of the given member, without modifying any file. Raises `OSError`."""
+    return _parse((path.read_bytes() for path in _files(directory)), owner)
+
+
+def read_all_checksums(data_dir: Path, owner: int) -> RecordedChecksums:
+    """Like `read_checksums`, together with the archive. The member may be running."""
+    contents = {}
+    # In this order, a file that is being moved is not missed.
+    for path in _files(data_dir / DIRECTORY):
+        with suppress(FileNotFoundError):
+            contents[path.name] = path.read_bytes()
+    for each in archived_files(RealFiles(), data_dir):
+        if each.owner == owner and _NAME.fullmatch(each.original):
+            with suppress(FileNotFoundError):
+                contents.setdefault(each.original, (data_dir / ARCHIVE / each.name).read_bytes())
+    return _parse((contents[name] for name in sorted(contents)), owner)
+
+
+def _parse(contents: Iterable[bytes], owner: int) -> RecordedChecksums:
     found = RecordedChecksums()
-    for path in _files(directory):
-        records = _records(path.read_bytes())
+    for content in contents:
+        records = _records(content)
         if next(records, None) != (_OWNER, owner, b""):
             continue
         found.code, found.canary_of = None, 0
@@ -89,6 +145,8 @@ def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
                 found.code = _decode_code(data)
             elif kind == _CANARY:
                 found.canary_of = index
+            elif kind == _OFFSET:
+                found.offsets.append((index, *_SECONDS.unpack(data)))
     return found
 
 
@@ -104,9 +162,14 @@ class ChecksumFiles:
     Args:
         owner: The member's ID. Checksums of an earlier member in this directory are ignored.
         last: The last index whose result is already stored.
+        archive: Takes the files that a snapshot covers. None: they are deleted.
     """
 
-    def __init__(self, directory: Path, owner: int, last: int, code: Code | None = None) -> None:
+    def __init__(
+        self, directory: Path, owner: int, last: int, code: Code | None = None, archive: Archive | None = None
+    ) -> None:
+        self._archive = archive
+        self._offset: float | None = None
         self._head = _record(_OWNER, owner, b"") + (
             _record(_CODE, 0, msgspec.msgpack.encode(code)) if code else b""
         )
@@ -129,6 +192,13 @@ class ChecksumFiles:
             self._append(_record(_RESULTS, first, sums))
             self._last = first + len(sums) // SUM_BYTES - 1
 
+    def note_date(self, first: int, last: Command, date: float) -> None:
+        """Record that the commands from index `first` to `last` are applied at this Unix time."""
+        offset = date - last.time / 1000
+        if last.index > self._last and (self._offset is None or abs(offset - self._offset) > _DRIFT_SECONDS):
+            self._offset = offset
+            self._append(_record(_OFFSET, max(first, self._last + 1), _SECONDS.pack(offset)))
+
     def add_state(self, index: int, sums: StateSums) -> None:
         """Store the checksums of the state at an index."""
         self._append(_record(_STATE, index, msgspec.msgpack.encode(sums)))
@@ -144,7 +214,7 @@ class ChecksumFiles:
             self._append(self._canary)
 
     def tidy(self, covered: int) -> None:
-        """Fsync if that is due, and delete the checksum files that a snapshot covers. Blocks."""
+        """Fsync if that is due, and retire the checksum files that a snapshot covers. Blocks."""
         self._calls_until_sync -= 1
         is_due = self._calls_until_sync <= 0 or self._unsynced_bytes >= _SYNC_BYTES
         with suppress(OSError):
@@ -157,8 +227,13 @@ class ChecksumFiles:
                     os.close(descriptor)
             paths = _files(self._directory)
             for path, following in pairwise(paths):
-                if int(following.stem, 16) <= covered + 1 and path != self._path:
+                last = int(following.stem, 16) - 1
+                if last > covered or path == self._path:
+                    continue
+                if self._archive is None:
                     path.unlink()
+                else:
+                    self._archive.retire(path, last)
 
     def close(self) -> None:
         file, self._file = self._file, None
@@ -170,6 +245,8 @@ class ChecksumFiles:
         try:
             if self._file is None or self._size > _FILE_BYTES + len(self._head):
                 self._file = self._begin_file()
+                if self._offset is not None:
+                    record = _record(_OFFSET, self._last + 1, _SECONDS.pack(self._offset)) + record
                 record = self._head + self._canary + record
             if os.write(self._file, record) < len(record):
                 raise OSError("the disk is full")

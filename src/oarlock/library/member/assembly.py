@@ -6,6 +6,7 @@ import asyncio
 import logging
 import random
 import ssl
+import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -21,6 +22,7 @@ from oarlock.host.clock import monotonic
 from oarlock.library.connections import secret_mismatch
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import DEFAULT_TOKEN, BootstrapArguments
+from oarlock.library.in_thread import in_thread
 from oarlock.library.member.argument_warnings import warn_about_cluster, warn_if_loopback
 from oarlock.library.member.handover import when_released
 from oarlock.library.member.monitoring import MoreMetrics, serve_pages
@@ -37,6 +39,7 @@ from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, Snap
 from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.storage import DataDir
+from oarlock.storage.archive import Archive
 from oarlock.tls import Certificates, client_context, server_context
 from oarlock.tls.secret import Secrets
 from oarlock.transport import Address, TcpTransport
@@ -44,6 +47,7 @@ from oarlock.transport import Address, TcpTransport
 _log = logging.getLogger("oarlock.library")
 
 _RETRY_SECONDS = 0.1
+_TRIM_SECONDS = 2.0
 
 
 class Assembly(msgspec.Struct, frozen=True, kw_only=True):
@@ -220,10 +224,18 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
+async def _keep_trimmed(archive: Archive) -> None:
+    """Delete what has expired, and yield to other programs that fill the disk."""
+    while True:
+        await asyncio.sleep(_TRIM_SECONDS)
+        if archive.size:
+            await in_thread(archive.trim)
+
+
 class _Embedded(Application):
     """Wraps an application's state machine, which cannot be reopened once it has applied an entry."""
 
-    def __init__(self, assembly: Assembly, machine: Machine) -> None:
+    def __init__(self, assembly: Assembly, machine: CheckedMachine) -> None:
         self._assembly = assembly
         self._machine = machine
         self._is_new = False
@@ -236,6 +248,9 @@ class _Embedded(Application):
         self._is_new = directory is None or directory.created
         if directory is not None:
             directory.mark_extended()  # 0.1 would skip the commands that it does not know
+            policy = self._assembly.policy or SnapshotPolicy()
+            archive = directory.open_archive(policy.archive_seconds, policy.archive_bytes, time.time)
+            self._machine.archive = archive
         return self._machine
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
@@ -246,6 +261,8 @@ class _Embedded(Application):
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
         starvation = StarvationLog(runtime.status)
         parts.callback(runtime.spawn(watch_pauses(runtime, starvation.report)).cancel)
+        if self._machine.archive is not None:
+            parts.callback(runtime.spawn(_keep_trimmed(self._machine.archive)).cancel)
         if self._assembly.tie_breaker:
             parts.callback(runtime.spawn(pass_leadership_on(runtime)).cancel)
 

@@ -1,0 +1,211 @@
+"""`Archive`: keeps files that a member no longer needs, so that an earlier state can be computed again.
+
+Segments, snapshots and checksum files are moved to `archive/` instead of being deleted, so nothing is written
+twice. No member ever reads them: any of them may be missing, and the directory may be deleted at any time.
+`oarlock.storage.stored_log` finds out what they can still tell.
+
+The names hold all that is known about the files::
+
+    00000000000186a0-1798734486-2097152-8e9e05c52164694d-00000000000000000007.log
+    last index       date       bytes   member ID        original name
+
+**How far back it reaches.** Snapshots can be frequent, so only one is kept for each quarter of the archive's
+duration. Every file stays for that duration and one more quarter. So for each moment within the duration,
+there is an earlier snapshot, and the log since then.
+
+**It yields to everything else.** The archive never takes more than half of the space that would be free
+without it. The files with the lowest indexes go first.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import re
+import threading
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from oarlock.raft.types import Index, NodeId
+from oarlock.storage.files import Files
+
+_log = logging.getLogger(__name__)
+
+ARCHIVE = "archive"
+_NAME = re.compile(r"([0-9a-f]{16})-(\d+)-(\d+)-([0-9a-f]+)-(\w+\.(?:log|snap|sums))")
+_SNAPSHOTS_PER_DURATION = 4
+_SNAPSHOTS_PER_BUDGET = 8
+"""Under load, the budget limits the archive, whose reach then shrinks in steps of this part."""
+_FILES_MAX = 10_000
+"""Each start adds files, however small they are, and each look at the archive lists all of them."""
+_NO_ROOM = "the disk or archive_bytes leaves too little room, so the member cannot go back as far as usual"
+
+
+class ArchivedFile(NamedTuple):
+    """A file in the archive, as its name describes it."""
+
+    last_index: Index
+    """The file says nothing about later entries."""
+    original: str
+    """The name that it had before."""
+    date: int
+    """When it was archived, in Unix time."""
+    size: int
+    owner: NodeId
+
+    @property
+    def name(self) -> str:
+        return f"{self.last_index:016x}-{self.date}-{self.size}-{self.owner:x}-{self.original}"
+
+    @property
+    def is_snapshot(self) -> bool:
+        return self.original.endswith(".snap")
+
+
+def archived_files(files: Files, data_dir: Path) -> list[ArchivedFile]:
+    """Return the files in the archive of a data directory, oldest first. Raises OSError."""
+    try:
+        names = files.list_dir(data_dir / ARCHIVE)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    return sorted(
+        ArchivedFile(int(match[1], 16), match[5], int(match[2]), int(match[3]), int(match[4], 16))
+        for match in map(_NAME.fullmatch, names)
+        if match
+    )
+
+
+def clear_archive(files: Files, data_dir: Path) -> bool:
+    """Delete the files in the archive of a data directory, and return whether any was deleted."""
+    deleted = False
+    with suppress(OSError):
+        for each in archived_files(files, data_dir):
+            files.remove(data_dir / ARCHIVE / each.name)
+            deleted = True
+    return deleted
+
+
+class Archive:
+    """The archive of a running member. Thread-safe. A failure of the archive never stops the member.
+
+    Args:
+        owner: the member's ID. The files of an earlier member in this directory are deleted.
+        seconds, bytes_max: the budget. If either is 0, the archive stays empty.
+        date: returns Unix time.
+
+    Attributes:
+        size: the bytes in the archive, as of the latest `trim`.
+    """
+
+    def __init__(
+        self,
+        files: Files,
+        data_dir: Path,
+        owner: NodeId,
+        *,
+        seconds: float,
+        bytes_max: int,
+        date: Callable[[], float],
+    ) -> None:
+        self._files = files
+        self._data_dir = data_dir
+        self._directory = data_dir / ARCHIVE
+        self._owner = owner
+        self._seconds = seconds
+        self._bytes_max = bytes_max if seconds else 0
+        self._date = date
+        self._lock = threading.Lock()
+        self._wanted: Index | None = None
+        """The next snapshot from this index on is kept, even if the previous one is recent."""
+        self._reported: set[str] = set()
+        self.size = 0
+
+    def want_snapshot(self, index: Index) -> None:
+        """Keep a snapshot once it is replaced, because the log or the code may not connect it to the past."""
+        self._wanted = index
+
+    def retire(self, path: Path, last_index: Index) -> None:
+        """Move a file into the archive, or else delete it. Raises OSError if it cannot be deleted."""
+        with self._lock:
+            try:
+                if self._bytes_max and self._add(path, last_index):
+                    return
+            except OSError as error:
+                why = "it is on another volume" if error.errno == errno.EXDEV else error.strerror
+                self._warn(f"cannot keep what was in {path.parent}: {why}")
+        self._files.remove(path)
+
+    def _add(self, path: Path, last_index: Index) -> bool:
+        with closing(self._files.open(path)) as file:
+            new = ArchivedFile(last_index, path.name, int(self._date()), file.size(), self._owner)
+        if new.is_snapshot and not self._is_useful(new):
+            return False
+        if not self._trim(0, new):
+            return False
+        self._files.make_dir(self._directory)
+        self._files.rename(path, self._directory / new.name)
+        self.size += new.size
+        with suppress(OSError):  # After a power cut, the file is then retired again.
+            self._files.sync_dir(self._directory)
+        return True
+
+    def _is_useful(self, snapshot: ArchivedFile) -> bool:
+        """Return whether a snapshot is far enough from the previous one."""
+        if self._wanted is not None and snapshot.last_index >= self._wanted:
+            self._wanted = None
+            return True
+        since = 0
+        for each in reversed(archived_files(self._files, self._data_dir)):
+            if each.is_snapshot:
+                is_old = abs(snapshot.date - each.date) >= self._seconds / _SNAPSHOTS_PER_DURATION
+                return is_old or since >= max(self._bytes_max / _SNAPSHOTS_PER_BUDGET, snapshot.size)
+            since += each.size
+        return True
+
+    def trim(self, needed: int = 0) -> None:
+        """Delete what exceeds the budget, and make way for a file of `needed` bytes. Blocks."""
+        with self._lock:
+            try:
+                self._trim(needed)
+            except OSError as error:
+                self._warn(f"cannot delete old files: {error.strerror}")
+
+    def clear(self) -> bool:
+        """Delete everything, because a write has found the disk full. Return whether that has freed space."""
+        with self._lock:
+            self.size = 0
+            if deleted := clear_archive(self._files, self._data_dir):
+                _log.warning("%s: emptied, because the disk is full", self._directory)
+            return deleted
+
+    def _trim(self, needed: int, new: ArchivedFile | None = None) -> bool:
+        """Delete files, and return whether there is room for a new one, which is on the disk already."""
+        found = archived_files(self._files, self._data_dir)
+        more = 0 if new is None else new.size
+        room = self._files.space(self._data_dir).free + sum(each.size for each in found) + more - needed
+        limit = max(min(self._bytes_max, room // 2), 0)
+        if not (fits := more <= limit):
+            self._warn(_NO_ROOM)
+            more = 0
+        now, lifetime = self._date(), self._seconds * (1 + 1 / _SNAPSHOTS_PER_DURATION)
+        kept, self.size = 0, 0
+        for each in reversed(found):
+            # A date in the future comes from a wrong clock, and must not keep a file for ever.
+            is_wanted = each.owner == self._owner and abs(now - each.date) < lifetime
+            if is_wanted and self.size + each.size + more <= limit and kept < _FILES_MAX:
+                kept, self.size = kept + 1, self.size + each.size
+                continue
+            if is_wanted:
+                limit = 0  # Older files are of little use without this one.
+                if room // 2 < self._bytes_max:
+                    self._warn(_NO_ROOM)
+            with suppress(FileNotFoundError):
+                self._files.remove(self._directory / each.name)
+        return fits
+
+    def _warn(self, problem: str) -> None:
+        if problem not in self._reported:
+            self._reported.add(problem)
+            _log.warning("%s: %s", self._directory, problem)
