@@ -168,20 +168,42 @@ def _snapshot(data_dir: Path, timeout: float) -> None:
 @click.argument("data_dir", nargs=-1, type=_EXISTING, metavar="[DATA_DIR]")
 @click.argument("file", type=FILE)
 @click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
+@click.option(
+    "--until", type=click.IntRange(1), metavar="INDEX", help="Write the state at this earlier index."
+)
+@click.option("--machine", metavar="MODULE:CLASS", help="For --until: the member's class, if it is your own.")
 @_timeout
-def _backup(data_dir: tuple[Path, ...], file: Path, config: Path | None, timeout: float) -> None:
+def _backup(
+    data_dir: tuple[Path, ...],
+    file: Path,
+    config: Path | None,
+    until: int | None,
+    machine: str | None,
+    timeout: float,
+) -> None:
     """Write the state of a cluster, or of the member in DATA_DIR, to FILE.
 
     If the member is running, the backup includes every command acknowledged so far. If the member was stopped
     cleanly, the backup includes every command that the member had applied.
+
+    To take back a mistake, find its index with `oarlock inspect DATA_DIR`, and give the index before it as
+    --until. This needs DATA_DIR, whose member may be running or not.
     """
     from oarlock.library.backups import check_target
     from oarlock.library.remote.settings import find_endpoints
 
+    if until is not None and not data_dir:
+        raise UsageError("--until reads a member's own files: run this on its host, and give its DATA_DIR")
+    if machine and until is None:
+        raise UsageError("--machine is only for --until")
     if len(data_dir) + bool(config) > 1 or not (data_dir or config or os.environ.get("OARLOCK_CLUSTER")):
         raise UsageError("give either one DATA_DIR or --config admin.toml, and the FILE to write")
     check_target(file)
-    if data_dir:
+    if until is not None:
+        from oarlock.cli.replica.past import MemberPast
+
+        MemberPast(data_dir[0], machine).back_up(file, index := until)
+    elif data_dir:
         index = _copy_backup(data_dir[0], file, timeout)
     else:
         fetch = partial(_fetch_backup, file, timeout)
@@ -212,15 +234,17 @@ async def _fetch_backup(file: Path, timeout: float, access: RemoteAccess) -> int
 
 def _copy_backup(data_dir: Path, file: Path, timeout: float) -> int:
     from oarlock.library.backups import read_backup, write_backup
-    from oarlock.library.consistency.replay import newest_snapshot, read_log
+    from oarlock.library.consistency.past import Past
+    from oarlock.library.consistency.replay import newest_snapshot
     from oarlock.library.member.admin_requests import is_running, send_request
+    from oarlock.raft.types import COMMAND
 
     if is_running(data_dir):
         send_request(data_dir, "snapshot", timeout)
         _warn_of(data_dir, "omissions", timeout)
     else:
-        log = read_log(data_dir)
-        if not log.snapshot_index or any(log.commands(after=log.snapshot_index)):
+        past = Past(data_dir)
+        if not past.snapshots or any(each.kind is COMMAND for each in past.entries(past.snapshots[-1])):
             raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
     snapshot, chunks = read_backup(newest_snapshot(data_dir))
     write_backup(file, snapshot, chunks)
@@ -321,20 +345,3 @@ def show_backup(file: Path) -> bool:
         f"{file}: a snapshot, or a backup of a Replica, with {size} bytes up to index {snapshot.index}"
     )
     return True
-
-
-def show_commands(data_dir: Path, first: int | None, limit: int) -> None:
-    """List the commands in the Raft log of a `Replica`, for `oarlock inspect`.
-
-    The list starts at index `first`, or shows the latest commands if `first` is None.
-    """
-    from oarlock.library.consistency.replay import is_call, listing, read_log
-
-    log = read_log(data_dir)
-    if not any(map(is_call, islice(log.commands(), 1))):
-        return  # the log has no commands, or belongs to a server
-    commands = list(log.commands(after=(first or 1) - 1))
-    shown = commands[max(len(commands) - limit, 0) :] if first is None else commands[:limit]
-    click.echo(f"Its snapshot ends at index {log.snapshot_index}. {len(shown)} of {len(commands)} commands:")
-    for line in listing(log, shown):
-        click.echo(f"  {line}")

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import mmap
 import struct
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import cast
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
 from oarlock.cli.flags import command
 from oarlock.cli.quoting import quoted
+from oarlock.errors import StorageError
+
+if TYPE_CHECKING:
+    from oarlock.node.force_new_cluster import RecoveredMember
 
 _revision = struct.Struct(">QxQ")
 _READ_BYTES = 4096
+_ATTEMPTS = 5
 _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
 """The metadata keys in a backup whose values are 64-bit numbers."""
 
@@ -32,18 +38,35 @@ _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
 @click.option(
     "--from", "first", type=click.IntRange(1), help="List a Replica's commands from this index, not the tail."
 )
-def inspect_command(path: Path, bucket: str | None, limit: int, first: int | None) -> None:
+@click.option("--until", type=click.IntRange(1), help="List the commands up to this index.")
+@click.option(
+    "--command", "patterns", multiple=True, metavar="NAME", help="List only this command. NAME may contain *."
+)
+@click.option("--all", "has_bookkeeping", is_flag=True, help="Also list the commands of sessions and locks.")
+@click.option("--summary", is_flag=True, help="Count the calls of each command, instead of listing them.")
+@click.option("--state", type=click.IntRange(1), metavar="INDEX", help="Print the state at this index.")
+@click.option("--machine", metavar="MODULE:CLASS", help="The member's class, for outcomes and for --state.")
+def inspect_command(
+    path: Path, bucket: str | None, summary: bool, state: int | None, machine: str | None, **selected: Any
+) -> None:
     """Show what PATH contains, without changing it.
 
-    PATH is the data directory of a stopped member, or an Oarlock or etcd backup. If PATH is the data
-    directory of an application's Replica, the commands in its Raft log are listed.
-    """
-    from oarlock.cli.replica.commands import show_backup, show_commands
+    PATH is the data directory of a member, which may be running, or an Oarlock or etcd backup. For a Replica
+    or a ready member, the commands in its log and its archive are listed.
 
-    etcd = path / "member" / "snap" / "db"
+    \b
+      oarlock inspect data --summary
+      oarlock inspect data --command clear --machine shop:Shop
+      oarlock inspect data --state 1233 --machine shop:Shop
+    """
+    from oarlock.cli.replica.commands import show_backup
+
+    etcd, limit = path / "member" / "snap" / "db", selected["limit"]
     if path.is_dir() and not etcd.exists():
         _show_member(path)
-        return show_commands(path, first, limit)
+        return _show_past(path, summary, state, machine, selected)
+    if summary or state or machine or selected["until"] or selected["patterns"]:
+        raise click.UsageError(f"{path} has no log of a Replica: give the data directory of a member")
     file = etcd if path.is_dir() else path
     if show_backup(file):
         return None
@@ -96,17 +119,46 @@ def _entry(bucket: str, key: bytes, value: bytes) -> tuple[str, bool]:
 
 def _show_member(path: Path) -> None:
     from oarlock.cli.etcd.member import describe
-    from oarlock.node.force_new_cluster import recover
     from oarlock.node.quarantine import quarantines
     from oarlock.runtime.status import moment
     from oarlock.storage import RealFiles
 
     for place, record in quarantines(RealFiles(), path).items():
         click.echo(f"In quarantine since {moment(record.since)}: {place}, because {record.reason}")
-    member = recover(path, dry_run=True)
+    member = _examine(path)
     describe(member)
     if member.given_up:
         click.echo(f"The member does not use this data: {member.given_up}")
+
+
+def _examine(path: Path) -> RecoveredMember:
+    """Describe a member without taking its lock, so that it may be running, or start meanwhile."""
+    from oarlock.library.backups import ReadOnlyFiles
+    from oarlock.node.force_new_cluster import examine
+    from oarlock.storage.datadir import unusable
+
+    # While a member writes or moves a file, the log can look damaged. Real damage looks the same again.
+    for _ in range(_ATTEMPTS - 1):
+        with suppress(StorageError, OSError):
+            if not (member := examine(ReadOnlyFiles(), path)).given_up:
+                return member
+    try:
+        return examine(ReadOnlyFiles(), path)
+    except OSError as error:
+        raise unusable(path, error) from None
+
+
+def _show_past(
+    path: Path, summary: bool, state: int | None, machine: str | None, selected: dict[str, Any]
+) -> None:
+    from oarlock.cli.replica.past import MemberPast, Selection
+
+    past = MemberPast(path, machine)
+    if state is not None:
+        past.show_state(state)
+    elif past.is_replica():
+        past.show_reach()
+        (past.show_summary if summary else past.show_commands)(Selection(**selected))
 
 
 def _show_old_backup(file: Path) -> None:

@@ -56,6 +56,7 @@ class ReplayCheck:
     Attributes:
         last: The index of the last recorded result or state, at which `reached` gives the verdict.
         stops: The indexes at which `reached` has to be called.
+        equal_at: The last index at which the state was known to be right.
         problem: What is wrong with a replay that was accepted nevertheless, or "".
     """
 
@@ -92,7 +93,7 @@ class ReplayCheck:
 
     def restart(self) -> None:
         """Note that the current state is right."""
-        self._equal_at = self._adapter.applied_index
+        self.equal_at = self._adapter.applied_index
         self._other_result: tuple[str, int] | None = None
 
     def check_meaning(self, commands: Sequence[Command]) -> None:
@@ -141,7 +142,7 @@ class ReplayCheck:
         elif changed := self._changed():
             text = (
                 f"the code of {', '.join(changed[:NAMES_MAX])} has changed, and no checksum shows that the "
-                f"entries from index {self._equal_at + 1} to {index} still have the same effect"
+                f"entries from index {self.equal_at + 1} to {index} still have the same effect"
             )
             if (
                 self._is_edited
@@ -152,16 +153,14 @@ class ReplayCheck:
                 self._differs(text)
             self._report(text)  # The previous code cannot write the snapshot that a refusal would ask for.
 
-    def _ran(self) -> list[str]:
+    def ran(self) -> list[str]:
         """Return the commands that have run since the state was last known to be right."""
         return [
-            name
-            for name, index in self._adapter.last_run.items()
-            if index > self._equal_at and name != ENABLE
+            name for name, index in self._adapter.last_run.items() if index > self.equal_at and name != ENABLE
         ]
 
     def _changed(self) -> list[str]:
-        return self._code.changed(self._earlier, self._ran()) if self._code and self._earlier else []
+        return self._code.changed(self._earlier, self.ran()) if self._code and self._earlier else []
 
     def _check_state(self, recorded: StateSums) -> None:
         began, index = monotonic(), self._adapter.applied_index
@@ -176,9 +175,9 @@ class ReplayCheck:
             if LIVE in recorded and not (self._is_edited and self._changed()):
                 return  # These checksums include caches, which a query may have filled.
             where = ", ".join(paths_of(keys)[:NAMES_MAX])
-            names = ", ".join(self._ran()[:NAMES_MAX])
+            names = ", ".join(self.ran()[:NAMES_MAX])
             text = (
-                f"the commands from index {self._equal_at + 1} to {index} ({names}) leave another state than "
+                f"the commands from index {self.equal_at + 1} to {index} ({names}) leave another state than "
                 f"when they were first applied{where and f', in {where}'}"
             )
             self._differs(*(self._other_result or (text, 0)))
@@ -210,7 +209,7 @@ class ReplayCheck:
         code, earlier, adapter = self._code, self._earlier, self._adapter
         if code is None or earlier is None or earlier.keeps_anchors:
             return False
-        is_same = all(code.commands.get(name) == earlier.commands.get(name) for name in self._ran())
+        is_same = all(code.commands.get(name) == earlier.commands.get(name) for name in self.ran())
         return is_same and adapter.replaced_at > 0 and adapter.backend.has_anchors
 
     def _report(self, problem: str) -> None:

@@ -1,0 +1,272 @@
+"""`Past`: computes an earlier state of a member again, from its snapshots, its log and its archive.
+
+A result is only the past if the code does what the member's code did then. The results and the checksums of
+the state have to be the recorded ones. A later checksum proves nothing, because a deletion erases every
+difference. So the commands that follow the last equal checksum must also have the recorded code.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Container, Iterator
+from contextlib import closing, contextmanager
+from functools import cached_property
+from itertools import accumulate, takewhile
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from oarlock.errors import DataDirError, IncompatibleCode, StorageError, UsageError
+from oarlock.library.backups import ReadOnlyFiles
+from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.checksum_files import RecordedChecksums, read_all_checksums
+from oarlock.library.consistency.code_identity import Code
+from oarlock.library.consistency.code_rules import ReplayDiffers
+from oarlock.library.consistency.logged_calls import describe
+from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
+from oarlock.machine import Command, MachineAdapter
+from oarlock.machine.backends.bytes import apply_inline
+from oarlock.machine.snapshots.cursor import Chunks
+from oarlock.machine.versions import SWITCH
+from oarlock.raft.membership import decode_configuration
+from oarlock.raft.types import COMMAND, CONFIGURATION, NO_SNAPSHOT, Entry, Snapshot
+from oarlock.runtime.proposals import TAG_BYTES
+from oarlock.storage import DataDir
+from oarlock.storage.datadir import unusable
+from oarlock.storage.stored_log import StoredLog
+
+_BATCH_ENTRIES = 256
+_ADVICE = "To get the state of that time, use the code that the member ran then"
+
+
+def command_of(entry: Entry, request: Any = None) -> Command:
+    return Command(entry.index, entry.term, entry.data[TAG_BYTES:], request, entry.time)
+
+
+class Past:
+    """What the data directory of a member tells. Nothing is changed, and the member may be running.
+
+    All methods block, and can raise `StorageError`.
+    """
+
+    def __init__(self, data_dir: Path) -> None:
+        self.data_dir = data_dir
+        with self._reading():
+            if (identity := DataDir.identity(data_dir, ReadOnlyFiles())) is None:
+                raise DataDirError(f"{data_dir}: this is not a member's data directory")
+            # The checksums come first, so that the log has every entry that they mention.
+            self.recorded = read_all_checksums(data_dir, identity.ids[1])
+            self.log = StoredLog(ReadOnlyFiles(), data_dir, identity.ids[1], self.recorded.last)
+            self.snapshots = self.log.snapshots()
+
+    @contextmanager
+    def _reading(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise unusable(self.data_dir, error) from None
+
+    def entries(self, after: int = 0) -> Iterator[Entry]:
+        """See `StoredLog.entries`."""
+        with self._reading():
+            yield from self.log.entries(after)
+
+    @property
+    def earliest(self) -> int:
+        """The lowest index from which the log continues a known state."""
+        first = min(self.log.starts, default=0)
+        return min((each for each in (0, *self.snapshots) if each >= first), default=first)
+
+    def base_of(self, index: int) -> int:
+        """Return the index of the last snapshot up to an index, or 0."""
+        return max((each for each in self.snapshots if each <= index), default=0)
+
+    def date_of(self, entry: Entry) -> float | None:
+        """Return about when an entry was appended, in Unix time; None if the member has not recorded that."""
+        place = bisect_right(self.recorded.offsets, entry.index, key=lambda each: each[0])
+        return entry.time / 1000 + self._offsets[place - 1] if place else None
+
+    @cached_property
+    def _offsets(self) -> list[float]:
+        # The cluster clock only falls behind. So if an offset shrinks later, the member had applied late.
+        return list(accumulate((offset for _, offset in reversed(self.recorded.offsets)), min))[::-1]
+
+    def load(self, adapter: MachineAdapter, index: int) -> Snapshot:
+        """Install one of the `snapshots`, or do nothing for index 0."""
+        if not index:
+            return NO_SNAPSHOT
+        with self._reading():
+            snapshot, reader = self.log.open_snapshot(index)
+        with closing(reader):
+            install(adapter, self.data_dir, Chunks(reader.pieces), index)
+        return snapshot
+
+    def state_at(self, adapter: MachineAdapter, index: int) -> Rerun:
+        """Bring a state machine from its initial state to the one that the member had at an index.
+
+        Raises:
+            UsageError: The member does not have this index.
+            IncompatibleCode: The code cannot be trusted to reproduce that state.
+        """
+        if index < 1:
+            raise UsageError(f"until must be the index of a log entry, which is at least 1, not {index}")
+        if index < self.earliest and index not in self.snapshots:
+            raise UsageError(
+                f"{self.data_dir}: the member can only go back to index {self.earliest}, not to {index}. "
+                "Another member may reach further"
+            )
+        rerun = self.rerun(adapter, self.base_of(index), index)
+        try:
+            rerun.run(index)
+            rerun.confirm()
+        except IncompatibleCode as error:
+            raise IncompatibleCode(f"{error}. {_ADVICE}") from None
+        return rerun
+
+    def rerun(self, adapter: MachineAdapter, base: int, until: int) -> Rerun:
+        """Load a snapshot into a state machine in its initial state, to apply the entries up to an index."""
+        checked = CheckedMachine(adapter, None)
+        return Rerun(self, checked, self.load(adapter, base), self.recorded.between(base, until))
+
+
+def install(adapter: MachineAdapter, source: Path, chunks: Iterator[bytes] | Chunks, index: int) -> None:
+    """Replace the state with that of a snapshot. Raises `IncompatibleCode` or `StorageError`."""
+    if not adapter.can_restore:
+        label = adapter.commands.label
+        raise IncompatibleCode(f"{source}: {label} needs `snapshot` and `restore` to load it")
+    adapter.install(adapter.prepare(chunks), index)
+
+
+class Rerun:
+    """Applies a member's committed entries to a state machine again, and compares the effects.
+
+    Args:
+        base: Describes the state that the machine has.
+        code: See `ReplayCheck`.
+
+    Attributes:
+        position: Describes the state that the machine has reached.
+        commands: How many commands were applied.
+        compared: How many of them had a recorded result.
+    """
+
+    def __init__(
+        self,
+        past: Past,
+        checked: CheckedMachine,
+        base: Snapshot,
+        recorded: RecordedChecksums,
+        code: Code | None = None,
+    ) -> None:
+        self._past = past
+        self._checked = checked
+        self._recorded = recorded
+        self._ranges = recorded.ranges()
+        self.position = base
+        self.commands = self.compared = 0
+        checked.expect(ReplayCheck(checked.adapter, recorded, code))
+
+    @property
+    def _is_built_in(self) -> bool:
+        """Whether the class is Oarlock's own, whose logged commands do the same in every release."""
+        return type(self._checked.adapter.backend.machine).__module__.startswith("oarlock.")
+
+    def run(
+        self,
+        until: int | None,
+        wanted: Container[int] = (),
+        on_outcome: Callable[[int, Any], None] = lambda index, outcome: None,
+    ) -> None:
+        """Apply the entries up to an index, or all committed ones. Raises `IncompatibleCode`.
+
+        Args:
+            wanted: The indexes for which `on_outcome` gets the result or the exception, if that is certain.
+        """
+        batch: list[Entry] = []
+        for entry in self._committed(until):
+            batch.append(entry)
+            if entry.index in wanted:
+                *_, outcome = self._apply(batch, request=True)
+                if self._is_built_in or self._has_result(entry.index):
+                    on_outcome(entry.index, outcome)
+            elif len(batch) >= _BATCH_ENTRIES:
+                self._apply(batch)
+        if batch:
+            self._apply(batch)
+
+    def _committed(self, until: int | None) -> Iterator[Entry]:
+        past, index = self._past, self.position.index
+        for entry in takewhile(lambda each: each.index <= past.log.commit_index, past.entries(index)):
+            if index == until:
+                return
+            if entry.index != index + 1:
+                raise StorageError(
+                    f"{past.data_dir}: the entries from index {index + 1} to {entry.index - 1} are missing. "
+                    "Another member may have them"
+                )
+            index += 1
+            yield entry
+        if index < min(self._recorded.last, until or self._recorded.last):
+            raise StorageError(
+                f"{past.data_dir}: the log ends at index {index}, although the member has applied more"
+            )
+        if until is not None and index < until:
+            raise UsageError(f"{past.data_dir}: the last committed entry is at index {index}, not at {until}")
+
+    def _apply(self, batch: list[Entry], request: Any = None) -> list[Any]:
+        """Apply and remove some entries. With a `request`, the result of the last one is kept."""
+        last = batch[-1]
+        commands = [
+            command_of(each, request if each is last else None) for each in batch if each.kind is COMMAND
+        ]
+        try:
+            results = apply_inline(self._checked, commands, last.index)
+        except ReplayDiffers as error:
+            offending = [describe(each) for each in commands if each.index == error.index]
+            raise IncompatibleCode(": ".join([error.difference, *offending])) from None
+        self.commands += len(commands)
+        self.compared += sum(self._has_result(each.index) for each in commands)
+        self.position = replace(self.position, index=last.index, term=last.term, time=last.time)
+        for each in batch:
+            if each.kind is CONFIGURATION:
+                configuration = decode_configuration(each.data)
+                self.position = replace(
+                    self.position, configuration=configuration, configuration_index=each.index
+                )
+        batch.clear()
+        return results
+
+    def _has_result(self, index: int) -> bool:
+        return any(index in each for each in self._ranges)
+
+    def confirm(self) -> None:
+        """Raise `IncompatibleCode` unless the state that was reached is known to be the member's."""
+        check, index = self._checked.replay, self.position.index
+        first, names = check.equal_at + 1, check.ran()
+        if self._is_built_in or first > index or not (names or first == 1):
+            return
+        entries = f"the entries from index {first} to {index}"
+        codes = self._recorded.codes_from(first)
+        if None in codes or not any(first in each and index in each for each in self._ranges):
+            raise IncompatibleCode(f"the member has no record of what {entries} did{self._instead()}")
+        for earlier in filter(None, codes):
+            if changed := _changes(self._checked.code, earlier, names, from_start=first == 1):
+                raise IncompatibleCode(
+                    f"the code of {', '.join(changed[:NAMES_MAX])} has changed, and no checksum shows that "
+                    f"{entries} still have the same effect{self._instead()}"
+                )
+
+    def _instead(self) -> str:
+        equal_at = self._checked.replay.equal_at
+        return f" (the state at index {equal_at} is certain)" if equal_at else ""
+
+
+def _changes(code: Code, earlier: Code, names: list[str], *, from_start: bool) -> list[str]:
+    """Return what may behave differently, of the commands that have run, the constructor and the upgrades."""
+    is_edited = code.whole != earlier.whole and code.sources != earlier.sources
+    if code.python != earlier.python and not is_edited:
+        return []  # Another Python has other bytecode for the same source.
+    # The commands of a low-level `Machine` all run its method `apply`.
+    changed = [each for each in (*names, "apply") if code.commands.get(each) != earlier.commands.get(each)]
+    return changed or (["the class"] if is_edited and (from_start or SWITCH in names) else [])
