@@ -158,6 +158,13 @@ class DiskQuality(msgspec.Struct, frozen=True):
     slow_seconds: Amount = 0.0
 
 
+class ArchiveBudget(msgspec.Struct, frozen=True):
+    """How much each member keeps in its archive: see `SnapshotPolicy`."""
+
+    seconds: Seconds
+    bytes: Annotated[int, Meta(ge=0)]
+
+
 class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of a simulation: of its cluster, its environment and its clients."""
 
@@ -196,6 +203,8 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     a key-value store ignore it."""
     all_add_self: bool = False
     """Whether the initial members have `add_self`, too."""
+    archive: ArchiveBudget | None = None
+    """None if the members keep no archive, like the server."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -218,11 +227,20 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 def draw(seed: int, *, workload: str | None = None) -> Plan:
     """Generate the random parameters and fault schedule for a seed."""
     plan = _draw_plan(seed, workload or _RECIPES.get(seed % 16))
+    if workload is None and plan.parameters.workload not in ("kv", "etcd"):
+        plan = _with_archive(plan, random.Random(f"{seed}/plan/archive"))
     if workload is None and seed % 5 == 4:
         plan = _with_pauses(plan, random.Random(f"{seed}/plan/pauses"))
     if workload is None and seed % 4 == 3:  # a fixed rule leaves the other seeds' plans alone
         return _with_fleet(plan, random.Random(f"{seed}/plan/fleet"))
     return plan
+
+
+def _with_archive(plan: Plan, rng: random.Random) -> Plan:
+    """Give the members an archive as the library's have, with a budget that a short run can reach."""
+    segments = rng.choice((2, 8, 1000))
+    budget = ArchiveBudget(rng.choice((1.0, 5.0, 1000.0)), segments * plan.parameters.segment_bytes)
+    return msgspec.structs.replace(plan, parameters=msgspec.structs.replace(plan.parameters, archive=budget))
 
 
 def _with_pauses(plan: Plan, rng: random.Random) -> Plan:
@@ -419,7 +437,7 @@ def _fields(values: msgspec.Struct, indent: str, prefix: str = "") -> Iterator[s
         value: Any = getattr(values, name)
         if isinstance(value, msgspec.Struct):
             yield from _fields(value, indent, f"{name}.")
-        elif value != ():
+        elif value not in ((), None):
             shown = f"{value:g}" if isinstance(value, float) else str(value)
             yield f"{indent}{prefix + name:<20} {shown}"
 

@@ -305,8 +305,11 @@ class Simulation:
 
     def _verdict(self, cluster: Cluster) -> None:
         self._begin("verdict")
+        for member in cluster.members.values():
+            self.checkers.archives.compare(member)
         for problem in self.world.unretrieved():
             self._fail(problem)
+        if self._failure is not None:
             raise _CheckFailed
         self._judgement = judgement = self._workload.judge(self.recorder, cluster)
         if judgement.problem is not None:

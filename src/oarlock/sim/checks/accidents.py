@@ -30,6 +30,7 @@ from oarlock.sim.checks.machines import MachineChecker, ObservedMachine
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.workloads.kv import Put, command_of
 from oarlock.sim.workloads.vault import Vault
+from oarlock.storage.archive import ARCHIVE
 from oarlock.storage.memory_files import MemoryFiles
 
 ORIGINAL = "the original cluster"
@@ -164,7 +165,8 @@ class AccidentChecker(Checkers):
 
 def keys_on(files: MemoryFiles) -> set[bytes]:
     """Return the checker's test keys in all logs and snapshots on a disk."""
-    return {key for path in files.paths() for key in _KEY.findall(files.contents(path))}
+    paths = [path for path in files.paths() if path.parent.name != ARCHIVE]  # No member recovers from it.
+    return {key for path in paths for key in _KEY.findall(files.contents(path))}
 
 
 def _kind(message: Message) -> tuple[object, ...]:

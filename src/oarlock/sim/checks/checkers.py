@@ -6,6 +6,7 @@
 - `MachineChecker`: all state machines return equal results and reach equal states.
 - `ReadChecker`: reads are not stale, and there is no second leader during a read lease.
 - `ClockChecker`: the cluster clock, which expires leases and sessions, stops while there is no leader.
+- `ArchiveChecker`: an archive stays within its budget, and has only committed entries.
 - `raft.invariants`: conditions on a single member's state and its transitions.
 
 The run ends as soon as an event reveals a violation.
@@ -22,6 +23,7 @@ from oarlock.machine import Command, Machine
 from oarlock.node.self_adding import has_added_itself
 from oarlock.raft import Configuration, Index, Message, Role, trace
 from oarlock.raft.invariants import CoreState, check, check_step
+from oarlock.sim.checks.archive import ArchiveChecker
 from oarlock.sim.checks.clock import ClockChecker
 from oarlock.sim.checks.durability import DurabilityChecker
 from oarlock.sim.checks.logs import LogChecker
@@ -55,6 +57,7 @@ class Checkers:
         self.machines = MachineChecker(on_violation)
         self.reads = ReadChecker(self.logs, on_violation)
         self.clock = ClockChecker(on_violation)
+        self.archives = ArchiveChecker(lambda: self.logs.committed, on_violation)
         self._views: dict[str, CoreState] = {}
         self._changes: Counter[str] = Counter()
         """For each member, the number of configuration changes since the member was last checked."""
@@ -100,6 +103,8 @@ class Checkers:
         self.logs.started(name, raft, member.world.now)
         self.durability.stored(name, raft)
         self.clock.started(name, raft)
+        self.archives.measure(member)
+        self.archives.compare(member)
         self.stepped(member)
 
     def stepped(self, member: SimMember) -> None:
@@ -108,6 +113,7 @@ class Checkers:
             return
         if member.fork:
             self._on_violation(f"{member.name} reports a fork: {member.fork}")
+        self.archives.stepped(member)
         raft = runtime.raft
         try:
             check(raft)
@@ -197,6 +203,7 @@ class Checkers:
 
     def _snapshot_taken(self, member: SimMember, event: trace.SnapshotTaken) -> None:
         member.log("snap", f"written to {event.index}, {event.size} bytes")
+        self.archives.measure(member)
 
     def _snapshot_installed(self, member: SimMember, event: trace.SnapshotInstalled) -> None:
         member.log("snap", f"installed to {event.index}")

@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from oarlock.node.quarantine import QUARANTINE
+from oarlock.storage.archive import ARCHIVE
 from oarlock.storage.memory_files import MemoryFiles
 from oarlock.storage.record import (
     HEADER_BYTES,
@@ -61,7 +62,7 @@ def sealed(files: MemoryFiles) -> list[ChecksummedRange]:
     }
     segments = [path for path in durable if segment_number(path.name) is not None]
     found = [part for path in segments for part in _of_segment(path, durable[path], path == segments[-1])]
-    snapshots = [path for path in durable if path.suffix == ".snap"]
+    snapshots = [path for path in durable if path.suffix == ".snap" and path.parent.name != ARCHIVE]
     if snapshots:
         found.append(ChecksummedRange(snapshots[-1], 0, len(durable[snapshots[-1]])))
     # Skip ranges with unsynced changes, such as a rename or an overwrite.

@@ -67,6 +67,7 @@ class Disk:
         room: the bytes that other programs left free when they filled the disk, or None if they have not.
         errors: number of operations that failed because of `full` or `failing`.
         flips: the bytes that `flip` has corrupted.
+        has_rotted: whether `flip` was ever called. The file may have moved into the archive since.
     """
 
     def __init__(self, quality: DiskQuality, random: random.Random, clock: Callable[[], float]) -> None:
@@ -79,6 +80,7 @@ class Disk:
         self.room: int | None = None
         self.errors = 0
         self.flips: list[BitFlip] = []
+        self.has_rotted = False
         self.random = random
         self._clock = clock
 
@@ -133,6 +135,7 @@ class Disk:
         self.files.flip(path, position, self.random.randrange(8))
         flip = BitFlip(path, position, self.files.contents(path)[position])
         self.flips.append(flip)
+        self.has_rotted = True
         return flip
 
     def rotten(self) -> list[BitFlip]:
