@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import sys
+from collections import deque
 from contextlib import nullcontext
 
 import pytest
@@ -35,10 +36,11 @@ async def test_an_unreadable_item_fails_like_any_other_and_stays_whole(members, 
     assert "is dead after attempt 2" in caplog.text
 
 
-async def test_all_attempts_and_the_death_of_a_job_are_logged_under_one_id(members, caplog):
-    replica = await members.start(kind=Queue[list[str]])
+@pytest.mark.parametrize("kind", [list, deque])
+async def test_all_attempts_and_the_death_of_a_job_are_logged_under_one_id(members, caplog, kind):
+    replica = await members.start(kind=Queue[kind[str]])
     for item in ("anvil", "piano"):
-        await replica.submit(Queue.put, [item])
+        await replica.submit(Queue.put, kind([item]))
 
     async def handle(job):
         job.item.append(str(job.attempt))

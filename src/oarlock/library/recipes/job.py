@@ -80,7 +80,12 @@ def _jobs_in_progress() -> list[Job[Any]]:
 
 def _label_of(job: int, item: Any) -> str:
     """Return the name of a job in the log. A token would not do, because each delivery has a new one."""
-    return str(job) if job else f"{checksum(item):08x}"
+    if job:
+        return str(job)
+    try:
+        return f"{checksum(item):08x}"
+    except Exception:  # Some items, such as a `deque`, can only be encoded with the help of their annotation.
+        return f"{checksum(ascii(item)):08x}"
 
 
 class _Stop:
