@@ -281,7 +281,9 @@ class MemberInstance:
     ) -> tuple[LogStorage, SnapshotStorage]:
         if directory is None:
             return MemoryStorage(), MemorySnapshots()
-        space = DiskSpace(self._files, directory.snapshots_dir, self._environment.segment_bytes)
+        space = DiskSpace(
+            self._files, directory.snapshots_dir, self._environment.segment_bytes, directory.archive
+        )
         snapshots = DiskSnapshots(directory.snapshots_dir, files=self._files, space=space)
         self.parts.callback(snapshots.close)
         log = DiskStorage(

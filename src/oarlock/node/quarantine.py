@@ -25,6 +25,7 @@ from oarlock.node.history import HISTORY, LANDMARKS, id_of_log, read_history
 from oarlock.node.rules import LogExtent, LossCause
 from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion
 from oarlock.storage import DataDir, DiskSnapshots, RealFiles
+from oarlock.storage.archive import clear_archive
 from oarlock.storage.datadir import read_file, unusable, write_file
 from oarlock.storage.files import Files
 from oarlock.storage.recovery import find_end
@@ -66,6 +67,8 @@ def space_shortage(files: Files, directory: Path) -> str:
     try:
         size = 0 if _is_blank(_extent(files, directory, 0)) else _size(files, directory)
         # Data on other volumes is copied to this one, and its replacement needs the space that this frees.
+        if files.space(directory).free < size:
+            clear_archive(files, directory)
         free = files.space(directory).free
     except OSError as error:
         raise unusable(directory, error) from None

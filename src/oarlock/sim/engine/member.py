@@ -470,6 +470,8 @@ class SimMember(Application):
     def open(self, directory: DataDir | None, parts: AsyncExitStack) -> Machine:
         if directory is not None and directory.store_discarded:
             self.log("disk", "the store cannot be trusted: discarded")
+        if directory is not None and (budget := self.parameters.archive) is not None:
+            directory.open_archive(budget.seconds, budget.bytes, lambda: 1 + self.world.now)
         self._parts, self._store_synced = parts, False
         self.openings += 1
         if self._setting.has_store:
