@@ -20,7 +20,7 @@ from tests.test_docs import ROOT, blocks
 
 pytestmark = pytest.mark.processes
 
-_, _, EXAMINE, COPY, RECOVER, HEALTH, ADD = blocks(ROOT / "docs/guide/server/recover.md", "sh")
+EXAMINE, COPY, RECOVER, HEALTH, ADD = blocks(ROOT / "docs/guide/recover.md", "sh")[-1].splitlines(True)
 
 
 def run(commands: str, survivor: MemberProcess, other: MemberProcess) -> subprocess.CompletedProcess[str]:

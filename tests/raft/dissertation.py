@@ -2,7 +2,7 @@
 
 A checklist of the mechanisms in chapters 3, 4, 5, 6 and section 10.2, with what 9 and 8 add. `test_paper.py`
 holds that every rule has a test or a reason, and that the tests and the code named here exist. The tables in
-`docs/internals/dissertation.md` are drawn from this list, without the tests.
+`docs/internals/dissertation.md` are drawn from the rules that have a reason.
 
 Tests are named by their files below ``tests/``, code by its module in `oarlock.raft`, or in `oarlock`.
 """
@@ -413,8 +413,8 @@ CHAPTER_4 = (
     Rule(
         "4.4",
         "failed servers are replaced automatically, toward a configured size",
-        not_done="That decision belongs to an operator or an orchestrator, which know the available "
-        "machines.",
+        not_done="The core leaves that to its driver. With `bootstrap_expect`, a `Replica` gives a dead "
+        "voter's vote to a learner, but only an operator or an orchestrator can start machines.",
     ),
 )
 
@@ -543,7 +543,8 @@ CHAPTER_5 = (
     Rule(
         "5.1.2",
         "a leader steps down before it writes one",
-        not_done="Writing a snapshot does not block the leader, and a change of leader would cost more.",
+        not_done="Writing a snapshot rarely blocks the leader, and a change of leader would cost more. A "
+        "`Replica` that cannot fork does transfer its leadership before a long capture.",
     ),
     Rule(
         "5.1.3",
@@ -767,7 +768,7 @@ CHAPTERS_8_TO_10 = (
         "9.3",
         "a candidate's own vote is written while it asks the others",
         not_done="The request shows a log and a term that the candidate must not forget, so they are "
-        "durable first (see raft.md).",
+        "durable first.",
     ),
     Rule(
         "9.6",
@@ -835,7 +836,8 @@ CHAPTERS_8_TO_10 = (
     Rule(
         "11.7",
         "witnesses; servers without stable storage",
-        not_done="Out of scope: the chapters above do not describe them.",
+        not_done="Chapters 3 to 6 describe neither. A tie-breaker has the whole log, and a member "
+        "without a disk gets a new ID at each start.",
     ),
 )
 

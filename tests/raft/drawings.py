@@ -6,13 +6,10 @@ them with the results of this module, and writes them again with ``--rewrite``.
 
 from __future__ import annotations
 
-import ast
-import inspect
 import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import get_args
 
-from oarlock.raft import messages
 from oarlock.raft.membership import after_joint, planned
 from oarlock.raft.messages import Message
 from oarlock.raft.progress import TRANSITIONS as PROGRESS
@@ -21,7 +18,6 @@ from oarlock.raft.roles import TRANSITIONS as ROLES
 from oarlock.raft.roles import Role
 from oarlock.raft.types import Change, Configuration
 from tests.raft import dissertation
-from tests.raft.dissertation import Rule
 from tests.raft.script import parse_change, short_configuration
 from tests.raft.stage import Stage
 
@@ -114,12 +110,7 @@ def change_table() -> str:
 # ---- Sequences of messages in a small cluster
 
 ELECTION = ("timeout 1", *("deliver 1 2", "deliver 2 1") * 3)
-TRANSFER = ("elect 1", "*", "propose 1 a", "transfer 1 2", "deliver")
 READ = ("elect 1", "*", "read 2 7", "deliver")
-JOINT = (
-    *("elect 1", "isolate 3", "join 4", "change 1 add=4 learners", "run 1"),
-    *("*", "change 1 promote=4 remove=3", "deliver"),
-)
 SNAPSHOT = (
     *("elect 1", "isolate 3", "propose 1 a b c", "run 1", "propose 1 d", "run 0.1", "heal"),
     *(
@@ -171,45 +162,22 @@ def _brief(message: str) -> str:
 
 
 def catalogue() -> str:
-    """Describe each message and its fields, with the docstrings of `messages.py`."""
-    module = ast.parse(inspect.getsource(messages))
-    classes = {node.name: node for node in module.body if isinstance(node, ast.ClassDef)}
-    texts = []
-    for kind in get_args(Message):
-        node = classes[kind.__name__]
-        text = _flat(ast.get_docstring(node) or "")
-        texts.append(f"### {kind.__name__}\n\nTag {kind.__struct_config__.tag}. {text}.\n\n{_fields(node)}")
-    return "\n".join(texts)
-
-
-def _fields(node: ast.ClassDef) -> str:
-    rows = []
-    for field, after in zip(node.body, [*node.body[1:], None], strict=True):
-        if isinstance(field, ast.AnnAssign) and isinstance(field.target, ast.Name):
-            says = after.value if isinstance(after, ast.Expr) else None
-            doc = _flat(str(says.value)) if isinstance(says, ast.Constant) else ""
-            default = f" = {ast.unparse(field.value)}" if field.value is not None else ""
-            rows.append((f"`{field.target.id}`", f"`{ast.unparse(field.annotation)}{default}`", doc))
-    return table(("field", "type", "meaning"), rows) if rows else "No fields of its own.\n"
-
-
-def _flat(text: str) -> str:
-    return " ".join(text.split()).rstrip(".") if text else ""
+    """List the messages, each with the first line of its docstring."""
+    rows = [
+        (str(kind.__struct_config__.tag), f"`{kind.__name__}`", kind.__doc__.partition("\n")[0])
+        for kind in get_args(Message)
+    ]
+    return table(("tag", "message", "meaning"), rows)
 
 
 # ---- The dissertation
 
 
-def rules(chapter: Sequence[Rule]) -> str:
-    """Return a table of the rules. Only `dissertation.py` lists the tests of each."""
-    lines = ["| section | rule | code |", "|---|---|---|"]
-    for rule in chapter:
-        text = rule.text
-        if rule.not_done:
-            text += f". *{'Differs' if rule.tests else 'Not done'}:* {rule.not_done}"
-        code = ", ".join(f"`{name}`" for name in rule.code.split())
-        lines.append(f"| {rule.section} | {text} | {code} |")
-    return "\n".join(lines) + "\n"
+def departures(*, is_done: bool) -> str:
+    """Return a table of the rules that Oarlock follows in another way, or of those that it leaves out."""
+    rules = [rule for rule in dissertation.RULES if rule.not_done and bool(rule.tests) == is_done]
+    rows = [(rule.section, rule.text, rule.not_done) for rule in rules]
+    return table(("section", "rule", "in Oarlock" if is_done else "why not"), rows)
 
 
 DRAWINGS: dict[str, Callable[[], str]] = {
@@ -218,13 +186,8 @@ DRAWINGS: dict[str, Callable[[], str]] = {
     "change-table": change_table,
     "election": lambda: sequence(ELECTION, (1, 2)),
     "read": lambda: sequence(READ, (1, 2, 3)),
-    "joint-change": lambda: sequence(JOINT, (1, 2, 4)),
-    "transfer": lambda: sequence(TRANSFER, (1, 2)),
     "snapshot": snapshot_sequence,
     "catalogue": catalogue,
-    "chapter-3": lambda: rules(dissertation.CHAPTER_3),
-    "chapter-4": lambda: rules(dissertation.CHAPTER_4),
-    "chapter-5": lambda: rules(dissertation.CHAPTER_5),
-    "chapter-6": lambda: rules(dissertation.CHAPTER_6),
-    "chapters-8-to-11": lambda: rules(dissertation.CHAPTERS_8_TO_10),
+    "differs": lambda: departures(is_done=True),
+    "left-out": lambda: departures(is_done=False),
 }

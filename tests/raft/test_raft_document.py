@@ -58,10 +58,3 @@ def test_every_generated_part_is_in_a_document_and_every_transition_has_a_reason
     assert sorted(shown) == sorted(drawings.DRAWINGS)
     assert {*drawings.ROLE_REASONS} == {(start, end) for start, ends in ROLES.items() for end in ends}
     assert {*drawings.PROGRESS_REASONS} == {(start, end) for start, ends in PROGRESS.items() for end in ends}
-
-
-@pytest.mark.parametrize(
-    "name", sorted(path.stem for path in Path(inspect.getfile(raft)).parent.glob("*.py"))
-)
-def test_every_file_of_the_core_is_in_the_document(name: str) -> None:
-    assert name == "__init__" or f"[`{name}.py`]" in DOCUMENTS["raft"].read_text()

@@ -24,7 +24,8 @@ from oarlock.runtime.status import Status
 DOCS = Path(__file__).parents[2] / "docs"
 TUTORIAL = (DOCS / "start.md").read_text()
 GUIDES = "".join(
-    (DOCS / f"guide/{page}.md").read_text() for page in ("ready-member", "members", "backup", "recover")
+    (DOCS / f"guide/{page}.md").read_text().partition("## The etcd server")[0]
+    for page in ("ready-member", "members", "backup", "recover")
 )
 BLOCK = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 LINES = {
