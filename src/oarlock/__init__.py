@@ -58,6 +58,7 @@ if TYPE_CHECKING:
         UsageError,
         WrongVersion,
     )
+    from oarlock.library.applied_commands import AppliedCommand, Gap
     from oarlock.library.changes import StateChange
     from oarlock.library.consistency.replay import replay
     from oarlock.library.events import ClusterChange
@@ -93,6 +94,7 @@ else:
                 RequestError RequestTimeout ResultTooLarge Retry SessionExpired Stopped StorageError
                 UsageError WrongVersion
             """,
+            ".library.applied_commands": "AppliedCommand Gap",
             ".library.changes": "StateChange",
             ".library.consistency.replay": "replay",
             ".library.events": "ClusterChange",
@@ -125,6 +127,7 @@ register_former_modules(__name__)
 __version__ = "0.5.0"
 
 __all__ = [
+    "AppliedCommand",
     "Busy",
     "Certificates",
     "ChangeReason",
@@ -141,6 +144,7 @@ __all__ = [
     "Delivery",
     "DiskFailure",
     "DiskFull",
+    "Gap",
     "Health",
     "IncompatibleCode",
     "Job",

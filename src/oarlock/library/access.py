@@ -10,6 +10,7 @@ import os
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
 from contextvars import ContextVar
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 import msgspec
 
 from oarlock.host.concurrency.cleanups import shielded
+from oarlock.library.applied_commands import CommandBatch
 from oarlock.library.changes import StateChange
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.facts import Facts
@@ -265,6 +267,14 @@ class MemberAccess(Access):
     @abstractmethod
     def status(self, timeout: float) -> Status:
         """Return the member's status. Thread-safe."""
+
+    @abstractmethod
+    def listen(self) -> Future[int]:
+        """Have the member record its commands. The future resolves to the index of the latest one."""
+
+    @abstractmethod
+    async def next_commands(self, after: int) -> CommandBatch:
+        """Wait for the commands after an index, for a limited time."""
 
     @abstractmethod
     def running(self) -> Runtime:

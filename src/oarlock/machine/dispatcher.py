@@ -44,6 +44,7 @@ from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.levels import RELEASES, Since
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
+from oarlock.machine.recent_commands import CommandRecord, RecentCommands
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
@@ -86,6 +87,7 @@ class MachineAdapter:
         extensions: The built-in locks and the TTLs of keys.
         on_change: A callback that receives the name and arguments of each executed command. When a snapshot
             is installed or the version is switched, the callback receives "" as the name.
+        recent: The latest commands and their results, while this member has listeners.
         context: The context variables of commands and snapshots.
         running: The command that is being applied.
         parts: The state machines that are attributes of `machine`.
@@ -120,6 +122,7 @@ class MachineAdapter:
         self.extensions = self.commands.extensions
         self.extensions.on_epoch = self._end_sessions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
+        self.recent: RecentCommands | None = None
         self._clock = CommandClock(extensions=self.extensions)
         self.context = FixedContext(type(backend.machine))
         self.running: Command | None = None
@@ -243,6 +246,13 @@ class MachineAdapter:
             return cast("T", self.context.run(self._with_version, method))
         finally:
             self.inside = inside
+
+    def record_commands(self) -> RecentCommands:
+        """Keep the successful commands in `recent`, until that is set to None."""
+        if self.recent is None:
+            ran = (index for name, index in self.last_run.items() if not name.startswith(BUILT_IN))
+            self.recent = RecentCommands(self.extensions.epoch.number + max([self.replaced_at, *ran]))
+        return self.recent
 
     def close(self) -> None:
         self.backend.close()
@@ -375,8 +385,13 @@ class MachineAdapter:
         self.fingerprints.restart(applied_index)
         self.applied_index = self.replaced_at = self.changed_at = applied_index
         self.extensions.install(prepared.extensions)
+        self._restart_recording("this member has loaded a snapshot")
         if self.on_change is not None:
             self.on_change("", ())
+
+    def _restart_recording(self, why: str) -> None:
+        if self.recent is not None:
+            self.recent.restart(self.extensions.epoch.number + self.replaced_at, why)
 
     def reset(self) -> None:
         """Reset to the initial state, for a member that restarts with an empty log."""
@@ -394,7 +409,7 @@ class MachineAdapter:
         """
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
         loans, decode_usual = self._loans, self._usual_calls.decode
-        is_observed = self.on_change is not None
+        is_observed = self.on_change is not None or self.recent is not None
         for command in commands:
             self.running = command
             if command.time > sessions.now:
@@ -494,7 +509,17 @@ class MachineAdapter:
                 self.on_change(name, arguments)
         shown = spec.results.comparable(result) if spec.converts_result else result
         self.fingerprints.add(index, name, shown, spec.result_shape)
+        if self.recent is not None and not name.startswith(BUILT_IN):
+            self.recent.add(self._record_of(command, spec, result))
         return spec, result
+
+    def _record_of(self, command: Command, spec: MethodSignature, result: Any) -> CommandRecord:
+        try:
+            encoded = spec.results.encode_for(spec.shape, result)
+        except UsageError:  # A listener must not change the outcome of a command.
+            encoded = b""
+        index, level = self.extensions.epoch.number + command.index, self.extensions.level
+        return CommandRecord(index, bytes(command.data), encoded, self._sessions.now, self.version, level)
 
     def _settle(self, name: str) -> None:
         originals = [each[2] for each in self._loans.stored]
@@ -579,6 +604,7 @@ class MachineAdapter:
         """End the sessions of an earlier epoch, whose cached outcomes are incomplete."""
         self._sessions.close_all()
         self.replaced_at = self.changed_at
+        self._restart_recording("the cluster was restored or recovered")
 
     def _manage(self, call: Call, index: int) -> int | None:
         """Open, close or renew a session. Raises `SessionExpired`, `Busy` or `UsageError`."""

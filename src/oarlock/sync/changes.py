@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import asyncio
 
+from oarlock.library.applied_commands import AppliedCommand, Gap
+from oarlock.library.applied_commands import AppliedCommands as AsyncAppliedCommands
 from oarlock.library.changes import StateChange
 from oarlock.library.changes import StateChanges as AsyncStateChanges
 from oarlock.library.events import ClusterChange
@@ -36,6 +38,27 @@ class StateChanges:
     def poll(self, timeout: float) -> StateChange | None:
         """Wait up to `timeout` seconds for the next change. Return None if there is none."""
         return self._changes.poll(timeout)
+
+
+class AppliedCommands:
+    """An endless iterator over the commands that succeed on this member, returned by `Replica.commands`.
+
+    Several threads can share one object: each event goes to one of them.
+    """
+
+    def __init__(self, commands: AsyncAppliedCommands) -> None:
+        self._commands = Items(commands, asyncio.Lock(), "oarlock.Replica")
+
+    def __iter__(self) -> AppliedCommands:
+        return self
+
+    def __next__(self) -> AppliedCommand | Gap:
+        """Wait for the next event. Raises `Stopped` when this member stops."""
+        return self._commands.next()
+
+    def poll(self, timeout: float) -> AppliedCommand | Gap | None:
+        """Wait up to `timeout` seconds for the next event. Return None if there is none."""
+        return self._commands.poll(timeout)
 
 
 class ClusterChanges:

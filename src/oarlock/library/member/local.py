@@ -6,6 +6,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import Future
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -25,12 +26,14 @@ from oarlock.library.access import (
     MemberAccess,
     QueryCall,
 )
+from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.backups import back_up, check_target
 from oarlock.library.changes import StateChange
 from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.components import Components
 from oarlock.library.member.features import Restored
+from oarlock.library.member.feed import CommandFeed
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.reachability import Reachability
 from oarlock.library.members import unseated
@@ -72,6 +75,7 @@ class LocalAccess(MemberAccess):
         sources: The source files of the state machine.
         code: The checksum of those files at startup.
         frontend: Executes the requests, once the member has started.
+        feed: Answers the listeners of commands, once the member has started.
     """
 
     def __init__(
@@ -87,6 +91,7 @@ class LocalAccess(MemberAccess):
         self.commands: CommandTable = machine.commands
         self.methods: Methods = Methods(machine)
         self.frontend: Frontend
+        self.feed: CommandFeed
         self._more_metrics = more_metrics
         self._describe = describe
         self._components: Components
@@ -143,6 +148,8 @@ class LocalAccess(MemberAccess):
                 admin_handlers=self._admin_handlers(),
             )
             self.frontend = components.frontend
+            self.feed = CommandFeed(self.frontend.reads)
+            parts.callback(self.feed.stop)
             self._reachability = Reachability(runtime)
             components.safeguards.spawn(parts, self._reachability.run)
             if isinstance(self._machine.backend.machine, NoState):
@@ -263,6 +270,16 @@ class LocalAccess(MemberAccess):
     async def next_change(self, after: int) -> StateChange:
         self.running()
         return await self.frontend.reads.next_change(after)
+
+    def listen(self) -> Future[int]:
+        self.running()
+        latest: Future[int] = Future()
+        latest.set_result(self.feed.listen().last)
+        return latest
+
+    async def next_commands(self, after: int) -> CommandBatch:
+        self.running()
+        return await self.feed.read(after, POLL_SECONDS)
 
     async def wait_for_leader(self, timeout: float) -> None:
         self.running()

@@ -42,6 +42,7 @@ from oarlock.library.member.replies import Continuation
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
+    LONG_POLLS,
     REQUEST_BYTES_MAX,
     AdminRequest,
     Cancel,
@@ -51,7 +52,10 @@ from oarlock.library.remote.messages import (
     GetIdleWorkers,
     GetSchema,
     GetStatus,
+    Listen,
+    ListenerRequest,
     NextChange,
+    NextCommands,
     Query,
     ReadBackup,
     ReportRequest,
@@ -87,7 +91,16 @@ _FAREWELL_SECONDS = 1.0
 """How long a rejected client may take to read the reason."""
 
 _requests: msgspec.msgpack.Decoder[Request | Cancel] = msgpack_decoder(Request | Cancel)  # type: ignore[arg-type]
-_OtherRequest = WaitForLeader | NextChange | Wait | EncodeCall | GetSchema | ReportRequest | AdminRequest
+_OtherRequest = (
+    WaitForLeader
+    | NextChange
+    | Wait
+    | EncodeCall
+    | GetSchema
+    | ListenerRequest
+    | ReportRequest
+    | AdminRequest
+)
 
 
 class Service(ABC):
@@ -139,6 +152,10 @@ class Service(ABC):
 
     async def read_backup(self, connection: Connection, piece: int, timeout: float) -> bytes:
         raise UsageError("this member does not send backups")
+
+    async def answer_listener(self, request: ListenerRequest, timeout: float) -> bytes:
+        # The arguments of other callers' commands may have more than any query reveals.
+        raise UsageError("this member does not send its commands to clients")
 
     def broadcast(self, message: bytes) -> None:
         for connection in self.connections:
@@ -313,7 +330,7 @@ class Connection(asyncio.Protocol):
         if not number or number in self._pending:
             self.abort()
             return
-        waits = isinstance(request, (Wait, NextChange))
+        waits = isinstance(request, LONG_POLLS)
         if waits and (self._counts[True] >= WAITS_MAX or self._bytes[True] >= REQUEST_BYTES_MAX):
             used = f"{self._counts[True]:,} waits in progress, with {self._bytes[True]:,} bytes"
             request, waits = too_many_waits(f"this client already has {used}"), False
@@ -547,6 +564,8 @@ class Connection(asyncio.Protocol):
                 with suppress(TimeoutError):
                     return encode(await wait_for(frontend.reads.next_change(after), timeout))
                 return b""
+            case Listen() | NextCommands():
+                return await self._service.answer_listener(request, timeout)
             case WaitForLeader(after=after):
                 await frontend.wait_for_leader(timeout)
                 self._check_includes(after)

@@ -5,27 +5,35 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NoReturn, cast
 
-from oarlock.errors import OarlockError, Stopped, UsageError
+from msgspec.structs import replace
+
+from oarlock.errors import OarlockError, RequestTimeout, Stopped, UsageError
+from oarlock.host.concurrency.cleanups import shielded
 from oarlock.library import type_reference
 from oarlock.library.access import NOT_STARTED, ClusterView, MemberAccess
+from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.failures import Failure, any_imported
 from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.link import Link
-from oarlock.library.remote.messages import encode, frame
+from oarlock.library.remote.messages import Listen, NextCommands, encode, frame
 from oarlock.library.remote.protocol.seen import Seen
-from oarlock.library.shared.messages import Hello, Start, StatusUpdate, decode_response
+from oarlock.library.shared.messages import Hello, Start, StatusUpdate, decode_batch, decode_response
 from oarlock.library.shared.rendezvous import connect
 from oarlock.library.source_code import code_of, source_files
 from oarlock.library.type_reference import Program, TypeReference
 from oarlock.machine import MachineAdapter
 from oarlock.machine.levels import OLDEST_PEER_LEVEL
+from oarlock.machine.recent_commands import CommandRecord
+from oarlock.machine.values.compatibility import ClassSchema
 from oarlock.raft import Configuration
 from oarlock.runtime import Status
 from oarlock.runtime.status import ended
@@ -65,6 +73,8 @@ class SharedLink(Link):
         self._start = encode(start)
         self._greeting = frame(0, start.greeting)
         self._accepted: Channel | None = None
+        self._batches: dict[int, asyncio.Task[CommandBatch]] = {}
+        """The requests for commands by their index. Listeners that are equally far share one."""
 
     @property
     def is_silent(self) -> bool:
@@ -128,6 +138,47 @@ class SharedLink(Link):
             if self._accepted is not channel:
                 self._accepted = channel
                 self._accept(channel)
+
+    # ---- Listeners
+
+    async def listen(self) -> int:
+        """Have the member record its commands, and return the index of the latest one."""
+        while True:
+            with suppress(RequestTimeout):
+                return int.from_bytes(await self.ask(Listen, POLL_SECONDS, repeat=True))
+
+    async def next_commands(self, after: int) -> CommandBatch:
+        """Wait for commands. The request outlives a cancelled call, so that short polls get an answer too."""
+        request = self._batches.get(after)
+        if request is None:
+            self._batches = {index: each for index, each in self._batches.items() if not each.done()}
+            self._batches[after] = request = self.loop.create_task(self._request_commands(after))
+            request.add_done_callback(lambda done: done.cancelled() or done.exception())  # perhaps unwanted
+        try:
+            return await shielded(request)
+        finally:
+            if request.done() and self._batches.get(after) is request:
+                del self._batches[after]
+
+    async def _request_commands(self, after: int) -> CommandBatch:
+        request = partial(NextCommands, after, self.seen.guard.checksum)
+        try:
+            batch = decode_batch(await self.ask(request, POLL_SECONDS, repeat=True))
+        except RequestTimeout:
+            return CommandBatch()
+        if batch.schema is None:
+            return batch
+        schema = self.seen.guard.shared(batch.schema)
+        return CommandBatch([self._translated(record, schema) for record in batch.records])
+
+    def _translated(self, record: CommandRecord, schema: ClassSchema) -> CommandRecord:
+        """Return a command of a member with another class, as this process has to decode it."""
+        try:
+            return replace(
+                record, result=self.seen.guard.translate_result(record.call, record.result, schema)
+            )
+        except UsageError:
+            return replace(record, result=b"")
 
 
 class SharedAccess(LinkAccess[SharedLink], MemberAccess):
@@ -222,6 +273,14 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         if link is not None and link.is_silent:
             return ended(status, "its process does not answer")
         return status
+
+    def listen(self) -> Future[int]:
+        self.check()
+        # The request is on its way before any later command of this process, which the listener has to get.
+        return asyncio.run_coroutine_threadsafe(self._use_link(SharedLink.listen), self.loop())
+
+    async def next_commands(self, after: int) -> CommandBatch:
+        return await self._on_link(lambda link: link.next_commands(after))
 
     def running(self) -> NoReturn:
         raise UsageError(

@@ -9,6 +9,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
 from oarlock.library.access import ClusterView
+from oarlock.library.applied_commands import CommandBatch
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import Result
@@ -89,6 +90,7 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
 
 
 decode_response: Callable[[bytes], object] = msgpack_decoder(Result | Failure | StatusUpdate).decode  # type: ignore[arg-type]
+decode_batch = msgpack_decoder(CommandBatch).decode
 decode_start = msgpack_decoder(Start).decode
 decode_greeting = msgpack_decoder(Hello).decode
 

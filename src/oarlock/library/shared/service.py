@@ -12,11 +12,13 @@ import signal
 import socket
 from typing import cast
 
+from msgspec.structs import replace
+
 from oarlock.errors import DECODE_ERRORS, Stopped, UsageError
 from oarlock.library.access import ClusterView
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.member.service import Connection, Service
-from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, frame
+from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, Listen, ListenerRequest, encode, frame
 from oarlock.library.shared.messages import Hello, StatusUpdate, decode_greeting
 from oarlock.library.source_code import code_of
 from oarlock.machine.levels import LEVEL
@@ -97,6 +99,14 @@ class SharedService(Service):
 
     def knows_epoch(self, connection: Connection) -> bool:
         return connection not in self._early
+
+    async def answer_listener(self, request: ListenerRequest, timeout: float) -> bytes:
+        if isinstance(request, Listen):
+            return self._access.feed.listen().last.to_bytes(8)
+        batch = await self._access.feed.read(request.after, timeout)
+        if batch.records and request.interface != self.frontend.interface_checksum:
+            batch = replace(batch, schema=self.frontend.machine.schema)
+        return encode(batch)
 
     def _before_response(self, error: BaseException | None) -> bool:
         if isinstance(error, Stopped) and self._exiting and not self._access.removed.done():

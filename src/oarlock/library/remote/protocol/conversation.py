@@ -10,9 +10,8 @@ import msgspec
 from oarlock.errors import DECODE_ERRORS, WireError
 from oarlock.library.remote.messages import (
     HEARTBEAT_SECONDS,
-    NextChange,
+    LONG_POLLS,
     Request,
-    Wait,
     decode_response,
     frame,
 )
@@ -63,7 +62,7 @@ class Conversation:
         """Return the number and the frame of a new request. Raises `UsageError` if it is too large."""
         self._number = number = self._number + 1
         data = frame(number, request, bytes_max)
-        if not isinstance(request, (Wait, NextChange)):
+        if not isinstance(request, LONG_POLLS):
             self._sizes[number] = len(data)
             self._pending_bytes += len(data)
             self.calls += 1
