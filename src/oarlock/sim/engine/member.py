@@ -395,6 +395,9 @@ class SimMember(Application):
         if state is State.SERVING and self.node is not None and self.node.instance is not None:
             self.storage = cast(DiskStorage, self.node.instance.storage)
             self._participate(self.node.instance.runtime)
+        elif state is State.JOINING and self.node is not None and self.node.instance is not None:
+            # A member that has its ID but no log already answers the leader while it asks for addresses.
+            self._check_staleness(self.node.instance.runtime)
         elif state is State.SUSPECT:
             self.lost = True
 
