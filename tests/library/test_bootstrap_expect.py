@@ -99,7 +99,7 @@ async def test_a_candidate_that_has_seen_data_does_not_found_when_dns_drops_it(f
     await fleet["a"].submit(Counter.add, 7)
     await fleet.stop("bc")
 
-    async def running(urls):
+    async def running(urls, environment):
         return [*map(fleet.url, fleet.members)], {}
 
     monkeypatch.setattr(lobby, "resolve", running)

@@ -58,10 +58,10 @@ def test_a_presence_without_one_plain_url_is_invalid(urls):
 async def test_a_silent_address_counts_for_a_while_after_dns_has_dropped_it(monkeypatch):
     answers = [["own", "other"]]
 
-    async def resolve(urls):
+    async def resolve(urls, environment):
         return answers.pop() if answers else ["own"], {}
 
-    async def survey(urls, own, context):
+    async def survey(urls, own, environment):
         return Survey({"own": own}, {"other": "no answer"} if "other" in urls else {})
 
     monkeypatch.setattr(lobby, "resolve", resolve)

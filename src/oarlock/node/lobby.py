@@ -68,10 +68,10 @@ class Lobby(HandshakePolicy):
 
     async def look(self) -> Decision:
         """Ask every address once, and decide."""
-        urls, failures = await resolve(self._settings.join)
+        urls, failures = await resolve(self._settings.join, self._environment)
         now, bootstrap = asyncio.get_running_loop().time(), self._settings.bootstrap
         self._seen_at.update(dict.fromkeys(urls, now))
-        result = await survey(self._seen_at, self._own, self._environment.ssl_client)
+        result = await survey(self._seen_at, self._own, self._environment)
         for url in list(self._seen_at):
             if url not in result.silent:
                 self._seen_at[url] = now

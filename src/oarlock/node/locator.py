@@ -56,7 +56,7 @@ class Locator:
     ) -> None:
         self.on_claim: Callable[[Presence], None] = lambda presence: None
         self._settings = settings
-        self._ssl_client = environment.ssl_client
+        self._environment = environment
         self._runtime = runtime
         self._transport = transport
         self._history = history
@@ -95,7 +95,7 @@ class Locator:
 
     async def ask(self, urls: list[str]) -> list[Presence]:
         """Return the members of this history at these addresses, and report those of any other."""
-        result = await survey(urls, self._presence(), self._ssl_client)
+        result = await survey(urls, self._presence(), self._environment)
         return [each for each in result.found.values() if self._is_ours(each)]
 
     async def _look(self) -> None:
@@ -104,7 +104,7 @@ class Locator:
         has_all = bool(runtime.others) and all(map(runtime.is_connected, runtime.others))
         if has_all and not is_lost and not self._settings.bootstrap_expect:
             return
-        urls, _ = await resolve(self._settings.join)
+        urls, _ = await resolve(self._settings.join, self._environment)
         known = [] if is_lost else [each.peer_urls[0] for each in self._connected()]
         found = await self.ask([url for url in urls if url not in (self._url, *known)])
         if is_lost:  # `join` need not list the leader.

@@ -439,7 +439,7 @@ class Node:
         is_returning = own or (lost and (history is not None or not by_name))
 
         async def ask() -> JoinResponse:
-            urls, unknown = await resolve(addresses) if by_name else (addresses, {})
+            urls, unknown = await resolve(addresses, environment) if by_name else (addresses, {})
             return await ask_to_join(
                 *([*urls, *unknown], settings.peer_urls, settings.name, environment.ssl_client),
                 successor=own or (new_id if lost or settings.auto_replace else 0),

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 import msgspec
 
 from oarlock.errors import StorageError
+from oarlock.host.lookups import AddressInfo, look_up
 from oarlock.machine import Machine
 from oarlock.node.self_adding import VOTERS_DEFAULT, Callers
 from oarlock.raft import Config, Configuration, Member, NodeId
@@ -113,6 +114,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """TLS context for join requests, which are sent before the transport exists."""
     ask: Ask | None = None
     """Sends a join request. None: over TCP."""
+    look_up: Callable[[str, int], Awaitable[list[AddressInfo]]] = look_up
+    """Returns the addresses of a host in `join`, given its name and a port. Raises `OSError`."""
     files: Files = msgspec.field(default_factory=RealFiles)
     host: Callable[[], Host] = Host
     random: Random = msgspec.field(default_factory=SystemRandom)
@@ -127,7 +130,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     watches_former_peers: bool = False
     """Whether a recovered member dials its former peers, over TCP: see `oarlock.node.former_peers`."""
     surveys: bool = False
-    """Whether members ask and tell who runs at an address, over TCP: see `oarlock.node.survey`."""
+    """Whether members ask and tell who runs at an address: see `oarlock.node.survey`."""
     segment_bytes: int | None = None
     log_options: Callable[[], dict[str, Any]] = dict
     """Returns extra keyword arguments for `DiskStorage`."""

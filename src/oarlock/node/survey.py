@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Iterable
-from ssl import SSLContext
+from functools import partial
 
 from oarlock.errors import UsageError, WireError
 from oarlock.host.addresses import parse_peer_url
-from oarlock.host.lookups import look_up
 from oarlock.node.discovery import Survey
+from oarlock.node.ports import Environment
 from oarlock.transport.dialing import explained
 from oarlock.transport.joining import ask_member
 from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
@@ -33,14 +33,14 @@ def canonical(url: str) -> str:
     return str(parse_peer_url(url))
 
 
-async def resolve(urls: Iterable[str]) -> tuple[list[str], dict[str, str]]:
+async def resolve(urls: Iterable[str], environment: Environment) -> tuple[list[str], dict[str, str]]:
     """Return a URL for each address of these URLs' hosts, and the reason for each lookup that has failed."""
     failures: dict[str, str] = {}
 
     async def addresses_of(url: str) -> list[str]:
         address = parse_peer_url(url)
         try:
-            found = await look_up(address.host, address.port)
+            found = await environment.look_up(address.host, address.port)
         except OSError as error:
             failures[url] = explained(error, address)
             return []
@@ -55,9 +55,10 @@ async def resolve(urls: Iterable[str]) -> tuple[list[str], dict[str, str]]:
     return list(dict.fromkeys(url for group in groups for url in group)), failures
 
 
-async def survey(urls: Iterable[str], own: Presence, ssl_client: SSLContext | None) -> Survey:
+async def survey(urls: Iterable[str], own: Presence, environment: Environment) -> Survey:
     """Ask each of these addresses once."""
     request = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, (), "", presence=own)
+    send = environment.ask or partial(ask_member, ssl_client=environment.ssl_client)
     asked = list(urls)
     found: dict[str, Presence] = {}
     silent = dict.fromkeys(asked[ADDRESSES_MAX:], "too many addresses")
@@ -67,7 +68,7 @@ async def survey(urls: Iterable[str], own: Presence, ssl_client: SSLContext | No
         address = parse_peer_url(url)
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
-                answer = await ask_member(address, request, ssl_client)
+                answer = await send(address, request)
         except TimeoutError:
             silent[url] = "no answer"
         except ConnectionRefusedError:
