@@ -317,7 +317,7 @@ class ChangeRequests:
         raft = self.raft
         delay = raft.config.election_timeout
         dialed = "the members that it finds through join, which needs add_self or bootstrap_expect"
-        if any(peer.id for peer in self.peers):
+        if any(peer.id and peer.name for peer in self.peers):  # Only initial members have both.
             dialed = "the addresses in initial_cluster, which has to list all members, on all members"
         _log.warning(
             "this member has a new address. Until its cluster has recorded that, it dials only %s", dialed
