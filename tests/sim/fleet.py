@@ -1,7 +1,7 @@
 """Simulates equal containers under one DNS name: production `Node`s that found, move and heal.
 
-An orchestrator kills, moves, pauses and cuts off containers at any time. It gives up a member's data only while
-all members are healthy, and in no other way waits for the cluster. Run more seeds with
+An orchestrator kills, moves, pauses and cuts off containers at any time. It gives up a member's data only
+while all members are healthy, and in no other way waits for the cluster. Run more seeds with
 `python -m tests.sim.fleet FIRST LAST`, and add `--log` to see what happens.
 """
 
