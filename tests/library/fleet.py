@@ -44,6 +44,7 @@ class Fleet:
 
     def __init__(self, directory: Path | None, ports: PortReservation) -> None:
         self.directory = directory
+        self.machine = Counter
         self.scheme = "http"
         self.initial = "a"
         self.listed = ""
@@ -69,7 +70,7 @@ class Fleet:
             settings["initial_cluster"] = {each: self.url(each) for each in self.initial}
         else:
             settings |= {"join": self.url(self.initial[0]), "peer_url": self.url(name), "add_self": True}
-        return oarlock.Replica(Counter(), **{"request_timeout": PATIENCE} | settings | options)
+        return oarlock.Replica(self.machine(), **{"request_timeout": PATIENCE} | settings | options)
 
     async def start(self, names: str, **options: Any) -> None:
         """Start members at the same time, and wait until each has caught up."""

@@ -11,7 +11,7 @@ from tests.library.fleet import Counter, fleet_in
 from tests.polling import PATIENCE, until
 
 import oarlock
-from oarlock.node import healing, lobby, node
+from oarlock.node import healing, lobby, node, waiting
 from oarlock.node.instance import MemberInstance
 from oarlock.runtime import recovery
 
@@ -130,7 +130,7 @@ async def test_two_clusters_under_one_name_both_report_it_and_get_no_new_member(
 
 
 @pytest.mark.parametrize("places", ["xyz", "bca"])
-async def test_all_members_move_at_once_even_to_the_addresses_of_each_other(fleet, places):
+async def test_all_members_move_at_once_even_to_the_addresses_of_each_other(fleet, places, caplog):
     await fleet.start("abc")
     await fleet["a"].submit(Counter.add, 7)
     ids = [fleet.id_of(name) for name in "abc"]
@@ -140,6 +140,7 @@ async def test_all_members_move_at_once_even_to_the_addresses_of_each_other(flee
     await fleet.until_recorded()
     assert await fleet["c"].query(Counter.read) == 7
     assert [fleet.id_of(name) for name in "abc"] == ids
+    assert "dials only the members that it finds through join" in caplog.text
 
 
 @pytest.mark.parametrize("loss", ["wiped", "damaged", "stale"])
@@ -218,6 +219,50 @@ async def test_a_promoted_learner_is_healthy_only_once_the_dead_voter_is_evicted
         assert not fleet["d"].health()
     await fleet.until_healthy()
     assert fleet.voters("d") == "abd"
+
+
+class Counter2(Counter, version=2):
+    pass
+
+
+@pytest.mark.parametrize("is_automatic", [True, False])
+async def test_a_dead_voter_without_a_successor_does_not_block_a_switch_of_versions(
+    fleet, heals_soon, is_automatic
+):
+    await fleet.start("abc")
+    await fleet["a"].submit(Counter.add, 7)
+    await fleet.stop("abc")
+    fleet.machine = Counter2
+    fleet.members["a"] = alone = fleet.make("a", auto_upgrade=is_automatic)
+    await alone.start()
+    await until(lambda: len(alone._access.started().gone) == 2)
+    assert "have not announced version 2" in alone._access._components.rollout.obstacle(2)
+    await fleet.start("b", auto_upgrade=is_automatic)
+    follower = fleet["b" if await fleet.leader() == "a" else "a"]
+    if not is_automatic:
+        await until(lambda: len(follower._access.started().gone) == 1)
+        assert await follower.upgrade() == 2
+    await until(lambda: follower.status().machine.version == 2)
+    assert fleet.voters("a") == "abc"
+
+
+async def test_members_that_have_missed_the_founding_are_told_the_way_out(fleet, caplog, monkeypatch):
+    monkeypatch.setattr(node, "_JOIN_SECONDS", 0.2)
+    monkeypatch.setattr(waiting, "ADVICE_SECONDS", 0.0)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node.Node, "_request_join", lambda *arguments, **options: asyncio.Event().wait())
+        members = [fleet.make(name) for name in "abc"]
+        starting = {asyncio.create_task(member.start()): member for member in members}
+        [founded], _ = await asyncio.wait(starting, timeout=PATIENCE, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.gather(*(member.close() for member in members))
+        await asyncio.gather(*starting, return_exceptions=True)
+    caplog.clear()
+    members = [fleet.make(name) for name in "abc"]
+    starts = asyncio.gather(*(member.start() for member in members), return_exceptions=True)
+    await until(lambda: "start all members with empty data directories" in caplog.text)
+    await asyncio.gather(*(member.close() for member in members), starts)
+    shutil.rmtree(fleet.directory / starting[founded].name)
+    await fleet.start("abc")
 
 
 async def test_a_member_that_an_operator_has_removed_stays_out(fleet):

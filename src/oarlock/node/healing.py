@@ -67,8 +67,8 @@ class Healer:
         self._runtime = runtime
         self._locator = locator
         self._voters = voters
-        self._silence: dict[NodeId, tuple[float, int]] = {}
-        """Each peer's latest reply, and the ticks since. A pause of the leader itself adds only one tick."""
+        self._silence: dict[NodeId, tuple[float | None, int]] = {}
+        """Each peer's latest sign of life, and the ticks since. A pause of this member adds only one tick."""
         self._callers: dict[NodeId, Presence] = {}
         self._reported: set[NodeId] = set()
         self._was_whole = False
@@ -92,7 +92,7 @@ class Healer:
         while True:
             await asyncio.sleep(_TICK_SECONDS)
             self.was_whole()
-            gone = self._count_silence()
+            self._runtime.gone = gone = self._count_silence()
             if self._runtime.role is Role.LEADER:
                 with suppress(RequestError):  # The next tick decides anew.
                     await self._readmit()
@@ -103,11 +103,18 @@ class Healer:
     def _count_silence(self) -> list[NodeId]:
         """Count one tick, and return the members that are gone."""
         before, self._silence = self._silence, {}
-        for peer, progress in self._runtime.raft.progress.items():
-            heard_at, ticks = before.get(peer, (None, 0))
-            self._silence[peer] = progress.heard_at, ticks + 1 if progress.heard_at == heard_at else 0
+        for peer, heard_at in self._signs_of_life().items():
+            heard_before, ticks = before.get(peer, (None, 0))
+            self._silence[peer] = heard_at, ticks + 1 if heard_at == heard_before else 0
         seconds = max(SILENCE_SECONDS, 2 * self._runtime.raft.config.election_timeout)
         return [peer for peer, (_, ticks) in self._silence.items() if ticks * _TICK_SECONDS >= seconds]
+
+    def _signs_of_life(self) -> dict[NodeId, float | None]:
+        """Return when each peer has last replied. A follower goes by its connections instead."""
+        runtime, now = self._runtime, asyncio.get_running_loop().time()
+        if runtime.role is Role.LEADER:
+            return {peer: progress.heard_at for peer, progress in runtime.raft.progress.items()}
+        return {peer: now if runtime.is_connected(peer) else None for peer in runtime.others}
 
     async def _promote(self, gone: list[NodeId]) -> None:
         runtime = self._runtime

@@ -77,6 +77,11 @@ _NO_CLUSTER = (
     "answered, because a silent one may have the data: start those members, or take their addresses out. "
     "A DNS name has to list all members, also those that are not ready"
 )
+_NO_MAJORITY = (
+    "This member has found its cluster, which adds it once a majority of the voters is running: start those "
+    "that are down. If they have lost their data before the cluster has ever served, start all members with "
+    "empty data directories. Otherwise, recover the cluster from a member that has its data"
+)
 _LOGGED_MAX = 16
 _NO_PEERS = (
     ", but this member knows no other one. Start it with {}, which loses the writes that only it has, "
@@ -551,7 +556,7 @@ class Node:
 
     async def _discover(self) -> JoinResponse | Bootstrap:
         """Join the cluster at the addresses in `join`, or else return the one to found."""
-        lobby, report = self._lobby(), WaitingLog()
+        lobby, report, joining = self._lobby(), WaitingLog(), WaitingLog()
         found: JoinResponse | Bootstrap | None = None
         previous, pause = None, _LOOK_SECONDS
         clock = asyncio.get_running_loop().time
@@ -563,9 +568,11 @@ class Node:
                 if decision.founders:
                     found = self._settings.bootstrap or _founded_by(decision.founders)
                 elif decision.join:
-                    with suppress(TimeoutError):
+                    try:
                         async with asyncio.timeout(_JOIN_SECONDS):
                             found = await self._request_join(decision.join, "", lost=False)
+                    except TimeoutError:
+                        joining.waits("waiting for the cluster to add this member", _NO_MAJORITY)
                 else:
                     self._waiting = f"waiting for {decision.waits_for}"
                     report.waits(self._waiting, _NO_CLUSTER)
@@ -574,6 +581,7 @@ class Node:
                     # Slow answers may mean that the members keep each other busy.
                     await asyncio.sleep(max(pause, clock() - began))
         report.ends("this member has found its cluster")
+        joining.ends("the cluster has added this member")
         self._new_id = 0
         self._enter(State.STARTING)
         return found

@@ -1,8 +1,8 @@
 """`Rollout`: switches a cluster to a new version of its state machine, once every member has that version.
 
 Each member announces the version of its code in out-of-band messages. The cluster cannot switch versions
-while any member is down, because such a member announces no version. Learners must have the
-new version too, because they also apply the log.
+while any member is down, because such a member announces no version. Only a cluster that heals eventually
+stops waiting for it. Learners must have the new version too, because they also apply the log.
 
 A member may be downgraded after it has announced its version. Switching the cluster to that version is still
 safe: the downgraded member reports an error instead of applying the switch or any later snapshot.
@@ -22,6 +22,7 @@ from oarlock.host.advice import wording
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
+from oarlock.raft.quorum import agreed
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
@@ -113,7 +114,8 @@ class Rollout:
 
     def obstacle(self, version: int) -> str:
         """Return what prevents the cluster from switching to a version, or "" if nothing does."""
-        if late := [name for name, has in self.versions().items() if has < version]:
+        raft, needed = self._runtime.raft, self._needed().items()
+        if late := [member_name(raft, each) for each, said in needed if not said or said.version < version]:
             return f"these members have not announced version {version}: {', '.join(late)}"
         return f"the switch is left to the operator: {wording().how_to_upgrade}" if self.manual else ""
 
@@ -172,9 +174,19 @@ class Rollout:
             return 0
         versions = [
             said.version if said is not None and said.configuration == raft.configuration_index else 0
-            for said in self._announced().values()
+            for said in self._needed().values()
         ]
         return min(versions, default=0)
+
+    def _needed(self) -> dict[NodeId, VersionReport | None]:
+        """Return the announcements that a switch waits for.
+
+        A member that returns with old code halts, so those that remain have to be a majority.
+        """
+        runtime, announced = self._runtime, self._announced()
+        present = {each: said for each, said in announced.items() if said or each not in runtime.gone}
+        is_majority = agreed(runtime.configuration, dict.fromkeys(present, True), False)
+        return present if is_majority else announced
 
     def _announced(self) -> dict[NodeId, VersionReport | None]:
         heard = {member: said for member, (said, _) in self._announcements.items()}
