@@ -14,6 +14,7 @@ from oarlock.errors import Stopped, UsageError
 from oarlock.host.addresses import advertised_urls
 from oarlock.host.unix import require_unix
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
+from oarlock.library.applied_commands import AppliedCommands
 from oarlock.library.events import ClusterChanges
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.identity import BootstrapArguments, either_token, own_peer_url
@@ -370,6 +371,31 @@ class Replica(ClusterHandle[M]):
                     print("the leader is", event.leader)
         """
         return ClusterChanges(self._access)
+
+    def commands(self, *, after: int | None = None) -> AppliedCommands:
+        """Iterate over the commands that succeed, in order, with their arguments and results.
+
+        Each event is an `AppliedCommand`, or a `Gap` if commands may be missing. A member keeps its latest
+        16 MiB of commands, from this call until five minutes after a listener has last asked for more. It
+        never waits for a listener.
+
+        Args:
+            after: The `index` of an earlier event, possibly from another member, to resume from. By default,
+                the listener gets the commands that this member applies after this call.
+
+        Raises:
+            Stopped: This member has stopped. The iterator can also raise `Stopped`.
+            UsageError: `after` is not an index.
+
+        Example::
+
+            async for event in replica.commands():
+                if isinstance(event, oarlock.Gap):
+                    await reload()
+                elif event.name == "take":
+                    print(event.arguments["item"], event.result)
+        """
+        return AppliedCommands(self._adapter.commands, self._access.listen, self._access.next_commands, after)
 
     def status(self) -> Status:
         """Report the state of this member and its connections. Raises `Stopped` before `start`."""

@@ -26,7 +26,7 @@ from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.monitoring.health import Health
 from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
 from oarlock.sync.background import wait, waits
-from oarlock.sync.changes import ClusterChanges
+from oarlock.sync.changes import AppliedCommands, ClusterChanges
 from oarlock.sync.handle import ClusterHandle
 from oarlock.sync.held import OnLost
 from oarlock.sync.leadership import ReplicaLeadership
@@ -233,6 +233,15 @@ class Replica(ClusterHandle[M]):
     def events(self) -> ClusterChanges:
         """Iterate over the changes of the leader and of the members: see `oarlock.Replica.events`."""
         return ClusterChanges(self._replica.events())
+
+    def commands(self, *, after: int | None = None) -> AppliedCommands:
+        """Iterate over the commands that succeed, with their values: see `oarlock.Replica.commands`."""
+        replica = self._connected()
+
+        async def ask() -> AppliedCommands:
+            return AppliedCommands(replica.commands(after=after))
+
+        return wait(ask, INSTEAD, self._timeout)
 
     def leadership(self, *, timeout: float | None = None, on_lost: OnLost | None = None) -> ReplicaLeadership:
         """Return a context manager that waits until this member leads. Call `check` before each step.
