@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from unittest.mock import Mock
 
 import pytest
 
@@ -44,6 +45,20 @@ async def test_an_unexpected_echo_ends_the_connection() -> None:
         assert measured
     server.close()
     await server.wait_closed()
+
+
+async def test_pings_that_have_piled_up_are_answered_in_one_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    one = await started(1, 1)
+    async with closing(one):
+        _, writer = await asyncio.open_connection(*one.listening[0])
+        writer.write(encode_handshake(Hello(1, 1, 1, 2, 1, overtaking=True)))
+        await until(lambda: 2 in one._inbound._peers)
+        connection = one._inbound._peers[2]
+        transport = Mock(wraps=connection._transport)
+        monkeypatch.setattr(connection, "_transport", transport)
+        connection.data_received(50 * ECHO)
+        transport.write.assert_called_once_with(50 * ECHO)
+        writer.transport.abort()
 
 
 async def test_a_peer_that_does_not_read_its_echoes_costs_no_memory() -> None:

@@ -246,9 +246,12 @@ class InboundConnection(asyncio.Protocol):
             return
         self.received_at = self._loop.time()
         by_group: dict[int, list[Message]] = {}
+        echoes = 0
         try:
             for frame in self._reader.feed(data):
-                if self.sender:
+                if self.sender and frame.kind == FrameKind.ECHO:
+                    echoes += 1
+                elif self.sender:
                     self._receive(frame, by_group)
                 elif not self._handle_first_frame(frame):
                     return
@@ -259,6 +262,8 @@ class InboundConnection(asyncio.Protocol):
             else:
                 self._inbound.warn_once(self._address, str(error))
                 self.abort()
+        if echoes:
+            self._send_echoes(echoes)
         if self.sender:
             self._inbound.received[self.sender] += len(data)
         # Messages that arrived intact before an invalid frame are valid.
@@ -355,12 +360,16 @@ class InboundConnection(asyncio.Protocol):
         self._transport.write(encode_handshake(answer))
         self._transport.close()
 
+    def _send_echoes(self, count: int) -> None:
+        """Return echoes in one write.
+
+        Pings pile up while this process waits for the GIL, and it would wait again after each write.
+        """
+        # Messages leave room for the echoes: without them, the peer would see a backlog for ever.
+        if self._has_room(count * len(ECHO), REVERSE_BYTES_MAX + _ECHO_RESERVE_BYTES):
+            self._transport.write(count * ECHO)
+
     def _receive(self, frame: Frame, by_group: dict[int, list[Message]]) -> None:
-        if frame.kind == FrameKind.ECHO:
-            # Messages leave room for the echo: without it, the peer would see a backlog for ever.
-            if self._has_room(len(ECHO), REVERSE_BYTES_MAX + _ECHO_RESERVE_BYTES):
-                self._transport.write(ECHO)
-            return
         messages = messages_in(frame, self.sender, self._inbound.owner.node_id)
         if frame.group in by_group:
             by_group[frame.group] += messages
