@@ -2,6 +2,7 @@
 
     python benchmarks/busy_host.py writes      # the latency of writes beside 0 to 8 busy threads
     python benchmarks/busy_host.py jobs        # how often a job starts whose steps hold the GIL
+    python benchmarks/busy_host.py pauses      # the elections if the leader pauses again and again
     python benchmarks/busy_host.py threads     # the elections with eight busy threads in every process
     python benchmarks/busy_host.py records     # the elections while the state grows to a million records
     python benchmarks/busy_host.py failover    # the time to a new leader; needs root and nftables
@@ -69,6 +70,12 @@ def view(replica):
 def hold_gil(replica, seconds):
     """Hold the GIL as a large `json.loads` does, but equally long on every machine."""
     ctypes.PyDLL(None).usleep(int(seconds * 1e6))
+
+
+def pause_repeatedly(replica, seconds, gap, count):
+    for _ in range(count):
+        hold_gil(replica, seconds)
+        time.sleep(gap)
 
 
 def set_switch_interval(replica, seconds):
@@ -204,6 +211,14 @@ def measure_jobs(seconds=40):
             print(f"three steps of {pause} s: {counts}, {term_of(members) - term} elections")
 
 
+def measure_pauses(seconds=5, count=6):
+    with cluster() as members:
+        for gap in (0.1, 0.02, 0.005, 0):
+            leader, term = leader_of(members), term_of(members)
+            leader.call(pause_repeatedly, seconds, gap, count)
+            print(f"{count} pauses of {seconds} s, {gap} s apart: {term_of(members) - term} elections")
+
+
 def count_elections(seconds, threads, records):
     with cluster() as members:
         leader, term = leader_of(members), term_of(members)
@@ -251,7 +266,7 @@ def measure_failover(rounds=5):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("what", choices=["writes", "jobs", "threads", "records", "failover"])
+    parser.add_argument("what", choices=["writes", "jobs", "pauses", "threads", "records", "failover"])
     parser.add_argument("--seconds", type=float, default=300, help="the duration of `threads` and `records`")
     arguments = parser.parse_args()
     match arguments.what:
@@ -259,6 +274,8 @@ def main():
             measure_writes()
         case "jobs":
             measure_jobs()
+        case "pauses":
+            measure_pauses()
         case "threads":
             count_elections(arguments.seconds, threads=8, records=0)
         case "records":
