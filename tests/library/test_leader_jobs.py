@@ -16,6 +16,7 @@ from tests.settings import scaled
 import oarlock
 from oarlock import sync
 from oarlock.raft import transfer
+from oarlock.runtime.changes import ChangeRequests
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team
@@ -239,3 +240,85 @@ async def test_a_handover_waits_for_a_blocking_block_unless_that_has_requested_i
         await leading
     finally:
         await asyncio.to_thread(replica.close)
+
+
+@pytest.mark.slow
+async def test_a_leave_that_lacks_a_quorum_does_not_interrupt_the_job(team):
+    await team.start("a", "b", "c")
+    leader, follower, jobs = await team.leader(), await team.follower(), Jobs(0)
+    async with offered(jobs.coroutine, [leader]):
+        await until(lambda: jobs.running)
+        await follower.close()
+        await until(lambda: not all(peer.connection.connected for peer in leader.status().peers))
+        with pytest.raises(oarlock.ChangeRefused, match="cannot leave"):
+            await leader.leave()
+        assert jobs.running
+        assert len(jobs.tokens) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["transfer_leadership", "leave"])
+async def test_a_handover_waits_for_the_coroutine_that_has_requested_it(team, caplog, way):
+    await team.start("a", "b", "c")
+    leader, jobs = await team.leader(), Jobs()
+
+    async def resign():
+        async with leader.leadership() as leading:
+            jobs.begin(leading)
+            try:
+                await getattr(leader, way)()
+            finally:
+                await asyncio.sleep(jobs.stop_seconds)
+                jobs.running.remove(leading)
+
+    async with offered(jobs.coroutine, [each for each in team.members.values() if each is not leader]):
+        with pytest.raises(oarlock.LeadershipLost):
+            await resign()
+        assert not jobs.overlaps
+        assert way != "leave" or leader.status().removed
+        assert way != "close" or leader.status().failed
+        await until(lambda: jobs.running or "has requested has failed" in caplog.text)
+    assert "has not stopped" not in caplog.text
+
+
+@pytest.mark.slow
+async def test_a_handover_does_not_wait_for_a_requester_that_cannot_be_cancelled(team, caplog):
+    await team.start("a", "b", "c")
+    loop, began = asyncio.get_running_loop(), asyncio.Event()
+
+    def blocking(leading):
+        try:
+            asyncio.run_coroutine_threadsafe(leader.transfer_leadership(), loop).result()
+        finally:
+            loop.call_soon_threadsafe(began.set)
+
+    async def closing(leading):
+        began.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await leader.close()
+
+    for job in (blocking, closing):
+        leader = await team.leader()
+        began.clear()
+        async with offered(job, [leader]):
+            await began.wait()
+    assert "has not stopped" not in caplog.text
+
+
+@pytest.mark.slow
+async def test_the_wait_for_the_job_counts_towards_the_timeout_of_a_transfer(team, monkeypatch):
+    await team.start("a", "b", "c")
+    leader, jobs, timeouts = await team.leader(), Jobs(), []
+    transfer = ChangeRequests.transfer
+
+    def noting_timeout(self, target, timeout, *more):
+        timeouts.append(timeout)
+        return transfer(self, target, timeout, *more)
+
+    monkeypatch.setattr(ChangeRequests, "transfer", noting_timeout)
+    async with offered(jobs.coroutine, [leader]):
+        await until(lambda: jobs.running)
+        await hand_over(team)
+    assert timeouts[0] <= PATIENCE - jobs.stop_seconds

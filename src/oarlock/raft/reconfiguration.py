@@ -41,10 +41,20 @@ def change(raft: Raft, requested: Change) -> Index:
         raise ChangeRefused(ChangeReason.IN_PROGRESS, "the leader has not committed an entry of its term yet")
     if raft.configuration_index > raft.commit_index or raft.configuration.joint:
         raise ChangeRefused(ChangeReason.IN_PROGRESS, "another membership change is in progress")
+    return _append(raft, _next_configuration(raft, requested))
+
+
+def check_change(raft: Raft, requested: Change) -> None:
+    """Raise `ChangeRefused` if a change is invalid or dangerous in the present configuration."""
+    if not raft.configuration.joint:
+        _next_configuration(raft, requested)
+
+
+def _next_configuration(raft: Raft, requested: Change) -> Configuration:
     configuration = planned(raft.configuration, requested, lambda learner: _keeps_up(raft, learner))
     if raft.config.strict_reconfiguration and {*configuration.voters} != {*raft.configuration.voters}:
         _check_quorum(raft, configuration)
-    return _append(raft, configuration)
+    return configuration
 
 
 def track_new_members(raft: Raft) -> None:

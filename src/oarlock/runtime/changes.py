@@ -23,6 +23,7 @@ from oarlock.errors import ChangeReason, ChangeRefused, NotLeader, RequestError,
 from oarlock.host.timeouts import wait_for
 from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
+from oarlock.raft.reconfiguration import check_change
 from oarlock.raft.transfer import choose_target
 from oarlock.raft.types import NOBODY, Change, Eviction, Member
 from oarlock.runtime.addresses import PeerAddresses, move
@@ -96,6 +97,17 @@ class ChangeRequests:
             raise RequestTimeout(timeout, request.sent, self.explain_timeout()) from None
         except _AlreadyApplied:
             return self.raft.committed_configuration
+
+    async def check_change(self, change: Change, timeout: float) -> None:
+        """Raise `ChangeRefused` if this member leads, and would refuse a change. Nothing is appended."""
+        request = _Request(change, self._clock() + timeout)
+        while self.raft.role is Role.LEADER:
+            try:
+                return check_change(self.raft, change)
+            except ChangeRefused as refusal:
+                if not self._is_transient(request, refusal):
+                    raise
+            await asyncio.sleep(self.raft.config.heartbeat_interval)
 
     async def _append(self, request: _Request) -> tuple[Index, Term] | None:
         """Have the leader append the change. Return the entry's index and term, or None to retry."""

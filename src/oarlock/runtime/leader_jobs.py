@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
+from typing import Any, TypeVar
 
 from oarlock.errors import ChangeRefused, NotLeader, RequestError
+from oarlock.host.concurrency.cleanups import shielded
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.transfer import preferred_leader
 from oarlock.runtime.conditions import ConditionWaiters
+
+R = TypeVar("R")
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -24,7 +28,9 @@ _RETRY_SECONDS_MAX = 3600.0
 """The delay after a failed transfer to a preferred member doubles up to this, as each one stops the jobs."""
 
 current_job: ContextVar[object] = ContextVar("oarlock.current_job", default=None)
-"""The job to which the running code belongs. A handover cannot wait for the job that has requested it."""
+"""The job to which the running code belongs."""
+is_blocking: ContextVar[bool] = ContextVar("oarlock.is_blocking", default=False)
+"""Whether that job waits for the running code in a thread, where it cannot be cancelled."""
 
 
 class LeaderJobs:
@@ -39,7 +45,9 @@ class LeaderJobs:
         self._on_first: Callable[[], None] | None = on_first
         self._running: list[object] = []
         self._handovers: list[object] = []
-        """For each handover in progress, the job that has requested it, or None."""
+        """For each handover in progress, the job that cannot end before it, or None."""
+        self._requests: dict[asyncio.Task[Any], object] = {}
+        """The tasks of `outliving_job`, each with its job."""
 
     @property
     def are_running(self) -> bool:
@@ -60,6 +68,31 @@ class LeaderJobs:
     def must_stop(self, job: object) -> bool:
         """Return whether a handover is in progress, so that a job has to stop, or must not begin."""
         return any(requester is not job for requester in self._handovers)
+
+    async def outliving_job(self, handover: Coroutine[Any, Any, R]) -> R:
+        """Run a handover so that it can cancel the job that has requested it, and wait for the job's end.
+
+        A caller that blocks a thread, or is already being cancelled, stays in the call until the handover is
+        over. Waiting for its job would be a deadlock, so `stopped` makes an exception for it.
+        """
+        job, caller = current_job.get(), asyncio.current_task()
+        if job not in self._running or is_blocking.get() or caller is None or caller.cancelling():
+            return await handover
+        context = copy_context()
+        context.run(current_job.set, None)
+        task = asyncio.create_task(handover, context=context)
+        self._requests[task] = job
+        task.add_done_callback(self._requests.pop)
+        try:
+            return await shielded(task)
+        except asyncio.CancelledError:
+            task.add_done_callback(_log_failure)
+            raise
+
+    async def wait_for_requests(self, job: object) -> None:
+        """Wait for the handovers that an ended job has requested, lest its program close the member first."""
+        if tasks := [task for task, requester in self._requests.items() if requester is job]:
+            await asyncio.wait(tasks)
 
     @asynccontextmanager
     async def stopped(self, seconds: float) -> AsyncIterator[None]:
@@ -84,6 +117,11 @@ class LeaderJobs:
                 "call leading.check() more often, or raise request_timeout",
                 seconds,
             )
+
+
+def _log_failure(handover: asyncio.Task[Any]) -> None:
+    if not handover.cancelled() and (error := handover.exception()) is not None:
+        _log.warning("the handover that the leader's job has requested has failed: %s", error)
 
 
 async def follow_priorities(raft: Raft, transfer: Callable[[NodeId], Awaitable[object]]) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -37,9 +37,13 @@ from oarlock.runtime.snapshot_writer import SnapshotWriter
 from oarlock.runtime.startup import Step
 from oarlock.runtime.status import Difference, MachineStatus, Status, ended, hexadecimal, member_status
 
+R = TypeVar("R")
+
 _log = logging.getLogger("oarlock.runtime")
 
 _POLL_SECONDS = 0.005
+_HANDOVER_TIMEOUTS = 2
+"""The election timeouts that a handover needs once the leader's job has stopped."""
 _OWN_COMMAND_BYTES = 1024
 """A member's own commands are shorter. A client's large command may come without a `request`."""
 
@@ -589,8 +593,11 @@ class Runtime:
         seconds = self._seconds(timeout)
         if self.node_id not in (*change.remove, *change.demote) or self.raft.alone:
             return await self._changes.change(change, seconds)
-        async with self._handing_over(seconds):
-            return await self._changes.change(change, seconds)
+        return await self._after_jobs(
+            partial(self._changes.check_change, change, seconds),
+            partial(self._changes.change, change),
+            seconds,
+        )
 
     async def transfer_leadership(self, target: NodeId = NOBODY, timeout: float | None = None) -> NodeId:
         """Transfer this member's leadership (3.10), and return the new leader.
@@ -610,12 +617,14 @@ class Runtime:
         """
         self._running()
         seconds = self._seconds(timeout)
-        if self.jobs.are_running and self.role is Role.LEADER:
-            # A transfer that is refused anyway must not interrupt them.
+
+        async def check() -> None:
             await self._hear_from_voters()
             self._changes.check_transfer(target, self._disconnected())
-        async with self._handing_over(seconds):
-            return await self._changes.transfer(target, seconds, self._disconnected())
+
+        return await self._after_jobs(
+            check, lambda left: self._changes.transfer(target, left, self._disconnected()), seconds
+        )
 
     async def hand_over(self, timeout: float | None = None) -> NodeId:
         """Before a shutdown, transfer leadership to the most up-to-date voter, if this member leads.
@@ -627,7 +636,7 @@ class Runtime:
         Returns:
             The new leader; 0 if this member did not lead, or no member took over.
         """
-        seconds = 2 * self._config.election_timeout if timeout is None else timeout
+        seconds = _HANDOVER_TIMEOUTS * self._config.election_timeout if timeout is None else timeout
         if self._ready_loop is None:
             return NOBODY
         await self._log_time(seconds)
@@ -635,6 +644,28 @@ class Runtime:
             async with self._handing_over(self.limits.request_timeout):
                 return await self._changes.hand_over(seconds, self._disconnected)
         return NOBODY
+
+    async def _after_jobs(
+        self, check: Callable[[], Awaitable[None]], hand_over: Callable[[float], Awaitable[R]], seconds: float
+    ) -> R:
+        """Stop the leader's jobs, and then call `hand_over` with the seconds that are left.
+
+        Args:
+            check: raises if the handover would be refused anyway, which must not interrupt the jobs.
+        """
+        if not (self.jobs.are_running and self.role is Role.LEADER):
+            async with self._handing_over(seconds):
+                return await hand_over(seconds)
+        await check()
+        deadline = self._clock() + seconds
+
+        async def stop_and_hand_over() -> R:
+            async with self._handing_over(seconds):
+                # Even a job that has used up the timeout must not have been stopped in vain.
+                needed = min(_HANDOVER_TIMEOUTS * self._config.election_timeout, seconds)
+                return await hand_over(max(deadline - self._clock(), needed))
+
+        return await self.jobs.outliving_job(stop_and_hand_over())
 
     @asynccontextmanager
     async def _handing_over(self, seconds: float) -> AsyncIterator[None]:

@@ -25,7 +25,7 @@ from oarlock.host.concurrency.threads import CrossThreadCall
 from oarlock.library.access import MemberAccess
 from oarlock.library.recipes.running import is_interruption, run_job
 from oarlock.raft import Role
-from oarlock.runtime.leader_jobs import current_job
+from oarlock.runtime.leader_jobs import current_job, is_blocking
 
 if TYPE_CHECKING:
     from oarlock.runtime import Runtime
@@ -115,6 +115,7 @@ class ReplicaLeadership:
         self._loss = asyncio.create_task(self._cancel_when_lost())
         runtime.jobs.begin(self._job)
         current_job.set(self._job)
+        is_blocking.set(False)
         return self
 
     def _may_work_in(self, term: int) -> bool:
@@ -131,6 +132,7 @@ class ReplicaLeadership:
             await self._block.__aexit__(kind, error, traceback)
         except TimeoutError:
             kind = None  # the cancellation was ours
+        await self._runtime.jobs.wait_for_requests(self._job)
         if lost and kind is None:
             raise self._loss.result() from None
 

@@ -22,6 +22,7 @@ from oarlock.errors import (
 )
 from oarlock.host.concurrency.callbacks import call_async, is_async, require_runnable
 from oarlock.host.concurrency.threads import start_thread
+from oarlock.runtime.leader_jobs import is_blocking
 
 _log = logging.getLogger("oarlock.library")
 
@@ -74,6 +75,7 @@ async def _call_in_thread(function: Callable[[], Any], on_cancel: Callable[[], N
             loop.call_soon_threadsafe(ended.set_result, outcome)
 
     context = contextvars.copy_context()
+    context.run(is_blocking.set, True)
     start_thread(lambda: context.run(call), "oarlock.job")
     try:
         await asyncio.wait([ended])
