@@ -73,7 +73,7 @@ def test_etcds_file_is_obeyed(tmp_path: Path, name: str, encoding: str) -> None:
     ("text", "message"),
     [
         ("a: b: c", "not YAML: mapping values are not allowed here"),
-        ("- a", "not YAML with settings"),
+        ("- a", "expected a YAML mapping"),
         ("name: {a: b}", "name: expected a string"),
         ("discovery-config: {token: x}", "--discovery-token: etcd's discovery service is not supported"),
         ("client-transport-security: x", "line 1: expected settings"),

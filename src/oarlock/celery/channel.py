@@ -171,9 +171,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
     def basic_publish(
         self, message: dict[str, Any], exchange: str, routing_key: str, timeout: float | None = None, **_: Any
     ) -> None:
-        outgoing = Outgoing(
-            message, text_of(exchange or ""), text_of(routing_key or ""), self._shared.timetable
-        )
+        outgoing = Outgoing(message, text_of(exchange or ""), text_of(routing_key or ""), self._shared.delays)
         if not outgoing.is_task and current_app.conf.task_protocol == 1:
             warn_once(
                 "with task_protocol = 1, a task that matches no binding is dropped, and one with a countdown "

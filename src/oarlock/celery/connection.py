@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from kombu import exceptions
 
 from oarlock.celery.clusters import is_worker
-from oarlock.celery.envelopes import Delivery, Envelope, Timetable, priority_in, unpack
+from oarlock.celery.envelopes import Delivery, DeliveryDelays, Envelope, priority_in, unpack
 from oarlock.celery.errors import as_connection_errors
 from oarlock.celery.fatal_tasks import POSTPONED, postponement
 from oarlock.celery.inbox import Inbox
@@ -80,7 +80,7 @@ class Connection:
     def __init__(self, client: Any, cluster: Cluster) -> None:
         self.client, self.cluster, self.options = client, cluster, client.transport_options
         self.publisher = Publisher(cluster, self.options)
-        self.timetable = Timetable()
+        self.delays = DeliveryDelays()
         self.channels: list[Channel] = []
         self.private: dict[str, None] = {}
         self.auto_deleted: dict[str, None] = {}
@@ -206,7 +206,7 @@ class Connection:
             _log.error("the job %d of %r is now a dead letter: %s", job.id, job.source.name, error)
             self.inbox.reject(job, str(error))
             return False
-        if (delay := self.timetable.delay(message.headers)) and not _is_revoked(message.headers.get("id")):
+        if (delay := self.delays.delay(message.headers)) and not _is_revoked(message.headers.get("id")):
             self.inbox.requeue(job, delay=delay)
             return False
         if job.attempt > 1 and self._adopt(channel, job):

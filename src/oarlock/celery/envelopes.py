@@ -41,7 +41,7 @@ class Outgoing:
     """
 
     def __init__(
-        self, message: dict[str, Any], exchange: str, routing_key: str, timetable: Timetable
+        self, message: dict[str, Any], exchange: str, routing_key: str, delays: DeliveryDelays
     ) -> None:
         self.exchange, self.routing_key = exchange, routing_key
         headers, properties = message["headers"], message["properties"]
@@ -49,7 +49,7 @@ class Outgoing:
         self._task_name = headers.get("task")
         self.is_durable = self.is_task or properties.get("delivery_mode") != _TRANSIENT
         self.priority = priority_in(properties)
-        self.delay = timetable.delay(headers) if self.is_task else 0.0
+        self.delay = delays.delay(headers) if self.is_task else 0.0
         meta = {**message, "exchange": exchange, "routing_key": routing_key}
         self.envelope: Envelope = {"body": meta.pop("body"), "meta": json.dumps(meta)}
 
@@ -65,7 +65,7 @@ class Outgoing:
             ) from None
 
 
-class Timetable:
+class DeliveryDelays:
     """Decides for how long the tasks that one connection sends or receives stay in the cluster."""
 
     def __init__(self) -> None:

@@ -97,7 +97,7 @@ def check_hosts(path: Path, file: MemberFile, saved: Configuration) -> None:
     members = sorted((each for each in saved.members if each.name and each.peer_urls), key=lambda m: m.name)
     hosts = ",".join(f"{each.name}={each.peer_urls[0]}" for each in members)
     raise UsageError(
-        f"{problem}. Give every restore the same current hosts. With those in the backup, that is "
+        f"{problem}. Give every restore the same current hosts. To use the backup's hosts, run "
         f"`oarlock replica restore FILE --config {path} --initial-cluster {hosts}`"
     )
 

@@ -20,7 +20,7 @@ _QUOTED_OR_TAB = re.compile(r"""("(?:[^"\\\n]|\\.)*"|'[^'\n]*')|\t""")
 
 
 class NotYaml(ValueError):
-    """A document is not YAML with settings at all, as opposed to one with a wrong setting."""
+    """A document is not a YAML mapping, as opposed to a mapping with a wrong setting."""
 
 
 def read_yaml(content: str) -> dict[str, Node]:
@@ -35,7 +35,7 @@ def read_yaml(content: str) -> dict[str, Node]:
     if root is None or _is_null(root):
         return {}
     if not isinstance(root, MappingNode):
-        raise NotYaml("not YAML with settings, such as name: a")
+        raise NotYaml("expected a YAML mapping, such as name: a")
     return entries(root)
 
 

@@ -72,7 +72,7 @@ def _hollow(tree: Tree, value: Any, limit: int, depth: int) -> Shell:
     for step, field_type in _fields(tree, value) if depth else ():
         inner = _hollow(field_type, at(value, (step,)), limit, depth - 1)
         if inner.holes:
-            shell = replaced(shell, (step,), inner.value)
+            shell = with_value_at(shell, (step,), inner.value)
             holes += [each._replace(path=(step, *each.path)) for each in inner.holes]
             originals += inner.originals
     return Shell(shell, holes, originals) if holes else whole
@@ -137,12 +137,12 @@ def at(value: Any, path: Path) -> Any:
     return value
 
 
-def replaced(value: Any, path: Path, new: Any) -> Any:
+def with_value_at(value: Any, path: Path, new: Any) -> Any:
     """Return a copy of a shell that has something else at a path. Raises `Indivisible`."""
     if not path:
         return new
     step = path[0]
-    new = replaced(at(value, (step,)), path[1:], new)
+    new = with_value_at(at(value, (step,)), path[1:], new)
     if isinstance(step, str):
         return _with_attribute(value, step, new)
     if isinstance(value, dict):

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from msgspec import Raw
 
 from oarlock.machine.snapshots.census import Indivisible, Stepwise, steady_items, weight
-from oarlock.machine.snapshots.shells import Hole, Path, Shell, alike, at, replaced, shell_of
+from oarlock.machine.snapshots.shells import Hole, Path, Shell, alike, at, shell_of, with_value_at
 from oarlock.machine.snapshots.slice_check import SliceCheck
 from oarlock.machine.snapshots.sliced_state import Slice, SlicedContainer, SlicedState
 from oarlock.machine.values.details import Details, add_keys
@@ -38,7 +38,9 @@ class _Place(NamedTuple):
     is_hole: bool = False
 
     def inside(self, shell: Any, path: Path) -> _Place:
-        return _Place((*self.path, *path), lambda value: self.state_with(replaced(shell, path, value)), True)
+        return _Place(
+            (*self.path, *path), lambda value: self.state_with(with_value_at(shell, path, value)), True
+        )
 
 
 class _Encoded(NamedTuple):
@@ -79,7 +81,7 @@ class Slicer:
         slices, inner = [], dict[str | int, Details]()
         for position, (name, value) in enumerate(state.items()):
             shell = shell_of(tree.fields[name][1], value, self._slice_values)
-            encoded = yield from self._shell(_Place((1,), partial(replaced, {name: None}, (1,))), shell)
+            encoded = yield from self._shell(_Place((1,), partial(with_value_at, {name: None}, (1,))), shell)
             slices.append(Slice(1, encoded.between(len(map_header(1)), len(encoded.data))))
             if encoded.details is not None:
                 inner[2 * position + 1] = encoded.details
@@ -148,7 +150,7 @@ class Slicer:
                 step = (int(is_map),)
                 item = shell_of(hole.item_type, at(some, step), limit)
                 holes = [each._replace(path=(*step, *each.path)) for each in item.holes]
-                yield Shell(replaced(some, step, item.value), holes, item.originals)
+                yield Shell(with_value_at(some, step, item.value), holes, item.originals)
             else:
                 yield Shell(some, [], [])
             count *= 2 if 2 * values <= limit else 1

@@ -47,7 +47,7 @@ def rehearsal_of(method: object) -> Rehearsal | None:
 
 
 def changes_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
-    """For a command that changes one key. Any other command needs `changes_all`."""
+    """Return the topics of a command that changes one key. Any other command needs `changes_all`."""
     return [(arguments[0], (arguments[1],)), (arguments[0], "any key")]
 
 
@@ -60,12 +60,12 @@ def changes_nothing_watched(machine: object, arguments: Sequence[Any]) -> list[H
 
 
 def reads_key(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
-    """For a query that reads one key."""
+    """Return the topics of a query that reads one key."""
     return [(arguments[0], (arguments[1],)), (arguments[0], "all keys")]
 
 
 def reads_keys(machine: object, arguments: Sequence[Any]) -> list[Hashable]:
-    """For a query whose only arguments are the name and a list of keys."""
+    """Return the topics of a query that reads several keys, which are its only argument after the name."""
     name, keys = arguments
     return [*((name, (key,)) for key in dict.fromkeys(keys)), (name, "all keys")]
 
