@@ -10,6 +10,8 @@ from datetime import UTC, date, datetime
 from random import choice
 from uuid import UUID, uuid4
 
+import pydantic
+
 import oarlock
 from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.chance_in_commands import chance_warnings
@@ -19,6 +21,17 @@ from oarlock.server.processes import HOST, PortReservation
 
 def new_id() -> str:
     return uuid4().hex
+
+
+@dataclass
+class Order:
+    today: date
+    id: UUID = field(default_factory=lambda: uuid4())
+
+
+class Receipt(pydantic.BaseModel):
+    at: datetime = pydantic.Field(default_factory=datetime.now)
+    text: str
 
 
 class Careless(oarlock.StateMachine):
@@ -53,11 +66,13 @@ class Careless(oarlock.StateMachine):
     def by_module(self) -> float:
         return time.time()
 
+    @oarlock.command
+    def by_default(self, today: date) -> Order:
+        return Order(today)
 
-@dataclass
-class Order:
-    today: date
-    id: UUID = field(default_factory=lambda: uuid4())  # The sender computes this.
+    @oarlock.command
+    def by_model(self) -> str:
+        return Receipt(text=str(self.last)).model_dump_json()
 
 
 class Careful(oarlock.StateMachine):
@@ -70,6 +85,14 @@ class Careful(oarlock.StateMachine):
     def place(self, order: Order, now: datetime, seed: int) -> str:
         self.time = oarlock.now() + random.Random(seed).random()
         return f"{order.today} {now.time()} {dt.time(seed % 24)} {time.strftime('%Y', time.gmtime(seed))}"
+
+    @oarlock.command
+    def copy(self, order: Order, at: datetime) -> tuple[Order, Receipt, bool]:
+        return Order(order.today, order.id), Receipt(at=at, text=""), isinstance(order, Order)
+
+    @oarlock.command
+    def parse(self, text: str) -> Receipt:
+        return Receipt.model_validate_json(text)
 
     @oarlock.query
     def age(self) -> float:
@@ -94,6 +117,8 @@ def test_each_way_to_a_source_is_found() -> None:
         "by_comprehension": "random.choice()",
         "by_import": "secrets.token_hex()",
         "by_module": "time.time()",
+        "by_default": "uuid.uuid4()",
+        "by_model": "datetime.datetime.now()",
     }
 
 

@@ -6,6 +6,7 @@ Members notice that only when their results differ, which a single member never 
 
 from __future__ import annotations
 
+import dis
 import inspect
 from collections import defaultdict
 from collections.abc import Iterator
@@ -16,8 +17,9 @@ from typing import Any
 from oarlock.machine import MachineAdapter
 from oarlock.machine.snapshots.chance import is_source_name
 from oarlock.machine.snapshots.contents import Program, globals_of, package_of
-from oarlock.machine.snapshots.reach import Reach
+from oarlock.machine.snapshots.reach import Reach, default_factories
 from oarlock.machine.snapshots.uses import CONSTRUCTORS, codes_in, names_in, steps_of
+from oarlock.machine.values.records import Record, Style, style_of
 
 
 def chance_warnings(adapter: MachineAdapter) -> list[str]:
@@ -62,7 +64,7 @@ def _called_by(method: FunctionType, by_name: dict[str, list[FunctionType]]) -> 
 
 
 def _sources_in(function: FunctionType, program: Program) -> Iterator[str]:
-    for path, line in _paths_in(function):
+    for path, line in [*_paths_in(function), *_default_paths_in(function)]:
         module = package_of(path)
         if is_source_name(path) and module != "oarlock" and not program.has(module):
             yield f"{path}() at {function.__code__.co_filename}:{line}"
@@ -95,6 +97,47 @@ def _paths_in(function: FunctionType) -> Iterator[tuple[str, int | None]]:
                 path = f"{module}.{step.argval}"
 
 
+def _default_paths_in(function: FunctionType) -> Iterator[tuple[str, int | None]]:
+    """Yield the same for the default factories that surely run when the function builds a record."""
+    for code in codes_in(function.__code__):
+        keywords = {name for each in code.co_consts if type(each) is tuple for name in each}
+        steps = steps_of(code)
+        for place, step in enumerate(steps):
+            cls = function.__globals__.get(step.argval) if step.opname == "LOAD_GLOBAL" else None
+            if not issubclass(type(cls), type) or (call := _call_of(steps[place:])) is None:
+                continue
+            for factory in _factories_used(cls, call.arg or 0, keywords):
+                inner = _paths_in(factory) if _path_of(factory).endswith("<lambda>") else ()
+                for path in [_path_of(factory), *(path for path, _ in inner)]:
+                    yield path, step.positions.lineno if step.positions else None
+
+
+def _call_of(steps: list[dis.Instruction]) -> dis.Instruction | None:
+    """Return the instruction that calls what the first one loads, without `*` or `**`."""
+
+    def start_of(step: dis.Instruction) -> tuple[int | None, int | None] | None:
+        return step.positions and (step.positions.lineno, step.positions.col_offset)
+
+    for step in steps[1:]:
+        if start_of(step) == start_of(steps[0]) and step.opname.startswith(
+            ("CALL", "LOAD_ATTR", "LOAD_METH")
+        ):
+            return step if step.opname in ("CALL", "CALL_KW") else None
+    return None
+
+
+def _factories_used(cls: Any, arguments: int, keywords: set[str]) -> list[Any]:
+    """Return the default factories of the fields that a call with so many arguments cannot have given."""
+    factories = dict(default_factories(cls))
+    if not factories or (style := style_of(cls)) is None:
+        return []
+    try:
+        fields = Record(cls, style).fields[0 if style is Style.MODEL else arguments :]
+    except (TypeError, NameError):  # The class is no valid record.
+        return []
+    return [factories[each.name] for each in fields if each.name in factories.keys() - keywords]
+
+
 def _path_of(value: Any) -> str:
     """Return the full name of a module, a class or a function. Any other object may be a lazy proxy."""
     cls = type(value)
@@ -103,5 +146,5 @@ def _path_of(value: Any) -> str:
     if cls is not type and cls not in (FunctionType, BuiltinFunctionType, MethodType):
         return ""
     owner = getattr(value, "__self__", None)
-    module = value.__module__ or (owner if type(owner) is type else type(owner)).__module__
-    return f"{module}.{value.__name__}"
+    place = _path_of(owner) if type(owner) is type else value.__module__ or type(owner).__module__
+    return f"{place}.{value.__name__}"
