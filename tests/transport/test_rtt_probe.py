@@ -11,7 +11,7 @@ import pytest
 from oarlock.raft.types import Member, NodeId
 from oarlock.transport import rtt_probe
 from oarlock.transport.dialing import REVERSE_BYTES_MAX
-from oarlock.transport.rtt_probe import ECHO
+from oarlock.transport.rtt_probe import ECHO, UNANSWERED_MAX, RttProbe
 from oarlock.wire import Hello, HelloAccepted, encode_handshake
 from tests.polling import until
 from tests.transport.test_tcp import closing, member_of, started
@@ -61,6 +61,16 @@ async def test_pings_that_have_piled_up_are_answered_in_one_write(monkeypatch: p
         writer.transport.abort()
 
 
+async def test_pings_last_for_two_pauses_in_which_the_peer_reads_nothing() -> None:
+    written: list[bytes] = []
+    probe = RttProbe(written.append, lambda seconds: None)
+    written.clear()
+    for _ in range(1000):
+        probe.ping()
+    pings_per_second = 10
+    assert 2 * 6 * pings_per_second <= len(written) < 1000
+
+
 async def test_a_peer_that_does_not_read_its_echoes_costs_no_memory() -> None:
     one = await started(1, 1)
     async with closing(one):
@@ -72,5 +82,5 @@ async def test_a_peer_that_does_not_read_its_echoes_costs_no_memory() -> None:
             end.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, buffer, 4096)
         writer.write(20_000 * ECHO)
         await until(lambda: one._inbound.received[2] >= 20_000 * len(ECHO))
-        assert transport.get_write_buffer_size() <= REVERSE_BYTES_MAX + 1024
+        assert transport.get_write_buffer_size() <= REVERSE_BYTES_MAX + (UNANSWERED_MAX + 1) * len(ECHO)
         writer.transport.abort()

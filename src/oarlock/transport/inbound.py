@@ -18,7 +18,7 @@ from oarlock.raft.messages import Message
 from oarlock.tls.acceptor import FIRST_BYTES
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, REVERSE_BYTES_MAX, set_socket_options
 from oarlock.transport.handshake import version_rejection
-from oarlock.transport.rtt_probe import ECHO
+from oarlock.transport.rtt_probe import ECHO, UNANSWERED_MAX
 from oarlock.transport.snapshot_transfer import TRANSFERS_MAX, SnapshotReader, SnapshotSender
 from oarlock.wire.framing import FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, encode_frame
 from oarlock.wire.handshake import (
@@ -47,7 +47,7 @@ CLOSE_SECONDS_MAX = 2.0
 """How long `wait_closed` waits for disk reads, which may hang."""
 PEERS_MAX = 256
 """Maximum connections from identified peers: far more than a Raft group has members."""
-_ECHO_RESERVE_BYTES = 1024
+_ECHO_RESERVE_BYTES = (UNANSWERED_MAX + 1) * len(ECHO)
 PROGRESS_SHARE = 0.1
 """A frame that is still arriving is reported at intervals of this share of the election timeout."""
 _NO_TLS = HelloRejected(

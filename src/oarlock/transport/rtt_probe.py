@@ -28,8 +28,8 @@ BURST_BYTES = 16 << 10
 _PAUSE_SECONDS = 0.02
 """Minimum interval between the echoes after small bursts, which keeps their cost negligible under load."""
 _LARGE_BURST_BYTES = 16 * BURST_BYTES
-_UNANSWERED_MAX = 64
-"""This many pings last for the longest pause that is tolerated."""
+UNANSWERED_MAX = 256
+"""This many pings last for several long pauses, between which a peer may send without getting to read."""
 ECHO = encode_frame(FrameKind.ECHO, 0, b"")
 
 OnRoundTrip = Callable[[float], None]
@@ -81,7 +81,7 @@ class RttProbe:
     def ping(self) -> None:
         """Send an echo that is not measured, unless too many are unanswered."""
         self._pinged_at = monotonic()
-        if len(self._unanswered) < _UNANSWERED_MAX:
+        if len(self._unanswered) < UNANSWERED_MAX:
             self._unanswered.append(True)
             self._write(ECHO)
 
