@@ -18,8 +18,8 @@ MEMBER = re.compile(
     | oarlock\.library\.(consistency|member|methods|replica|shared)
     | oarlock\.library\.(named\.client\.(json_values|raw_calls)|remote\.json_calls)
     | oarlock\.machine\.(backends|dispatcher)
-    # The batteries derive from `incremental`, and values use the walk in `contents`.
-    | oarlock\.machine\.snapshots\.(?!contents$|incremental$)\w+
+    # The batteries derive from `incremental`.
+    | oarlock\.machine\.snapshots\.(?!incremental$)\w+
     | oarlock\.raft\.(?!membership$|roles$|types$)\w+
     | oarlock\.wire\.(?!framing$)\w+
     | oarlock\.(tls\.(acceptor|authority)|celery\.beat|django\.worker)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, NamedTuple, TypeVar, cast
 
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
-from oarlock.machine.values.graph import LEAF, MAP, OBJECT, layout, read_all
+from oarlock.machine.values.graph import LEAF, MAP, OBJECT, fields_by_name, layout, read_all
 
 T = TypeVar("T")
 Stepwise = Generator[None, None, T]
@@ -43,23 +43,30 @@ def finish(steps: Stepwise[T]) -> T:
 
 def weight(values: list[Any], limit: int) -> int:
     """Return how many values these are, with all inside them. The count stops once it is above the limit."""
-    total, outer = 0, set[int]()
-    while values and (total := total + len(values)) <= limit:
-        inner: list[Any] = []
-        for cls, some in _by_class(values).items():
+    total, outer, columns = len(values), set[int](), deque([values])
+    while columns and total <= limit:
+        for cls, some in _by_class(columns.popleft()).items():
             if cls is str or cls is bytes:
                 total += sum(map(len, some)) // _BYTES_PER_VALUE
             elif (kind := layout(cls).kind) is not LEAF:
-                if not outer.isdisjoint(map(id, some)):  # It may be a cycle.
+                if not outer.isdisjoint(ids := list(map(id, some))):  # It may be a cycle.
                     some = [each for each in some if id(each) not in outer]
                 if kind is not OBJECT and total + (items := sum(map(len, some))) > limit:
                     return total + items
-                outer.update(map(id, some))
-                # A battery would copy all its items to present them as an attribute.
-                inside = map(vars, some) if issubclass(cls, CopyOnWriteMachine) else _inside(cls, some)
-                inner += islice(inside, max(limit - total - len(inner), 0) + 1)
-        values = inner
+                outer.update(ids)
+                inner = _columns_inside(cls, some, max(limit - total, 0) + 1)
+                total += sum(map(len, inner))
+                columns += filter(None, inner)
     return total
+
+
+def _columns_inside(cls: type, values: list[Any], enough: int) -> list[list[Any]]:
+    """Like `_inside`, with a list for each field if possible. Values beyond a number may be left out."""
+    if issubclass(cls, CopyOnWriteMachine):  # It would copy all its items to present them as an attribute.
+        return [list(map(vars, values))]
+    if fields := fields_by_name(cls, values):
+        return [*fields.values()]
+    return [list(islice(_inside(cls, values), enough))]
 
 
 def repeated_objects(roots: Iterable[Any], owner: Any, step: int) -> Stepwise[dict[int, Any]]:
@@ -117,7 +124,7 @@ class _Seen:
 
 
 def _by_class(values: list[Any]) -> dict[type, list[Any]]:
-    classes = dict.fromkeys(map(type, values))
+    classes = set(map(type, values))
     if len(classes) == 1:
         return dict.fromkeys(classes, values)
     groups = defaultdict(list)

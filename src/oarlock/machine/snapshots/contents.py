@@ -23,7 +23,7 @@ from typing import Any
 
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.graph import LEAF, MAP, OBJECT, attributes, is_resource, layout
+from oarlock.machine.values.graph import LEAF, OBJECT, attributes, children, is_resource, layout, reachable
 
 METHODS = (MethodType, BuiltinFunctionType, MethodWrapperType)
 _STATELESS = ("_thread.lock", "_thread.RLock", "logging.Logger", "logging.LoggerAdapter")
@@ -131,18 +131,12 @@ def read_items(value: Any) -> list[Any]:
     kind = layout(type(value)).kind
     if kind is LEAF:
         return [] if (owner := owner_of(value)) is None else [owner]
-    items = [] if kind is OBJECT else [*value, *value.values()] if kind is MAP else [*value]
-    return [*items, *attributes(value).values()]
+    return [*children(value), *(() if kind is OBJECT else attributes(value).values())]
 
 
 def walk(values: Iterable[Any], inside: Callable[[Any], Iterable[Any]] = items_of) -> Iterator[Any]:
-    """Yield some values and all that they hold, each once, except for numbers and strings."""
-    left, seen = [*values], dict[int, Any]()
-    while left:
-        if type(value := left.pop()) not in ATOMS and id(value) not in seen:
-            seen[id(value)] = value
-            yield value
-            left += inside(value)
+    """Like `reachable`, for any objects of the application: see `items_of`."""
+    return reachable(values, inside)
 
 
 def is_machine(value: Any) -> bool:

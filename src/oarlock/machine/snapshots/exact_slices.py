@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from oarlock.errors import DECODE_ERRORS
@@ -30,28 +31,29 @@ class ExactSlices:
         """Encode a state. It is always decoded once, because a snapshot replaces the log."""
         if (proof := self._prove(state)) is None:
             return None
-        encoded = self._encode(state, as_text=self._zones, decodes=True)
+        encoded = self._encode(state, as_text=self._zones, decode=self._methods.codec.decode_untagged)
         return None if encoded is None else ExactSlice(encoded, proof)
 
     def for_checksums(self, state: Any, *, as_text: bool) -> bytes | None:
         """Return the encoding that a restored state would have."""
         if (proof := self._prove(state)) is None or proof.has_integers_as_floats:
             return None
-        return self._encode(state, as_text=as_text, decodes=self._exactness.has_constraints)
+        decode = self._exactness.decode if self._exactness.has_constraints else None
+        return self._encode(state, as_text=as_text, decode=decode)
 
     def _prove(self, state: Any) -> Proof | None:
         proof = self._exactness.prove(state)
         return None if proof is None or (proof.has_offsets and not self._zones) else proof
 
-    def _encode(self, state: Any, *, as_text: bool, decodes: bool) -> bytes | None:
+    def _encode(self, state: Any, *, as_text: bool, decode: Callable[[bytes], Any] | None) -> bytes | None:
         try:
             if self._methods.codec.tree.has_code or not as_text:
                 # This also checks the first instance of each model, as a capture in one piece does.
                 encoded = self._methods.encode_slice(state, tags=False, zones=False)
             if as_text:
                 encoded = with_text_dates(state)
-            if decodes:
-                self._methods.codec.decode_untagged(encoded)
+            if decode is not None:
+                decode(encoded)
         except (*ENCODE_ERRORS, *DECODE_ERRORS):
             return None
         return encoded

@@ -13,11 +13,13 @@ from __future__ import annotations
 import enum
 import math
 import typing
-from collections.abc import Callable, Iterable
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Callable, Collection
 from datetime import MAXYEAR, MINYEAR, UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from itertools import count
-from operator import itemgetter
+from itertools import accumulate, chain
+from operator import attrgetter, itemgetter
 from types import MemberDescriptorType, NoneType
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -28,6 +30,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.values.atoms import ATOMS, FLOAT_INTEGER_MAX
 from oarlock.machine.values.caching import cached_property
+from oarlock.machine.values.columns import ROWS_MIN
 from oarlock.machine.values.details import Details, add_keys, unset_fields, zone_of
 from oarlock.machine.values.graph import OBJECT, attributes, caches_of, layout
 from oarlock.machine.values.model_types import dump_exact, load_exact, model_type
@@ -39,6 +42,7 @@ _LOSSLESS = (NoneType, bool, int, str, bytes, UUID, date, timedelta)
 _UNTYPED_DEPTH_MAX = 12
 """Deeper values are compared. This also ends the pass over a value that contains itself."""
 _MINUTE = timedelta(minutes=1)
+_own = attrgetter("__dict__")
 
 encode_exact = msgspec.msgpack.Encoder(enc_hook=dump_exact).encode
 """Like `encode_value`, for an exact value."""
@@ -69,6 +73,10 @@ def _give_up(value: Any, proof: Proof) -> None:
     raise _Unproven
 
 
+_ByPlace = dict[int, Details]
+"""The details of those values in a sequence that have any."""
+
+
 class _Rule(NamedTuple):
     """Recognizes the exact values of one type."""
 
@@ -76,8 +84,8 @@ class _Rule(NamedTuple):
     """All instances of these classes are exact, and have no details."""
     check: Callable[[Any, Proof], Details | None] = _give_up
     """Returns the details of any other value, or raises `_Unproven`."""
-    columns: tuple[frozenset[type], ...] = ()
-    """For a tuple, the `classes` of each position, if all positions have some."""
+    check_columns: Callable[[Collection[Any], Proof], _ByPlace] | None = None
+    """Like `check` for many values, a field at a time, which leaves most loops to C."""
 
 
 _NEVER = _Rule()
@@ -287,24 +295,33 @@ def _is_key(tree: Tree, in_model: bool) -> bool:
     return tree.cls in (str, int, UUID, date) or _is_simple_enum(tree.cls)
 
 
-def _check_all(rule: _Rule, items: Iterable[Any], steps: Iterable[int], proof: Proof) -> Details | None:
-    classes, check = rule.classes, rule.check
+def _check_all(rule: _Rule, items: Collection[Any], proof: Proof) -> _ByPlace:
+    classes, check, check_columns = rule
     if classes and classes.issuperset(map(type, items)):
-        return None
-    if rule.columns and _have_columns(items, rule.columns):
-        return None
-    inner: dict[str | int, Details] = {}
-    for step, each in zip(steps, items, strict=False):
+        return {}
+    if check_columns is not None and len(items) >= ROWS_MIN:
+        return check_columns(items, proof)
+    found = {}
+    for place, each in enumerate(items):
         if type(each) not in classes and (details := check(each, proof)):
-            inner[step] = details
-    return Details(inner) if inner else None
+            found[place] = details
+    return found
 
 
-def _have_columns(rows: Iterable[Any], columns: tuple[frozenset[type], ...]) -> bool:
-    """Check tuples a column at a time, which leaves the loops over a large dictionary's pairs to C."""
-    if set(map(type, rows)) != {tuple} or set(map(len, rows)) != {len(columns)}:
-        return False
-    return all(each.issuperset(map(type, map(itemgetter(place), rows))) for place, each in enumerate(columns))
+def _check_class(cls: type, values: Collection[Any]) -> None:
+    if set(map(type, values)) != {cls}:
+        raise _Unproven
+
+
+def _check_fields(
+    rules: dict[Any, _Rule], getter: Callable[[Any], Any], rows: Collection[Any], proof: Proof
+) -> dict[int, dict[str | int, Details]]:
+    """Check records or tuples a column at a time. Return `Details.inner` for each row that has any."""
+    inner: dict[int, dict[str | int, Details]] = defaultdict(dict)
+    for step, rule in rules.items():
+        for place, details in _check_all(rule, list(map(getter(step), rows)), proof).items():
+            inner[place][step] = details
+    return inner
 
 
 def _items(cls: Any, item: _Rule) -> _Rule:
@@ -315,9 +332,21 @@ def _items(cls: Any, item: _Rule) -> _Rule:
             raise _Unproven
         if is_mutable:
             proof.objects.append(value)
-        return _check_all(item, value, count(), proof)
+        inner: dict[Any, Details] = _check_all(item, value, proof)
+        return Details(inner) if inner else None
 
-    return _Rule(check=check)
+    def check_columns(values: Collection[Any], proof: Proof) -> _ByPlace:
+        _check_class(cls, values)
+        if is_mutable:
+            proof.objects += values
+        starts = [0, *accumulate(map(len, values))]
+        inner: dict[int, dict[str | int, Details]] = defaultdict(dict)
+        for position, details in _check_all(item, [*chain.from_iterable(values)], proof).items():
+            place = bisect_right(starts, position) - 1
+            inner[place][position - starts[place]] = details
+        return {place: Details(each) for place, each in inner.items()}
+
+    return _Rule(check=check, check_columns=check_columns)
 
 
 def _pairs(key: _Rule, item: _Rule, is_plain: bool) -> _Rule:
@@ -325,8 +354,9 @@ def _pairs(key: _Rule, item: _Rule, is_plain: bool) -> _Rule:
         if type(value) is not dict or (TAG in value and not is_plain):
             raise _Unproven
         proof.objects.append(value)
-        _check_all(key, value, count(0, 2), proof)
-        return _check_all(item, value.values(), count(1, 2), proof)
+        _check_all(key, value, proof)
+        found = _check_all(item, value.values(), proof)
+        return Details({2 * place + 1: each for place, each in found.items()}) if found else None
 
     return _Rule(check=check)
 
@@ -343,8 +373,14 @@ def _places(rules: list[_Rule]) -> _Rule:
                 inner[place] = details
         return Details(inner) if inner else None
 
-    columns = tuple(rule.classes for rule in rules)
-    return _Rule(check=check, columns=columns if all(columns) else ())
+    def check_columns(values: Collection[Any], proof: Proof) -> _ByPlace:
+        _check_class(tuple, values)
+        if set(map(len, values)) != {len(places)}:
+            raise _Unproven
+        inner = _check_fields(dict(enumerate(rules)), itemgetter, values, proof)
+        return {place: Details(inner[place]) for place in sorted(inner)}
+
+    return _Rule(check=check, check_columns=check_columns)
 
 
 # ---- Records
@@ -419,20 +455,41 @@ def _object(tree: Tree, rules: dict[str, _Rule]) -> _Rule:
             each = own[name] if has_dict else getattr(value, name)
             if type(each) not in classes and (details := check_field(each, proof)):
                 inner[name] = details
-        unset = None
-        if is_model:
-            if value.__pydantic_extra__ or value.__pydantic_private__:
-                raise _Unproven
-            if value.__pydantic_fields_set__ != names and not (unset := unset_fields(value)):
-                raise _Unproven
-        if inner:
-            return _details_of_object(value, inner, unset)
-        return Details(unset=unset) if unset else None
+        unset = _unset_in(value, names) if is_model else None
+        return _details_of_object(value, inner, unset) if inner or unset else None
 
-    return _Rule(check=check)
+    def check_columns(values: Collection[Any], proof: Proof) -> _ByPlace:
+        _check_class(cls, values)
+        records = list(values)
+        rows = list(map(_own, records)) if has_dict else records
+        if has_dict and set(map(len, rows)) != {len(fields)}:
+            raise _Unproven
+        proof.objects += records
+        inner = _check_fields(rules, itemgetter if has_dict else attrgetter, rows, proof)
+        found = {}
+        for place in range(len(records)) if is_model else sorted(inner):
+            unset = _unset_in(records[place], names) if is_model else None
+            if unset or place in inner:
+                found[place] = _details_of_object(records[place], inner[place], unset)
+        return found
+
+    return _Rule(check=check, check_columns=check_columns)
+
+
+def _unset_in(model: Any, names: frozenset[str]) -> list[str] | None:
+    """Return the unset fields of a model. Raises `_Unproven` if it has anything but its fields."""
+    if model.__pydantic_extra__ or model.__pydantic_private__:
+        raise _Unproven
+    if model.__pydantic_fields_set__ == names:
+        return None
+    if not (unset := unset_fields(model)):
+        raise _Unproven
+    return unset
 
 
 def _details_of_object(value: Any, inner: dict[str | int, Details], unset: list[str] | None) -> Details:
+    if not inner:
+        return Details(unset=unset)
     # Details are stored in the order of the attributes, which need not be that of the fields.
     if len(inner) > 1:
         inner = {name: inner[name] for name in attributes(value) if name in inner}

@@ -15,7 +15,7 @@ import operator
 import re
 import types
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import MISSING
 from decimal import Decimal
@@ -29,6 +29,7 @@ import msgspec
 
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, is_incremental, own_attributes
 from oarlock.machine.values.atoms import ATOMS
+from oarlock.machine.values.columns import ROWS_MIN, as_columns
 from oarlock.machine.values.pydantic_models import is_model
 from oarlock.machine.versions import declared_by
 
@@ -48,6 +49,7 @@ _INTEGER = re.compile(r"-?[0-9]{1,18}")
 _COLUMNS_MAX = 1000
 """Checksums are sent to all members. Only a state whose attribute names are data has more columns."""
 _encode = msgspec.msgpack.Encoder().encode
+_extra, _private = operator.attrgetter("__pydantic_extra__"), operator.attrgetter("__pydantic_private__")
 
 
 class TooLarge(Exception):
@@ -155,16 +157,35 @@ def attributes(value: Any) -> dict[str, Any]:
     return {} if read is None else read(value)
 
 
-def holds(value: Any, target: Any) -> bool:
-    """Whether a value contains a mutable object, at any depth."""
-    left, seen = [value] * (layout(type(target)).mutable or type(target) is count), dict[int, Any]()
+def children(value: Any) -> Iterable[Any]:
+    """Return the attributes of a record, or the keys and items of a container."""
+    kind = layout(type(value)).kind
+    if kind is OBJECT:
+        return attributes(value).values()
+    return () if kind is LEAF else [*value, *value.values()] if kind is MAP else value
+
+
+def reachable(values: Iterable[Any], inside: Callable[[Any], Iterable[Any]] = children) -> Iterator[Any]:
+    """Yield some values and all that they hold, except for numbers and strings.
+
+    Each is yielded once, and before its contents.
+    """
+    left, seen = [*values], dict[int, Any]()
     while left:
-        if (value := left.pop()) is target:
-            return True
-        if (kind := layout(type(value)).kind) is not LEAF and id(value) not in seen:
+        if type(value := left.pop()) not in ATOMS and id(value) not in seen:
             seen[id(value)] = value
-            left += attributes(value).values() if kind is OBJECT else value.values() if kind is MAP else value
-    return False
+            yield value
+            left += inside(value)
+
+
+def holds(value: Any, target: Any) -> bool:
+    """Whether a value contains a mutable object at any depth, other than in a key."""
+
+    def without_keys(holder: Any) -> Iterable[Any]:
+        return [*holder.values()] if layout(type(holder)).kind is MAP else children(holder)
+
+    is_mutable = layout(type(target)).mutable or type(target) is count
+    return is_mutable and any(each is target for each in reachable([value], without_keys))
 
 
 def token(leaf: Any) -> Any:
@@ -395,7 +416,8 @@ def has_identity(value: Any, copy: Any) -> bool:
 def is_plainly_equal(original: Any, copy: Any, depth: int = 16) -> bool:
     """Whether a `Comparison` would find no difference, apart from shared objects. False means "unknown".
 
-    A `Comparison` takes some ten microseconds for each column, which is most of the time of a small value.
+    It serves the values that are not exact, such as records with validators. For those, a `Comparison` would
+    make the whole check several times slower, because it takes some ten microseconds for each column.
     """
     if (cls := type(original)) is not type(copy) or not depth:
         return False
@@ -416,13 +438,23 @@ def is_plainly_equal(original: Any, copy: Any, depth: int = 16) -> bool:
 
 
 def read_all(cls: Any, read: Callable[[Any], Any], values: list[Any]) -> list[Any]:
-    """Return the attributes of many objects. For most dataclasses, `vars` does that much faster."""
+    """Return the attributes of many objects. For most dataclasses and models, `vars` is much faster."""
     fields = getattr(cls, "__dataclass_fields__", None)
+    if is_model(cls):
+        fields = None if any(map(_extra, values)) or any(map(_private, values)) else cls.model_fields
     if fields and cls.__dictoffset__ and read(values[0]) is vars(values[0]):
         found = list(map(vars, values))
-        if {*map(len, found)} == {len(fields)} and fields.keys() == {*chain.from_iterable(found)}:
+        if {*map(len, found)} == {len(fields)} and fields.keys() == set().union(*found):
             return found
     return list(map(read, values))
+
+
+def fields_by_name(cls: type, values: list[Any]) -> dict[str, list[Any]] | None:
+    """Return the attributes of many records of one class as columns, or None if they are few or unlike."""
+    kind, _, read = layout(cls)
+    if kind is not OBJECT or read is None or len(values) < ROWS_MIN:
+        return None
+    return as_columns(read_all(cls, read, values))
 
 
 def _written(items: defaultdict[Any, Any]) -> dict[Any, Any]:
@@ -487,8 +519,9 @@ class Checksums:
             path, place, values = step
             if (budget := budget - len(values)) < 0:
                 raise TooLarge
-            if _EXACT.issuperset(map(type, values)):
-                self._feed(path, place, values)
+            classes = set(map(type, values))
+            if all(layout(each).kind is LEAF for each in classes):
+                self._feed(path, place, values if classes <= _EXACT else list(map(token, values)))
                 continue
             entered, inner = self._split(path, place, values, outer)
             outer.update(entered)
@@ -501,10 +534,11 @@ class Checksums:
         """Add a column's own checksums. Return its objects by ID, and the columns inside them."""
         marks: list[Any] = []
         order: list[Any] = []
+        records: list[Any] = []
         entered: dict[int, Any] = {}
         inner: dict[str | int, list[Any]] = defaultdict(list)
         for value in values:
-            kind, _, read = layout(cls := type(value))
+            kind = layout(cls := type(value)).kind
             if kind is LEAF or id(value) in outer:
                 marks.append(token(value) if kind is LEAF else ("cycle",))
                 continue
@@ -512,8 +546,7 @@ class Checksums:
                 entered[id(value)] = value
             if kind is OBJECT:
                 marks.append((kind, cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None))
-                for name, each in read(value).items() if read else ():
-                    inner[name].append(each)
+                records.append(value)
                 continue
             items = _written(value) if cls is defaultdict else value
             marks.append((kind, len(items)))
@@ -525,6 +558,8 @@ class Checksums:
             inner[0] += items
             if kind is MAP:
                 inner[1] += map(value.__getitem__, items)
+        for name, column in _columns_of_records(records).items():
+            inner[name] += column
         self._feed(path, place, marks)
         self._feed(path + ORDER, place, order)
         return entered, inner
@@ -537,6 +572,17 @@ class Checksums:
         except (OverflowError, ValueError):
             data = memoryview(b"".join(map(_encode_any, plain)))
         self._streams[path, place] = crc32(data, self._streams.get((path, place), place))
+
+
+def _columns_of_records(records: list[Any]) -> dict[str, list[Any]]:
+    """Return the values of each attribute that any of some records has."""
+    if len(set(map(type, records))) == 1 and (fields := fields_by_name(type(records[0]), records)):
+        return fields
+    columns = defaultdict(list)
+    for record in records:
+        for name, each in attributes(record).items():
+            columns[name].append(each)
+    return columns
 
 
 def _encode_any(plain: Any) -> bytes:

@@ -7,21 +7,25 @@ default value.
 
 from __future__ import annotations
 
-from operator import mul
+from collections.abc import Collection, Iterable
+from itertools import accumulate, chain, repeat
+from operator import mul, sub
 from typing import Any, NamedTuple
 from zlib import crc32
 
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.values.columns import ROWS_MIN, as_columns
 from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.schema import Defaults
 
 SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
 """Values above this size are decoded incrementally, so that other threads can acquire the GIL."""
-_EXACT = frozenset({int, str, bytes, bool, type(None)})
 _encode = msgspec.msgpack.Encoder().encode
 _split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_PAIR = b"\x92"
+"""The header of an array of two items."""
 _STAND_IN_CODE, _STAND_IN_MARK = 127, b"oarlock/checksum "
 
 
@@ -82,6 +86,10 @@ class _ContainerChecksum(NamedTuple):
     total: int
 
 
+_REDUCED = frozenset({float, list, dict, _ContainerChecksum})
+"""The classes whose values `_Checksummer._reduced` can change."""
+
+
 class _Checksummer(NamedTuple):
     """Computes the checksums of plain values."""
 
@@ -117,20 +125,45 @@ class _Checksummer(NamedTuple):
     def total(self, items: Any) -> int:
         """Add up the checksums of the items of a list or a dictionary."""
         if type(items) is list:
-            exact = _EXACT.issuperset(map(type, items))
-            sums = list(map(crc32, map(_encode, items)) if exact else map(self.of, items))
+            return sum(_squares(self._all_reduced(items)))
+        for name in self.optional.keys() & items.keys() if self.optional else ():
+            if checksum(items[name]) in self.optional[name]:
+                del items[name]
+        return sum(_squares(zip(self._all_reduced(items), self._all_reduced(items.values()), strict=True)))
+
+    def _all_reduced(self, values: Collection[Any]) -> Iterable[Any]:
+        """Apply `_reduced` to each value. Many lists or records are taken apart together."""
+        if _REDUCED.isdisjoint(map(type, values)):
+            return values
+        if len(values) >= ROWS_MIN and (reduced := self._containers_reduced([*values])) is not None:
+            return reduced
+        return list(map(self._reduced, values))
+
+    def _containers_reduced(self, values: list[Any]) -> Iterable[Any] | None:
+        """Return None unless the values are all lists, or all records with the same fields."""
+        classes = set(map(type, values))
+        if classes == {list}:
+            texts = map(b"0 %d".__mod__, self._totals_of_lists(values))
+        elif classes == {dict} and (columns := as_columns(values)):
+            texts = map(b"1 %d".__mod__, self._totals_of_records(columns))
         else:
-            for name in self.optional.keys() & items.keys() if self.optional else ():
-                if checksum(items[name]) in self.optional[name]:
-                    del items[name]
-            pairs = items.items()
-            if not _EXACT.issuperset(map(type, items)):
-                pairs = [(self._reduced(key), self._reduced(item)) for key, item in pairs]
-            elif not _EXACT.issuperset(map(type, items.values())):
-                pairs = [(key, item if type(item) in _EXACT else self._reduced(item)) for key, item in pairs]
-            sums = list(map(crc32, map(_encode, pairs)))
-        # Sum the squares: CRC is linear, so a plain sum would often miss two swapped values.
-        return sum(map(mul, sums, sums))
+            return None
+        return zip(map(crc32, texts))  # A tuple has the encoding of a list.
+
+    def _totals_of_lists(self, lists: list[list[Any]]) -> Iterable[int]:
+        running = [0, *accumulate(_squares(self._all_reduced([*chain.from_iterable(lists)])))]
+        at_ends = [0, *map(running.__getitem__, accumulate(map(len, lists)))]
+        return map(sub, at_ends[1:], at_ends)
+
+    def _totals_of_records(self, columns: dict[str, list[Any]]) -> Iterable[int]:
+        by_field = []
+        for name, column in columns.items():
+            # The defaults are recognized first, because `total` deletes those inside the values.
+            defaults = self.optional.get(name)
+            counts = [checksum(each) not in defaults for each in column] if defaults else None
+            squares = _squares(self._all_reduced(column), crc32(_PAIR + _encode(name)))
+            by_field.append(squares if counts is None else map(mul, squares, counts))
+        return map(sum, zip(*by_field, strict=True))
 
     def _reduced(self, value: Any) -> Any:
         """Normalize a value: a float such as 1.0 becomes an int, and a container becomes `[checksum]`."""
@@ -140,6 +173,16 @@ class _Checksummer(NamedTuple):
         if kind is _ContainerChecksum:
             return [crc32(b"%d %d" % value)]
         return int(value) if kind is float and value.is_integer() and abs(value) < 2**63 else value
+
+
+def _squares(items: Iterable[Any], start: int = 0) -> Iterable[int]:
+    """Return the squared CRC of each item, because a plain sum of CRCs would often miss two swapped values.
+
+    Args:
+        start: The CRC of the bytes that precede each item.
+    """
+    sums = list(map(crc32, map(_encode, items), repeat(start)))
+    return map(mul, sums, sums)
 
 
 def _container(is_map: bool, count: int, items: list[Any]) -> bytes:

@@ -13,9 +13,8 @@ from typing import Any
 
 from msgspec import NODEFAULT
 
-from oarlock.machine.snapshots.contents import walk
 from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.graph import attributes
+from oarlock.machine.values.graph import attributes, reachable
 
 
 def is_wrapped(default: Any) -> bool:
@@ -34,7 +33,7 @@ def plain_default(field: Any) -> Any:
 
 def unwrap_defaults(decoded: Iterable[Any]) -> None:
     """Give each dataclass in some decoded values the plain defaults in place of their wrappers."""
-    for value in walk(decoded):
+    for value in reachable(decoded):
         for name, each in [*attributes(value).items()]:
             if is_wrapped(each) and (default := plain_default(each)) is not NODEFAULT:
                 object.__setattr__(value, name, default)

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from oarlock.host.clock import monotonic
-from oarlock.machine.values.graph import LEAF, MAP, OBJECT, attributes, layout
+from oarlock.machine.values.graph import LEAF, layout, reachable
 
 _log = logging.getLogger("oarlock.library")
 
@@ -110,17 +110,7 @@ def _references(entry: tuple[object, object]) -> int:
 
 def _objects_in(value: Any) -> Iterator[Any]:
     """Yield a value and the containers and records in it, each once, and each before its contents."""
-    left, seen = [value], dict[int, Any]()
-    while left:
-        value = left.pop()
-        if (kind := layout(type(value)).kind) is LEAF or id(value) in seen:
-            continue
-        seen[id(value)] = value
-        yield value
-        if kind is OBJECT:
-            left += attributes(value).values()
-        else:
-            left += [*value, *value.values()] if kind is MAP else value
+    return (each for each in reachable([value]) if layout(type(each)).kind is not LEAF)
 
 
 def warn_of(loss: Loss, name: str) -> None:
