@@ -1,6 +1,7 @@
 """The pass that proves values exact changes no bytes, checksums, values or refusals."""
 
 import json
+import math
 import os
 import re
 import subprocess
@@ -20,18 +21,20 @@ import pytest
 from oarlock import StateMachine, UsageError, command
 from oarlock.batteries import List
 from oarlock.library.named.client.values import Values
+from oarlock.machine.levels import LEVEL
 from oarlock.machine.snapshots import writer
 from oarlock.machine.snapshots.census import Slicing
 from oarlock.machine.snapshots.slice_check import SliceCheck
-from oarlock.machine.values import exactness, model_types
+from oarlock.machine.values import exactness, graph, model_types, unordered_checksum
 from oarlock.machine.values.calls import MethodSignature, decode_call
 from oarlock.machine.values.exactness import Exactness, Proof
 from oarlock.machine.values.gate import Boundary, Gate
 from oarlock.machine.values.graph import OBJECT, attributes, layout
 from oarlock.machine.values.loans import with_loans
+from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.results import Results
 from oarlock.machine.values.warnings import has_warned
-from tests.machine.snapshots.test_slices import filled, member, restored, snapshot, sums
+from tests.machine.snapshots.test_slices import NEVER, filled, member, restored, snapshot, sums
 from tests.machine.values import orders
 from tests.machine.values.random_values import MOMENTS, Color, Draw
 from tests.older_release import environment_of
@@ -66,14 +69,14 @@ def outcome(function, *arguments):
         return type(error), re.sub("0x[0-9a-f]+", "", str(error))
 
 
-def outcomes_of_calls(annotation, values):
+def outcomes_of_calls(annotation, values, level):
     def echo(self, value: annotation) -> annotation: ...
 
     spec, named, battery = MethodSignature(echo), Values(annotation), List[annotation]()
 
     def as_argument(value):
         entry = spec.encode("", (value,), {})
-        return entry, spec.logged_arguments(decode_call(entry), 3), spec.copy_arguments((value,), {})
+        return entry, spec.logged_arguments(decode_call(entry), level), spec.copy_arguments((value,), {})
 
     def as_named_value(value):
         return (stored := named.encode(value, "name")), named.decode(stored, "name")
@@ -94,7 +97,7 @@ def outcomes_of_calls(annotation, values):
         yield [has_warned(each) for each in (spec, spec.results.gate, *spec._gates)]
 
 
-def outcomes_of_states(annotation, values):
+def outcomes_of_states(annotation, values, level, slicing):
     class Holder(StateMachine):
         values: list[annotation]
 
@@ -105,12 +108,17 @@ def outcomes_of_states(annotation, values):
         def clear(self) -> None:
             self.values = []
 
-    holder, battery = member(Holder()), member(List[annotation]())
+    def stored_and_restored(adapter, new):
+        data, other = snapshot(adapter, slicing), member(new(), level)
+        other.install(other.prepare([data]), 1)
+        return data, attributes(other.machine)
+
+    holder, battery = member(Holder(), level), member(List[annotation](), level)
     for some in (values[:6], values[:8], [*values[:6], values[0]]):
         holder.machine.values = battery.machine._items = some
-        for adapter in (holder, battery):
-            yield outcome(snapshot, adapter, SLICES)
-            yield outcome(sums, adapter, SLICES)
+        for adapter, new in ((holder, Holder), (battery, List[annotation])):
+            yield outcome(stored_and_restored, adapter, new)
+            yield outcome(sums, adapter, slicing)
 
 
 def compare(seed):
@@ -125,12 +133,24 @@ def compare(seed):
         gate = Gate(annotation, Boundary.ARGUMENT, "")
     except TypeError:
         return 0
+    level = draw.random.choice([*range(LEVEL), LEVEL, LEVEL, LEVEL])
+    slicing = draw.random.choice([SLICES, SLICES, NEVER])
+
+    def outcomes(rows_min):
+        for module in (exactness, graph, unordered_checksum):
+            patch.setattr(module, "ROWS_MIN", rows_min)
+        return [
+            *outcomes_of_calls(annotation, values, level),
+            *outcomes_of_states(annotation, values, level, slicing),
+        ]
+
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(writer, "WALKED_BYTES_MAX", 0)
-        with_pass = [*outcomes_of_calls(annotation, values), *outcomes_of_states(annotation, values)]
+        if slicing is SLICES:
+            patch.setattr(writer, "WALKED_BYTES_MAX", 0)
+        with_pass = outcomes(rows_min=draw.random.choice([1, 2, 3]))
         patch.setattr(Exactness, "prove", lambda self, value: None)
         patch.setattr(Exactness, "covers_type", False)
-        without = [*outcomes_of_calls(annotation, values), *outcomes_of_states(annotation, values)]
+        without = outcomes(rows_min=math.inf)
     for one, other in zip(with_pass, without, strict=True):
         assert one == other, f"the pass changes an outcome of the seed {seed}"
     return sum(gate.pass_exact(each) is not None for each in values)
@@ -138,7 +158,7 @@ def compare(seed):
 
 @pytest.mark.slow
 def test_random_values_have_the_same_outcome_with_and_without_the_pass():
-    proven = [compare(seed_or(0) + number) for number in range(scaled(60, nightly=400))]
+    proven = [compare(seed_or(0) + number) for number in range(scaled(40, nightly=400))]
     assert 2 < sum(proven) / len(proven) < 10, "the pass has to prove some of the 12 values, but not all"
 
 
@@ -305,3 +325,14 @@ def test_the_offset_of_an_omitted_default_is_left_to_the_comparison():
         end: datetime = datetime.fromisoformat("2031-01-01T00:00+02:00")
 
     assert Gate(Stay, Boundary.ARGUMENT, "").exactness.prove(Stay(datetime(2030, 1, 1, tzinfo=UTC))) is None
+
+
+def test_many_values_keep_the_details_and_the_objects_of_one_at_a_time(monkeypatch):
+    prove = Gate(list[tuple[int, list[Shipment]]], Boundary.ARGUMENT, "").exactness.prove
+    values = [(size, [*map(shipment, MOMENTS[size : 2 * size])]) for size in (0, 3, 0, 0, 6, 2, 7, 0, 4)]
+    by_columns = prove(values)
+    assert prove([*values, (9, values[1][1][:1])]) is None, "an object is shared"
+    monkeypatch.setattr(exactness, "ROWS_MIN", math.inf)
+    one_at_a_time = prove(values)
+    assert encode_value(by_columns.details) == encode_value(one_at_a_time.details) != encode_value(None)
+    assert sorted(map(id, by_columns.objects)) == sorted(map(id, one_at_a_time.objects))
