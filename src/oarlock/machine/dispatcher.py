@@ -87,6 +87,7 @@ class MachineAdapter:
         extensions: The built-in locks and the TTLs of keys.
         on_change: A callback that receives the name and arguments of each executed command. When a snapshot
             is installed or the version is switched, the callback receives "" as the name.
+        on_failure: A callback that receives the name, the index and the exception of each failed method.
         recent: The latest commands and their results, while this member has listeners.
         context: The context variables of commands and snapshots.
         running: The command that is being applied.
@@ -122,6 +123,7 @@ class MachineAdapter:
         self.extensions = self.commands.extensions
         self.extensions.on_epoch = self._end_sessions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
+        self.on_failure: Callable[[str, int, BaseException], None] | None = None
         self.recent: RecentCommands | None = None
         self._clock = CommandClock(extensions=self.extensions)
         self.context = FixedContext(type(backend.machine))
@@ -539,6 +541,8 @@ class MachineAdapter:
             raise error
         if type(error) is Returned:
             error = cast(Exception, error.__cause__)
+        elif self.on_failure is not None:
+            self.on_failure(name, command.index, error)
         # The failure is deterministic. Its class does not count, because new code may raise a subclass.
         has_class = self.extensions.level < Since.FAILURES_HASH_ALIKE  # compat-data: 0.2
         self.fingerprints.add(command.index, name, type(error).__qualname__ if has_class else "")

@@ -32,6 +32,7 @@ from oarlock.library.changes import StateChange
 from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.components import Components
+from oarlock.library.member.failure_log import FailureLog
 from oarlock.library.member.features import Restored
 from oarlock.library.member.feed import CommandFeed
 from oarlock.library.member.frontend import Frontend
@@ -137,6 +138,7 @@ class LocalAccess(MemberAccess):
                     raise
                 self._machine.reset()  # It has loaded a snapshot of the data that is now quarantined.
                 runtime = await self._open(parts)
+            self._machine.on_failure = FailureLog(lambda: self._components.machine.replay.last).note
             runtime.startup[Step.OPEN] = lambda: self._runtime is not None
             components = self._components
             await components.start(

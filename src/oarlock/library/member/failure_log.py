@@ -1,0 +1,97 @@
+"""`FailureLog`: logs the exceptions of commands that look like bugs, because commands are not undone.
+
+A program refuses a command with a `raise` statement, and knows what it has changed by then. Any other
+exception has struck at a place that the program has not chosen.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dis
+import logging
+import sys
+from collections import Counter
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import partial
+from types import CodeType, TracebackType
+
+from oarlock.errors import CommandFailed
+from oarlock.host.escaping import one_line
+
+_log = logging.getLogger("oarlock.library")
+
+QUIET_SECONDS = 60.0
+"""How long further failures of a command in the same line are only counted."""
+_TEXT_MAX = 500
+"""An exception's message may quote an argument of any size."""
+_RAISE = dis.opmap["RAISE_VARARGS"]
+
+_Place = tuple[str, CodeType, int]
+"""A command's name, and a line of the program. So the program's size bounds the number of places."""
+
+
+class FailureLog:
+    """Logs the unexpected exceptions of one member's commands.
+
+    Args:
+        replayed: Returns the index up to which the member has applied the commands before, and logged them.
+    """
+
+    def __init__(self, replayed: Callable[[], int]) -> None:
+        self._replayed = replayed
+        self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
+        self._quiet_until: dict[_Place, float] = {}
+        self._omitted: Counter[_Place] = Counter()
+
+    def note(self, name: str, index: int, error: BaseException) -> None:
+        """Log an exception that a command has just raised, unless it is a refusal or a repetition."""
+        if index <= self._replayed() or (line := _unexpected_line(error)) is None:
+            return
+        place, now = (name, line.tb_frame.f_code, line.tb_lineno), self._loop.time()
+        if now < self._quiet_until.get(place, now):
+            self._omitted[place] += 1
+            return
+        self._quiet_until[place] = now + QUIET_SECONDS
+        # A handler would print the messages of the exception and of its causes with their line breaks.
+        text = one_line(f"{type(error).__name__}: {error}"[:_TEXT_MAX])
+        shown = CommandFailed(text).with_traceback(_frames(error)[1])
+        # The program's handlers and filters must not run in the middle of a batch, in the commands' context.
+        write = partial(_write, name, index, shown, self._omitted.pop(place, 0))
+        self._loop.call_soon(write, context=self._context)
+
+
+def _write(name: str, index: int, error: CommandFailed, omitted: int) -> None:
+    _log.error(
+        "the command %s at index %d failed with %s%s. Commands are not undone, so its earlier changes "
+        "remain: check first and change afterwards, and refuse a command with `raise`",
+        *(name, index, error, f" ({omitted:,} more times since the last report)" if omitted else ""),
+        exc_info=error,
+    )
+
+
+def _unexpected_line(error: BaseException) -> TracebackType | None:
+    """Return the program's last line in the traceback of an exception, unless it has meant to raise it.
+
+    A battery's own command has no such line, and changes nothing if it fails.
+    """
+    frames = _frames(error)
+    last = next(filter(_is_of_program, reversed(frames)), None)
+    if last is None or last is not frames[-1] or isinstance(error, AssertionError | NotImplementedError):
+        return last
+    return None if last.tb_frame.f_code.co_code[last.tb_lasti] == _RAISE else last
+
+
+def _frames(error: BaseException) -> list[TracebackType]:
+    """Return the entries of an exception's traceback, of which the first is the dispatcher's."""
+    frames, frame = [], error.__traceback__
+    while frame is not None:
+        frames.append(frame)
+        frame = frame.tb_next
+    return frames
+
+
+def _is_of_program(frame: TracebackType) -> bool:
+    package = str(frame.tb_frame.f_globals.get("__name__")).partition(".")[0]
+    return package != "oarlock" and package not in sys.stdlib_module_names
