@@ -3,6 +3,7 @@
 Each member announces the version of its code in out-of-band messages. The cluster cannot switch versions
 while any member is down, because such a member announces no version. Only a cluster that heals eventually
 stops waiting for it. Learners must have the new version too, because they also apply the log.
+For the first version of a new cluster, see `oarlock.library.member.features`.
 
 A member may be downgraded after it has announced its version. Switching the cluster to that version is still
 safe: the downgraded member reports an error instead of applying the switch or any later snapshot.
@@ -73,7 +74,8 @@ class Rollout:
         self._automatic = automatic
         self._clock = asyncio.get_running_loop().time
         self._announcements: dict[NodeId, tuple[VersionReport, float]] = {}
-        self._levels: dict[NodeId, int] = {runtime.node_id: LEVEL}
+        self._latest: dict[NodeId, VersionReport] = {}
+        """What each member has last announced, however long ago."""
         self._logged: tuple[Term, int] = (0, 0)
         """The term and version of the last switch that this member proposed."""
         runtime.out_of_band.listeners.append(self._on_announcement)
@@ -105,7 +107,12 @@ class Rollout:
 
     def levels(self) -> dict[NodeId, int]:
         """Return the feature level that each member has last announced; 0 if it has not been heard."""
-        return {member: self._levels.get(member, 0) for member in self._runtime.configuration.ids}
+        return {member: said.level if said else 0 for member, said in self.latest().items()}
+
+    def latest(self) -> dict[NodeId, VersionReport | None]:
+        """Return what each member has last announced, even if it is down now; None if nothing."""
+        heard = self._latest | {self._runtime.node_id: self._own()}
+        return {member: heard.get(member) for member in self._runtime.configuration.ids}
 
     @property
     def manual(self) -> bool:
@@ -201,4 +208,4 @@ class Rollout:
         with suppress(*DECODE_ERRORS):  # a message of another kind
             if sender in self._runtime.configuration.ids:
                 self._announcements[sender] = (report := _decode(payload)), self._clock()
-                self._levels[sender] = report.level
+                self._latest[sender] = report

@@ -1,13 +1,14 @@
-"""`Features`: logs the feature level and the epoch, before the commands that depend on them.
+"""`Features`: logs the feature level, the epoch and the first version, before the first command.
 
-A new cluster starts at this release's level, and a restored or recovered one with a new epoch. A cluster that
-has run an earlier release stays at its level, and can roll back, until a call needs more or an operator calls
-`upgrade`.
+A new cluster starts at this release's level and at its class's version, and a restored or recovered one with
+a new epoch. A cluster that has run an earlier release stays at its level, and can roll back, until a call
+needs more or an operator calls `upgrade`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -18,10 +19,13 @@ from oarlock.host.advice import wording
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, NotEnabled, encode_enable
 from oarlock.machine.levels import LEVEL, RELEASES, Since
-from oarlock.machine.versions import SWITCH
+from oarlock.machine.versions import SWITCH, encode_switch
+from oarlock.raft.quorum import agreed
 from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.rollout import Rollout
+
+_log = logging.getLogger("oarlock.library")
 
 _ANNOUNCE_SECONDS = 2.0
 """How long to wait for the members to announce their releases, which they do every second."""
@@ -65,25 +69,28 @@ class Features:
         self._restored = restored
         self._had_data = had_data
         """Whether this member has started with a log, which an earlier release may have written."""
-        self._prepared = False
+        self._prepared = self._has_waited = False
         self._clock = asyncio.get_running_loop().time
 
     @property
     def logged(self) -> bool:
-        """Whether this member has applied all that has to precede the first command."""
+        """Whether this member has applied the feature level and the epoch that precede the first command."""
         return (
             self._prepared or self._machine.extensions.level >= Since.BUILT_INS
         ) and self._restored is None
 
     async def prepare(self) -> None:
         """Return once commands may be proposed. After a `RequestError`, call this method again."""
+        if not self.logged:
+            await self._log_level_or_epoch()
+        if self._needs_first_version():
+            await self._log_first_version()
+
+    async def _log_level_or_epoch(self) -> None:
         runtime, machine, extensions = self._runtime, self._machine, self._machine.extensions
-        if self.logged:
-            return
         await runtime.barrier()
         if (restored := self._restored) is None:
-            has_run_commands = not machine.last_run.keys() <= {ENABLE, SWITCH}
-            is_new = not (self._had_data or machine.replaced_at or has_run_commands)
+            is_new = not self._had_data and self._is_unused()
             level = machine.commands.lowest_level
             if is_new and extensions.level <= Since.BUILT_INS:
                 level = await self._common_level()
@@ -96,6 +103,36 @@ class Features:
         restored.forget()
         self._restored, self._prepared = None, True
         await asyncio.sleep(_NOTICE_SECONDS)
+
+    def _is_unused(self) -> bool:
+        """Whether no command of a program has run yet, as far as this member has applied the log."""
+        return not self._machine.replaced_at and self._machine.last_run.keys() <= {ENABLE, SWITCH}
+
+    def _needs_first_version(self) -> bool:
+        return self._machine.version < self._machine.code_version and self._is_unused()
+
+    async def _log_first_version(self) -> None:
+        """Switch a new cluster to the highest version of all members that are there.
+
+        An absent member probably has the same code. If it has older code, it refuses to start, and nothing is
+        lost. The alternative would be to run commands with rules that no member was meant to have.
+        """
+        await self._runtime.barrier()
+        if self._needs_first_version():
+            await self._await_announcements()
+        if not self._needs_first_version():
+            return
+        machine, reports = self._machine, list(filter(None, self._rollout.latest().values()))
+        version = min([machine.code_version, *(each.version for each in reports)])
+        if not all(each.automatic for each in reports):
+            words = wording()
+            _log.warning(
+                "this new cluster runs %s at version %d instead of %d, because of %s: %s",
+                *(machine.commands.label, machine.version, machine.code_version),
+                *(words.manual_upgrade_setting, words.how_to_upgrade),
+            )
+        elif version > machine.version:
+            await self._runtime.submit(encode_switch(version))
 
     async def upgrade(self, timeout: float) -> str:
         """Raise the cluster to this release's level, as an operator asks. Return the obstacle, or ""."""
@@ -144,14 +181,23 @@ class Features:
         return ""
 
     async def _common_level(self) -> int:
-        """Return the lowest level that is announced. A new cluster does not wait for absent members."""
+        """Return the lowest level that is announced."""
+        await self._await_announcements()
+        return min(filter(None, self._rollout.levels().values()), default=LEVEL)
+
+    async def _await_announcements(self) -> None:
+        """Wait once for the members of a new cluster to announce their code, but not long for absent ones."""
+        if self._has_waited:
+            return
         began = self._clock()
         while silent := [member for member, level in self._rollout.levels().items() if not level]:
             connected = any(map(self._runtime.is_connected, silent))
-            if self._clock() >= began + (_STARTING_SECONDS if connected else _ABSENT_SECONDS):
+            is_late = self._clock() >= began + (_STARTING_SECONDS if connected else _ABSENT_SECONDS)
+            # A member with older code halts at what is logged next, which must not happen to a majority.
+            if is_late and agreed(self._runtime.configuration, self._rollout.levels(), 0):
                 break
             await asyncio.sleep(_POLL_SECONDS)
-        return min(filter(None, self._rollout.levels().values()), default=LEVEL)
+        self._has_waited = True
 
     async def _begin_epoch(self, restored: Restored) -> None:
         arguments = self._runtime.cluster_id, restored.source, int(restored.wall_clock() * 1e6)

@@ -80,7 +80,7 @@ class Frontend:
         return bool(self.waits or self.reads.watchers)
 
     async def prepare(self) -> None:
-        """Hold commands back until the cluster has its feature level and epoch."""
+        """Hold commands back until the cluster has its feature level, its epoch and its first version."""
         try:
             while not (self._prepared.is_set() or self.runtime.failed.done() or self.runtime.removed.done()):
                 try:
@@ -227,7 +227,7 @@ class Frontend:
     async def _await_version(self, rejection: WrongVersion, timeout: float) -> None:
         """Wait for a version upgrade that is committed or imminent. Raises `WrongVersion`."""
         rollout, needed = self._rollout, rejection.needed
-        await self.runtime.barrier(timeout)
+        await (self.runtime.barrier(timeout) if self._prepared.is_set() else self.wait_for_leader(timeout))
 
         def decided() -> bool:
             older = any(0 < version < needed for version in rollout.versions().values())
