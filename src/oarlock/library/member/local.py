@@ -190,7 +190,8 @@ class LocalAccess(MemberAccess):
         if self._starting is not None and not self._starting.done():
             self._starting.cancel()  # The startup may wait for other members indefinitely.
             await asyncio.wait([self._starting])
-        await self._parts.aclose()
+        closing = self._parts.aclose()
+        await (closing if self._runtime is None else self._runtime.jobs.outliving_job(closing))
 
     @property
     def failed(self) -> asyncio.Future[BaseException]:
