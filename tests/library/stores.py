@@ -1,0 +1,44 @@
+"""A class with a dangerous command, and two edits of it."""
+
+from __future__ import annotations
+
+import oarlock
+
+
+class Store(oarlock.StateMachine):
+    rows: dict[int, int]
+
+    def __init__(self) -> None:
+        self.rows = {}
+
+    @oarlock.command
+    def add(self, key: int, amount: int) -> int:
+        if amount < 0:
+            raise ValueError("negative")
+        self.rows[key] = self.rows.get(key, 0) + amount
+        return self.rows[key]
+
+    @oarlock.command
+    def note(self, key: int) -> None:
+        self.rows[key] = 0
+
+    @oarlock.command
+    def wipe(self, reason: str) -> int:
+        count, self.rows = len(self.rows), {}
+        return count
+
+    @oarlock.query
+    def all(self) -> dict[int, int]:
+        return self.rows
+
+
+class StoreWithFee(Store):
+    @oarlock.command
+    def add(self, key: int, amount: int) -> int:
+        return super().add(key, amount - 1)
+
+
+class StoreWithMore(Store):
+    @oarlock.command
+    def note(self, key: int) -> None:
+        self.rows[key] = 1
