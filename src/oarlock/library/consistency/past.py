@@ -72,11 +72,12 @@ class Past:
         with self._reading():
             yield from self.log.entries(after)
 
-    @property
+    @cached_property
     def earliest(self) -> int:
         """The lowest index from which the log continues a known state."""
-        first = min(self.log.starts, default=0)
-        return min((each for each in (0, *self.snapshots) if each >= first), default=first)
+        newest = max(self.snapshots, default=0)
+        first = next((entry.index for entry in self.entries()), newest + 1)
+        return min((each for each in (0, *self.snapshots) if each + 1 >= first), default=newest)
 
     def base_of(self, index: int) -> int:
         """Return the index of the last snapshot up to an index, or 0."""
