@@ -221,7 +221,9 @@ options = {"election_timeout": 0.1, "heartbeat_interval": 0.02, "request_timeout
 options["snapshots"] = oarlock.SnapshotPolicy(trailing_entries=0)
 options |= {"name": "a", "data_dir": sys.argv[1], "initial_cluster": sys.argv[2]}
 with oarlock.sync.Replica(Store(), **options) as a:
-    print(a.submit(Store.add, 0, 1000), a.snapshot())
+    for _ in range(40):  # These fill a segment, which the snapshot then replaces.
+        result = a.submit(Store.add, 0, 25)
+    print(result, a.snapshot())
 """
 
 
