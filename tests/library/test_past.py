@@ -152,8 +152,8 @@ def test_named_structures_need_no_class(member: Make, cli: Cli, data: Path, tmp_
         accounts.set("ann", {"seats": 5})
         with cluster.transaction() as transaction:
             transaction.on(accounts).pop("ann")
-    listed = cli("inspect", data)
-    assert """dict_set('accounts', 'ann', {"seats": 5}""" in listed
+    listed = cli("inspect", data, "--outcomes")
+    assert re.search(r"""dict_set\('accounts', 'ann', {"seats": 5}.*  -> None""", listed)
     [index] = re.findall(r"(\d+):.* transaction\(\[dict_pop\(", cli("inspect", data, "--command=dict_pop"))
     assert re.search(r"'accounts' +\| +dict +\| +1 ", cli("inspect", data, "--state", int(index) - 1))
     cli("replica", "backup", data, tmp_path / "backup", "--until", int(index) - 1)

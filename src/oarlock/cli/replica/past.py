@@ -11,7 +11,7 @@ from functools import cache
 from itertools import groupby, islice, takewhile
 from pathlib import Path
 from pprint import pformat
-from typing import Any
+from typing import Any, cast
 
 import click
 import msgspec
@@ -130,14 +130,14 @@ class MemberPast:
         ]
         click.echo(table(["command", "calls", "last index", "last time"], rows).rstrip())
 
-    def show_commands(self, selection: Selection) -> None:
+    def show_commands(self, selection: Selection, *, with_outcomes: bool) -> None:
         """List commands from `selection.first` on, or else the latest ones."""
         if selection.first is None:
             shown = self._latest(selection)
         else:
             found = self._selected(selection, selection.first - 1, selection.until)
             shown = [entry for entry, _ in islice(found, selection.limit)]
-        outcomes = {} if self._create is None else self._outcomes([each.index for each in shown])
+        outcomes = self._outcomes([each.index for each in shown]) if with_outcomes else {}
         more = "; --from, --until and --limit show others" if len(shown) == selection.limit else ""
         click.echo(f"{len(shown)} command{'' if len(shown) == 1 else 's'}{more}:")
         for entry in shown:
@@ -234,7 +234,8 @@ def _contents(machine: object) -> dict[str, Any]:
     def shown(value: Any) -> Any:
         if not isinstance(value, StateMachine):
             return value
-        return value.snapshot() if type(value).__module__.startswith("oarlock.") else _contents(value)
+        is_battery = type(value).__module__.startswith("oarlock.") and hasattr(value, "snapshot")
+        return cast(Any, value).snapshot() if is_battery else _contents(value)
 
     return {
         name: shown(each) for name, each in attributes(machine).items() if not name.startswith("__oarlock")

@@ -45,9 +45,16 @@ _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
 @click.option("--all", "has_bookkeeping", is_flag=True, help="Also list the commands of sessions and locks.")
 @click.option("--summary", is_flag=True, help="Count the calls of each command, instead of listing them.")
 @click.option("--state", type=click.IntRange(1), metavar="INDEX", help="Print the state at this index.")
-@click.option("--machine", metavar="MODULE:CLASS", help="The member's class, for outcomes and for --state.")
+@click.option("--outcomes", is_flag=True, help="Run the commands again, and show their results or errors.")
+@click.option("--machine", metavar="MODULE:CLASS", help="The member's class. Implies --outcomes.")
 def inspect_command(
-    path: Path, bucket: str | None, summary: bool, state: int | None, machine: str | None, **selected: Any
+    path: Path,
+    bucket: str | None,
+    summary: bool,
+    state: int | None,
+    outcomes: bool,
+    machine: str | None,
+    **selected: Any,
 ) -> None:
     """Show what PATH contains, without changing it.
 
@@ -63,9 +70,20 @@ def inspect_command(
 
     etcd, limit = path / "member" / "snap" / "db", selected["limit"]
     if path.is_dir() and not etcd.exists():
+        from oarlock.cli.replica.past import MemberPast, Selection
+
         _show_member(path)
-        return _show_past(path, summary, state, machine, selected)
-    if summary or state or machine or selected["until"] or selected["patterns"]:
+        past = MemberPast(path, machine)
+        if state is not None:
+            past.show_state(state)
+        elif past.is_replica():
+            past.show_reach()
+            if summary:
+                past.show_summary(Selection(**selected))
+            else:
+                past.show_commands(Selection(**selected), with_outcomes=outcomes or bool(machine))
+        return None
+    if summary or state or outcomes or machine or selected["until"] or selected["patterns"]:
         raise click.UsageError(f"{path} has no log of a Replica: give the data directory of a member")
     file = etcd if path.is_dir() else path
     if show_backup(file):
@@ -146,19 +164,6 @@ def _examine(path: Path) -> RecoveredMember:
         return examine(ReadOnlyFiles(), path)
     except OSError as error:
         raise unusable(path, error) from None
-
-
-def _show_past(
-    path: Path, summary: bool, state: int | None, machine: str | None, selected: dict[str, Any]
-) -> None:
-    from oarlock.cli.replica.past import MemberPast, Selection
-
-    past = MemberPast(path, machine)
-    if state is not None:
-        past.show_state(state)
-    elif past.is_replica():
-        past.show_reach()
-        (past.show_summary if summary else past.show_commands)(Selection(**selected))
 
 
 def _show_old_backup(file: Path) -> None:

@@ -146,7 +146,7 @@ def _parse(contents: Iterable[bytes], owner: int) -> RecordedChecksums:
             elif kind == _CANARY:
                 found.canary_of = index
             elif kind == _OFFSET:
-                found.offsets.append((index, *_SECONDS.unpack(data)))
+                found.offsets.append((index, _SECONDS.unpack(data)[0]))
     return found
 
 
