@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -14,8 +15,12 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Dict, List, Locks, Parts, Queue, Set
 from oarlock.errors import UsageError
+from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import Command, MachineAdapter, at, encode_call, name_of_part, run_query
 from tests.batteries.restoring import restored
+from tests.machine.snapshots.test_snapshot import apply as apply_calls
+from tests.machine.snapshots.test_snapshot import copied
+from tests.machine.snapshots.test_streaming import started
 
 T = TypeVar("T")
 PARTY = datetime(2026, 12, 31, 23, 30, tzinfo=timezone(timedelta(hours=5)))
@@ -160,3 +165,76 @@ def test_time_counts_in_parts_as_in_the_whole_machine() -> None:
         adapter.apply([Command(index, 1, data, time=time)], index)
         assert shop.locks.holder("a").owner == ("ann" if time < 6000 else "bob")
     assert shop.locks.holder("a").until == 11.0
+
+
+class Inventory(oarlock.StateMachine):
+    stock: dict[str, int]
+    sold: deque[str]
+
+    def __init__(self) -> None:
+        self.stock, self.sold = {}, deque(maxlen=2)
+
+    @oarlock.command
+    def add(self, item: str) -> int:
+        self.stock[item] = self.stock.get(item, 0) + 1
+        self.sold.append(item)
+        return self.stock[item]
+
+
+class ComposedStore(Parts):
+    def __init__(self) -> None:
+        self.inventory, self.prices = Inventory(), Dict[str, int]()
+
+
+class AnnotatedStore(oarlock.StateMachine):
+    inventory: Inventory
+    prices: Dict[str, int]
+
+    def __init__(self) -> None:
+        self.inventory, self.prices = Inventory(), Dict[str, int]()
+
+
+class Chain(Parts):
+    def __init__(self) -> None:
+        self.store = ComposedStore()
+
+
+@pytest.mark.parametrize("owner", [ComposedStore, AnnotatedStore, Chain])
+def test_an_annotated_class_is_a_part(owner: Any) -> None:
+    first, second = started(owner()), started(owner())
+    parts = [getattr(each.machine, "store", each.machine).inventory for each in (first, second)]
+    prefix = f"{name_of_part(first.machine, parts[0])}."
+    calls = [encode_call(Inventory.add, (item,), {}, prefix=prefix) for item in ("oar", "oar", "rope")]
+    assert apply_calls(first, *calls) == [1, 2, 1]
+    apply_calls(second, encode_call(Inventory.add, ("lost",), {}, prefix=prefix))
+    copied(first, second)
+    assert (parts[1].stock, repr(parts[1].sold)) == (
+        {"oar": 2, "rope": 1},
+        "deque(['oar', 'rope'], maxlen=2)",
+    )
+    assert state_sums(first) == state_sums(second)
+    assert apply_calls(second, calls[0]) == [3]
+    second.reset()
+    assert parts[1].stock == {}
+
+
+def test_a_part_with_state_that_it_does_not_annotate_prevents_snapshots() -> None:
+    class Counted(Inventory):
+        def __init__(self) -> None:
+            super().__init__()
+            self.calls = 0
+
+        @oarlock.command
+        def count(self) -> None:
+            self.calls += 1
+
+    store = Parts()
+    store.inventory = Counted()
+    assert "add `calls: int` to the body of Counted" in MachineAdapter(store).backend.no_snapshots
+
+
+def test_a_part_without_annotations_is_told_what_it_lacks() -> None:
+    with pytest.raises(
+        UsageError, match="annotate the attributes of StateMachine, or give it both `snapshot`"
+    ):
+        Parts().empty = oarlock.StateMachine()

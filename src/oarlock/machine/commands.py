@@ -25,6 +25,7 @@ from oarlock.machine.built_in.extensions import (
 from oarlock.machine.built_in.sessions import MANAGEMENT, checksum_of
 from oarlock.machine.declare import StateMachine, commands_of, level_of, queries_of, upgrades_of
 from oarlock.machine.levels import LEVEL, RELEASES, Since
+from oarlock.machine.parts import Parts, annotated_parts
 from oarlock.machine.values.calls import (
     DEPTH_MAX,
     Call,
@@ -80,11 +81,15 @@ class CommandTable:
         self._unusable: dict[str, str] = {}
         self._levels: dict[str, int] = {}
         """The feature levels that commands need, by their names."""
+        # compat-data: 0.5, in which these were no parts, so that their upgrades did not run
+        helpers = () if isinstance(machine, Parts) else annotated_parts(machine).values()
+        self._nested = [f"{path}." for path, part in parts.items() if any(part is each for each in helpers)]
+        """The prefixes of the parts that count as parts of parts."""
         for path, part in parts.items():
             try:
                 self._add(part, f"{path}.")
             except UsageError as error:
-                if "." not in path:
+                if "." not in path and f"{path}." not in self._nested:
                     raise
                 self._unusable[path] = str(error)  # a program need not call a part of a part
         self._add(machine, "")
@@ -109,7 +114,9 @@ class CommandTable:
                     raise UsageError(f"{kind.__qualname__}: two commands have or had the name {each!r}")
         self.machines[prefix] = machine
         # Version switches that are already logged have not run the upgrades of a part of a part.
-        for version, function in upgrades_of(kind) if prefix.count(".") < 2 else ():
+        for version, function in (
+            upgrades_of(kind) if prefix.count(".") < 2 and prefix not in self._nested else ()
+        ):
             check_version(version, f"{function.__qualname__}: to", highest)
             self.upgrades.append((version, MethodType(function, machine)))
 
@@ -226,10 +233,9 @@ class CommandTable:
             if problem := self.other_versions.misreading(call.name, call.shape, call.arguments, own):
                 raise UsageError(f"{spec.name}: this code would misread an argument: {problem}")
         defaults = call.defaults or {}
-        for field, value in spec.unknown_fields(call.arguments):
-            if checksum(value) not in defaults.get(field, ()) and not self.declared.is_retired(
-                field, version
-            ):
+        retired = [name for name in self.declared.retired if self.declared.is_retired(name, version)]
+        for field, value in spec.unknown_fields(call.arguments, retired):
+            if checksum(value) not in defaults.get(field, ()):
                 raise UsageError(f"{spec.name}: an argument has the unknown field {field!r:.100}")
 
 

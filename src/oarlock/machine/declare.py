@@ -53,6 +53,9 @@ class StateMachine:
     is encoded immediately, so it need not be a copy. `restore` receives a fresh object of the type that its
     parameter is annotated with.
 
+    An annotated attribute can also be a battery, or another state machine. To rename an attribute, or a field
+    of a record, give its class ``__oarlock_was__ = {"new_name": "old_name"}``.
+
     While a replica uses the state machine, calling a command directly raises `UsageError`.
 
     The class statement takes four keywords, which subclasses inherit::
@@ -64,7 +67,8 @@ class StateMachine:
             support it: see `machine_version`, `command` and `upgrade`.
         retired: A mapping from the names of obsolete commands, fields and nested state machines to the
             version that removes each one. Once the cluster reaches the version that retires a command, calls
-            to the command are rejected, and later code may omit the method.
+            to the command are rejected, and later code may omit the method. A field can be named with its
+            class, as in "Order.note".
         skip: Log entries that crash every member, as identified by `oarlock inspect`. Skipped entries fail
             without being executed.
         caches: The attributes that change, but are not state. They are neither stored nor compared. A

@@ -15,6 +15,8 @@ from zlib import crc32
 import msgspec
 
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.renames import in_sorted_encoding, with_stored_names
+from oarlock.machine.values.type_tree import Tree
 from oarlock.machine.values.unordered_checksum import unordered
 
 REMEMBERED = 1 << 16
@@ -94,10 +96,29 @@ class Fingerprints:
         return [name for name in dict.fromkeys(self._names[each % REMEMBERED] for each in indexes) if name]
 
 
-def _unsortable(result: object) -> int:
-    """Return the checksum of a result that contains models or non-string keys."""
+class WithRenames:
+    """A result whose type has renamed fields. Its checksum is that of the result with their former names."""
+
+    def __init__(self, result: object, tree: Tree) -> None:
+        self._result, self._tree = result, tree
+
+    def checksum(self) -> int:
+        try:
+            encoded = _encode_sorted(self._result)
+        except MemoryError:
+            raise
+        except Exception:
+            return _unsortable(self._result, self._tree)
+        return crc32(in_sorted_encoding(self._tree, encoded))
+
+
+def _unsortable(result: object, renamed: Tree | None = None) -> int:
+    """Return the checksum of a result that contains models, non-string keys or renamed fields."""
     try:
-        return unordered(encode_value(result))
+        if isinstance(result, WithRenames):
+            return result.checksum()
+        encoded = encode_value(result)
+        return unordered(encoded if renamed is None else encode_value(with_stored_names(renamed, result)))
     except MemoryError:
         raise
     except Exception:

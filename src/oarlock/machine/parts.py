@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import lru_cache
 from types import MethodType
 from typing import Any
 
 from oarlock.errors import UsageError
-from oarlock.machine.declare import StateMachine, check_method
+from oarlock.machine.declare import StateMachine, check_method, kind_of
+from oarlock.machine.values.annotations import annotated_names
+from oarlock.machine.values.former_names import by_former_names, current_name
 from oarlock.machine.values.generics import GenericMachine
+from oarlock.machine.values.records import style_of
+from oarlock.machine.versions import declared_by
 
 
 class Parts(StateMachine):
@@ -29,20 +34,21 @@ class Parts(StateMachine):
                 self.orders.put(item)  # first, because it may raise `Full`, which undoes nothing
                 self.stock[item] -= 1
 
-    All state must be kept in the nested state machines. Snapshots store nested state machines by attribute
-    name, so a new version of the program can add such attributes but not rename them. Any state machine with
-    `snapshot` and `restore` methods can be nested.
+    All state must be kept in the parts, which need no annotations. A part is a battery, or any state machine
+    that annotates its attributes or has the methods `snapshot` and `restore`. A `StateMachine` can have
+    parts too, and other attributes beside them.
     """
 
     def __setattr__(self, name: str, value: Any) -> None:
         label = f"{type(self).__name__}.{name}"
         if name in vars(self):
             raise UsageError(f"{label} cannot be replaced: change the part itself")
-        if not name.startswith("__") and not _has_snapshots(value):
-            raise UsageError(
-                f"{label} cannot be of type {type(value).__name__}, because a snapshot would omit it: "
-                "keep state in parts, for example in a Counter or a Dict, and constants in the class"
-            )
+        if not (name.startswith("__") or has_snapshot_methods(value) or is_annotated(value)):
+            kind = type(value).__name__
+            way_out = f"derive {type(self).__name__} from oarlock.StateMachine, and annotate its attributes"
+            if isinstance(value, StateMachine):
+                way_out = f"annotate the attributes of {kind}, or give it both `snapshot` and `restore`"
+            raise UsageError(f"{label} cannot be of type {kind}, because a snapshot would omit it: {way_out}")
         super().__setattr__(name, value)
 
     def snapshot(self) -> dict[str, Any]:
@@ -54,20 +60,48 @@ class Parts(StateMachine):
                 part.restore(state[name])
 
 
-def _has_snapshots(value: object) -> bool:
-    return isinstance(value, StateMachine) and hasattr(value, "snapshot") and hasattr(value, "restore")
+def has_snapshot_methods(value: object) -> bool:
+    """Whether a value is a state machine with the methods `snapshot` and `restore`."""
+    return issubclass(type(value), StateMachine) and hasattr(value, "snapshot") and hasattr(value, "restore")
+
+
+def is_annotated(value: object) -> bool:
+    """Whether a value is a state machine whose snapshots have to be derived from annotations."""
+    cls: Any = type(value)
+    if issubclass(cls, Parts):
+        is_plain = cls.snapshot is Parts.snapshot and cls.restore is Parts.restore
+        return is_plain and any(map(is_annotated, vars(value).values()))
+    return _is_annotated_class(cls) if StateMachine in cls.__mro__ else False
+
+
+@lru_cache(maxsize=4096)
+def _is_annotated_class(cls: Any) -> bool:
+    methods = [getattr(cls, name) for name in ("snapshot", "restore") if hasattr(cls, name)]
+    return all(map(kind_of, methods)) and bool(annotated_names(cls))  # A query may have either name.
+
+
+def annotated_parts(machine: object) -> dict[str, Any]:
+    """Return the parts that are annotated classes, by attribute name. A dataclass is stored as a record."""
+    cls, own = type(machine), getattr(machine, "__dict__", {})
+    found = {name: each for name, each in own.items() if is_annotated(each)}
+    if not found or issubclass(cls, Parts):
+        return found
+    names = annotated_names(cls) - declared_by(cls).caches if is_annotated(machine) else set()
+    return {name: each for name, each in found.items() if name in names and style_of(type(each)) is None}
 
 
 def parts_of(machine: object) -> dict[str, Any]:
-    """Return the nested state machines (parts) of a state machine, by attribute name.
+    """Return the nested state machines (parts) of a state machine, by the names that they are stored under.
 
-    For a subclass of `Parts`, the result includes every attribute that is a state machine. For classes that
-    do not inherit from `Parts`, the result includes only the built-in data structures (`oarlock.batteries`).
+    For a subclass of `Parts`, the result includes every attribute that is a state machine. For other classes,
+    it includes only the built-in data structures (`oarlock.batteries`) and the `annotated_parts`.
     """
     own = getattr(machine, "__dict__", {})
     if not isinstance(machine, Parts):  # `isinstance` would wake an attribute that is a lazy proxy.
         own = {name: each for name, each in own.items() if issubclass(type(each), GenericMachine)}
-    return {name: each for name, each in own.items() if isinstance(each, StateMachine)}
+        own |= annotated_parts(machine)
+    parts = {name: each for name, each in own.items() if isinstance(each, StateMachine)}
+    return by_former_names(type(machine), parts)
 
 
 def parts_by_path(machine: object, *outer: object) -> dict[str, Any]:
@@ -130,4 +164,4 @@ def keeping_parts(machine: object) -> Iterator[None]:
             if old is not new and type(old) is type(new) and all(new is not each for each in before.values()):
                 vars(new).update({key: each for key, each in vars(old).items() if key == "__orig_class__"})
                 object.__setattr__(old, "__dict__", vars(new))
-                vars(owner)[name] = old
+                vars(owner)[current_name(type(owner), name)] = old

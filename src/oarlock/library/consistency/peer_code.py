@@ -15,7 +15,7 @@ from oarlock.library.consistency.code_identity import Code
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import Call
-from oarlock.machine.values.compatibility import SILENT, ClassSchema, Problem, checksum, mismatches
+from oarlock.machine.values.compatibility import SILENT, ClassSchema, Problem, checksum, is_listed, mismatches
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.state_names import with_names_of
 from oarlock.raft import NodeId
@@ -221,10 +221,11 @@ class PeerCode:
         machine, defaults = self._machine, call.defaults or {}
         if (theirs := schema.parameters.get(call.name)) is None:
             return f"it has no command {call.name!r}"
+        retired = [name for name, since in schema.retired.items() if since <= machine.version]
         for each in mismatches(encode_value(call.arguments), theirs, machine.schema.parameters[call.name]):
-            retired = schema.retired.get(each.field, machine.version + 1) <= machine.version
             if each.problem is not Problem.DROPPED or not (
-                retired or checksum(each.value) in defaults.get(each.field, ())
+                is_listed(retired, each.label, each.field)
+                or checksum(each.value) in defaults.get(each.field, ())
             ):
                 return each.text
         return ""

@@ -29,7 +29,9 @@ def _hidden(kind: type) -> type:
 def _read(machine: Any, name: str) -> Any:
     """Return a method, class constant or nested state machine. Otherwise, raise `UsageError`."""
     value = object.__getattribute__(machine, name)
-    if name.startswith("__") or name not in vars(machine) or name in parts_of(machine):
+    if name.startswith("__") or name not in vars(machine):
+        return value
+    if any(value is part for part in parts_of(machine).values()):
         return value
     label = type(machine).__name__
     raise UsageError(

@@ -14,9 +14,11 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.levels import Since
+from oarlock.machine.parts import by_prefix
 from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import Stepwise, finish
+from oarlock.machine.snapshots.contents import all_attributes
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.reader import StateReader
@@ -30,8 +32,10 @@ from oarlock.machine.snapshots.state_sums import (
     parse_key,
 )
 from oarlock.machine.snapshots.writer import StateWriter
+from oarlock.machine.values.annotations import annotated_names
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.compatibility import Types
+from oarlock.machine.values.former_names import DECLARATION, check_former_names, former_names
 from oarlock.machine.values.graph import caches_of
 
 T = TypeVar("T")
@@ -53,6 +57,7 @@ class ObjectBackend(Backend):
             what = f"the class {machine.__name__}" if isinstance(machine, type) else repr(machine)[:100]
             raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
         super().__init__(machine, machine)
+        _check_renames(machine)
         methods = SnapshotMethods.of(machine)
         self._initial_sums: dict[str, int] = {}
         if methods is None:
@@ -135,7 +140,8 @@ class ObjectBackend(Backend):
     def _note_local(self, path: str, names: Iterable[str]) -> None:
         for name in names:
             if name not in caches_of(type(self._owners[path])):
-                self._local.setdefault(path, set()).add(name)
+                stored = former_names(type(self._owners[path])).get(name, name)
+                self._local.setdefault(path, set()).add(stored)
                 self.surprises[f"{path}.{name}"] = (
                     f"a query changes the attribute {f'{path}.{name}'.lstrip('.')}, so the members do not "
                     "compare it: let queries only read it (a defaultdict with `get`), or "
@@ -247,6 +253,17 @@ class ObjectBackend(Backend):
 
     def classes(self) -> list[type]:
         return [] if self._methods is None else self._methods.classes()
+
+
+def _check_renames(machine: StateMachine) -> None:
+    """Raise `UsageError` if a state machine or a part has a faulty `__oarlock_was__`."""
+    for each in by_prefix(machine).values():
+        if not hasattr(type(each), DECLARATION):
+            continue
+        try:
+            check_former_names(type(each), {*all_attributes(each), *annotated_names(type(each))})
+        except TypeError as error:
+            raise UsageError(str(error)) from None
 
 
 def _unless(objection: Callable[[], str], steps: Stepwise[T]) -> Stepwise[T]:

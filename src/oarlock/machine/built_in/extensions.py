@@ -30,6 +30,7 @@ from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.parts import by_prefix
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.encoded import array_header, map_header
+from oarlock.machine.values.former_names import current_name
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.pydantic_models import fields_of
 
@@ -232,7 +233,7 @@ class Extensions(StateMachine):
         """
         found: Any = self._machine
         for name in prefix.split(".")[:-1]:
-            found = getattr(found, "__dict__", {}).get(name)
+            found = getattr(found, "__dict__", {}).get(current_name(type(found), name))
         return found if hasattr(found, "__oarlock_expire__") else None
 
 

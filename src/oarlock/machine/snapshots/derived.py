@@ -14,13 +14,13 @@ from typing import Any
 import msgspec
 
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.parts import Parts, annotated_parts, has_snapshot_methods
 from oarlock.machine.snapshots.advice import annotate, declare_cache
 from oarlock.machine.snapshots.chance import drawn_attributes
 from oarlock.machine.snapshots.contents import (
     Program,
     all_attributes,
     describe,
-    is_machine,
     is_self_contained,
     owner_of,
 )
@@ -30,6 +30,7 @@ from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, m
 from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE, attribute_hints
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.codec import Codec
+from oarlock.machine.values.former_names import by_former_names, current_name
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.graph import Comparison, Difference, attributes, caches_of, holds
 from oarlock.machine.values.pydantic_models import fields_of
@@ -50,8 +51,13 @@ class DerivedPair:
     another Python may change that verdict. It only decides what is written, and if the analysis fails,
     nothing is written.
 
+    A part that is an annotated class has a pair of its own, and its settings count as state.
+
+    Args:
+        outer: The state machines that contain this one.
+
     Attributes:
-        type: The type of the state: a `TypedDict` of the attributes.
+        type: The type of the state: a `TypedDict` of the attributes. A renamed one keeps its former name.
         settings, constants: The names of those attributes.
         unstorable: Why an annotated attribute cannot be stored, by its name.
         untyped: Those of them whose annotation is at fault, so that they may well be state.
@@ -66,13 +72,12 @@ class DerivedPair:
         TypeError: The class annotates no attribute.
     """
 
-    def __init__(self, machine: StateMachine) -> None:
+    def __init__(self, machine: StateMachine, *outer: StateMachine) -> None:
         cls, own = type(machine), attributes(machine)
-        annotated = _annotations_of(cls)
-        parts = {name: each for name, each in own.items() if _is_part(each)}
-        hints = annotated | {
-            name: hints_of(each.snapshot, each).get("return", Any) for name, each in parts.items()
-        }
+        annotated = {} if isinstance(machine, Parts) else _annotations_of(cls)
+        self._pairs = _pairs_of_parts(machine, outer)
+        parts = _types_of_parts(own, self._pairs)
+        hints = annotated | parts
         errors = {
             name: _error_of_storing(each, own, name) for name, each in hints.items() if name not in parts
         }
@@ -83,7 +88,9 @@ class DerivedPair:
         hints = {name: each for name, each in hints.items() if name not in self.unstorable}
         self.constants = frozenset(own.keys() - hints.keys())
         self._machine, self._names = machine, list(hints)
-        self.type = typing.cast(Any, typing.TypedDict)(cls.__name__, hints, total=False)
+        self.type: Any = typing.cast(Any, typing.TypedDict)(
+            cls.__name__, by_former_names(cls, hints), total=False
+        )
 
         self.settings: frozenset[str] = frozenset()
         self.stored_settings: frozenset[str] = frozenset()
@@ -101,8 +108,9 @@ class DerivedPair:
                 f"what its commands change could not be checked ({describe(error)}): give it the methods "
                 "`snapshot` and `restore`"
             ]
+        doubts += [f"in its part {name}, {pair.doubt}" for name, pair in self._pairs.items() if pair.doubt]
         self.initial = InitialState(machine, self.constants, doubtful)
-        self.doubt = doubts[0] if doubts else _doubt_about_copies(cls, self.initial)
+        self.doubt: str = doubts[0] if doubts else _doubt_about_copies(cls, self.initial)
         self._blank: dict[str, Any] = {}
         """The initial state, if the state machine as a whole cannot be copied."""
         if self.initial.copy is None:
@@ -113,8 +121,8 @@ class DerivedPair:
         machine, cls, own = self._machine, type(self._machine), attributes(self._machine)
         changes = Changes(machine, COMMANDS, _classes_in(annotated.values()))
         doubtful, shared = _doubtful_among(own, self.constants, changes), _class_values(machine)
-        plain = {name for name in self._names if name in own and not _is_part(own[name])}
-        self.settings = _settings_among(machine, plain, changes)
+        plain = {name for name in self._names if name in own and not has_snapshot_methods(own[name])}
+        self.settings = _settings_among(machine, plain - self._pairs.keys(), changes)
         unchanged = self.settings | self.constants.difference(doubtful)
         self.inputs = sorted(filter(changes.could_read, unchanged))
         self.checksums = {
@@ -152,7 +160,16 @@ class DerivedPair:
 
     def snapshot(self, machine: Any) -> dict[str, Any]:
         own = attributes(machine)
-        return {name: _stored(own[name]) for name in self._names if name in own}
+        state = {
+            name: self._pairs[name].snapshot(own[name]) if name in self._pairs else _stored(own[name])
+            for name in self._names
+            if name in own
+        }
+        return by_former_names(type(self._machine), state)
+
+    def attribute_of(self, stored: str) -> str:
+        """Return the name of the attribute that a key of the state stands for."""
+        return current_name(type(self._machine), stored)
 
     def without_settings(self, state: dict[str, Any], *, for_snapshot: bool) -> dict[str, Any]:
         """Remove the settings that have their initial value. One that has changed after all is state.
@@ -161,8 +178,16 @@ class DerivedPair:
         """
         names = self.settings - self.stored_settings if for_snapshot else self.settings
         return {
-            name: each for name, each in state.items() if not (name in names and self._is_initial(name, each))
+            key: each
+            for key, each in state.items()
+            if not ((name := self.attribute_of(key)) in names and self._is_initial(name, each))
         }
+
+    def omitted_checksums(self, omitted: Iterable[str]) -> dict[str, int]:
+        """Return the checksums of the constants, and of the settings that a snapshot omits."""
+        names = {*map(self.attribute_of, omitted), *self.constants}
+        sums = {name: each for name, each in self.checksums.items() if name in names}
+        return by_former_names(type(self._machine), sums)
 
     def _is_initial(self, name: str, value: Any) -> bool:
         initial = self._blank or attributes(self.initial.copy)
@@ -173,7 +198,7 @@ class DerivedPair:
         own = attributes(self._machine)
         return [
             name
-            for name, each in stored.items()
+            for name, each in zip(map(self.attribute_of, stored), stored.values(), strict=True)
             if name in own and each != (self.checksums.get(name) or checksum_of(own[name]))
         ]
 
@@ -201,16 +226,20 @@ class DerivedPair:
                 vars(twin)[name] = default
         for name in self.constants:
             object.__delattr__(twin, name)
+        for name, pair in self._pairs.items():
+            pair.fill(attributes(twin).get(name))
         return twin
 
     def restore(self, machine: Any, state: dict[str, Any]) -> None:
         initial = self.initial.attributes_for(machine) or copy_of(self._blank, [(machine, machine)])
-        own = dict(attributes(machine))
+        own, state = dict(attributes(machine)), {self.attribute_of(key): state[key] for key in state}
         if machine is self._machine:
             self.stored_settings = self.settings.intersection(state)
         for name in self._names:
             blank: Any = initial.get(name)
-            if _is_part(blank):  # in place, because handles and commands refer to it
+            if name in self._pairs:
+                self._pairs[name].restore(own[name], state.get(name, {}))
+            elif has_snapshot_methods(blank):  # in place, because handles and commands refer to it
                 own[name].restore(state[name] if name in state else blank.snapshot())
             elif name in state:
                 object.__setattr__(machine, name, _like(blank, state[name]))
@@ -318,8 +347,22 @@ def _doubts_about(cls: type, names: list[str], changes: Changes) -> Iterator[str
             )
 
 
-def _is_part(value: Any) -> bool:
-    return is_machine(value) and hasattr(value, "snapshot") and hasattr(value, "restore")
+def _types_of_parts(own: dict[str, Any], pairs: dict[str, DerivedPair]) -> dict[str, Any]:
+    """Return the type of the state of each part among some attributes."""
+    return {
+        name: pairs[name].type if name in pairs else hints_of(each.snapshot, each).get("return", Any)
+        for name, each in own.items()
+        if name in pairs or has_snapshot_methods(each)
+    }
+
+
+def _pairs_of_parts(machine: StateMachine, outer: tuple[StateMachine, ...]) -> dict[str, DerivedPair]:
+    """Return a pair for each part that is an annotated class. A reference back to an owner is no part."""
+    outer = (*outer, machine)
+    parts = annotated_parts(machine).items()
+    return {
+        name: DerivedPair(part, *outer) for name, part in parts if all(part is not each for each in outer)
+    }
 
 
 def _storable(hint: Any) -> Any:
@@ -338,7 +381,7 @@ def _storable(hint: Any) -> Any:
 def _stored(value: Any) -> Any:
     if type(value) is count:
         return count_arguments(value)
-    return value.snapshot() if _is_part(value) else value
+    return value.snapshot() if has_snapshot_methods(value) else value
 
 
 def _like(blank: Any, value: Any) -> Any:

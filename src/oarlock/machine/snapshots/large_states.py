@@ -20,6 +20,7 @@ from oarlock.machine.snapshots.sliced_state import SlicedState
 from oarlock.machine.snapshots.slicer import Slicer
 from oarlock.machine.snapshots.state_capture import Inspection, ignore_drop
 from oarlock.machine.values.details import Details
+from oarlock.machine.values.former_names import by_former_names
 from oarlock.machine.values.graph import attributes
 from oarlock.machine.values.pydantic_models import encode_value
 
@@ -81,7 +82,7 @@ def _repeated_in(methods: SnapshotMethods, state: Any, step: int) -> Stepwise[di
     # The application's code in a restore has to see all of the state, and so has a cached property.
     if methods.derived is None or has_own_methods(methods.machine) or methods.derived.has_filled_properties():
         raise Indivisible
-    own = attributes(methods.machine)
+    own = by_former_names(type(methods.machine), attributes(methods.machine))
     unstored = [each for name, each in own.items() if name not in state]
     unstored += [verification.own_state(each) for each in own.values() if is_incremental(each)]
     return (yield from repeated_objects([*state.values(), *unstored], methods.machine, step))

@@ -15,7 +15,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, UsageError
 from oarlock.machine.declare import StateMachine, kind_of
-from oarlock.machine.parts import Parts, parts_of
+from oarlock.machine.parts import Parts, is_annotated, parts_of
 from oarlock.machine.snapshots.derived import DerivedPair, OwnPair
 from oarlock.machine.snapshots.format import (
     ANY_VALUE,
@@ -35,6 +35,7 @@ from oarlock.machine.values.graph import (
     caches_of,
 )
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of, from_fields
+from oarlock.machine.values.renames import has_renamed_keys, store_keys_in_place
 from oarlock.machine.values.round_trip import (
     compare_models,
     comparison_for,
@@ -52,6 +53,14 @@ VALUES_MAX = 20_000_000
 
 class LosesZones(Exception):
     """A slice cannot be stored with its datetimes as text."""
+
+
+class UnknownField(IncompatibleCode):
+    """A snapshot has a value for which the class has no place."""
+
+    def __init__(self, message: str, field: str) -> None:
+        self.field = field
+        super().__init__(message)
 
 
 class SnapshotMethods:
@@ -95,7 +104,7 @@ class SnapshotMethods:
         self.checked: set[type] = set()
         """The model classes already checked for the current snapshot."""
         self._encode = msgspec.msgpack.Encoder(enc_hook=self._fields_of).encode
-        parts = parts_of(machine) if isinstance(machine, Parts) else {}
+        parts = parts_of(machine) if isinstance(machine, Parts) and derived is None else {}
         self.parts = {
             name: SnapshotMethods(part, f"{path}.{name}".lstrip("."), self.declared)
             for name, part in parts.items()
@@ -133,6 +142,8 @@ class SnapshotMethods:
 
         Raises `UsageError`.
         """
+        if is_annotated(machine):
+            return None
         there = [name for name in ("snapshot", "restore") if _has(machine, name)]
         if len(there) == 1:
             raise UsageError(
@@ -215,6 +226,15 @@ class SnapshotMethods:
             ) from None
         return twin
 
+    def store_keys(self, twin: Any) -> bool:
+        """Give a twin's `TypedDict`s their stored keys, for checksums. Return False if that is impossible.
+
+        A class's own `restore` may have put such a dictionary anywhere.
+        """
+        if self.derived is not None:
+            store_keys_in_place(self.codec.tree, self.derived.snapshot(twin))
+        return self.is_derived or not has_renamed_keys(self.codec.tree)
+
     def encode_state(self, state: Any, *, tags: bool = True) -> bytes:
         """Encode a state in a form that keeps its time zones, and from feature level 3 its classes."""
         encoded = self._encode(form := self.codec.tagged(state, tags=tags))
@@ -280,9 +300,8 @@ class SnapshotMethods:
                         f"the snapshot has the attribute {name}, which {self.name} cannot read: "
                         f"{self.derived.unstorable[name]}"
                     )
-                raise IncompatibleCode(
-                    f"the snapshot has the field or part {name!r:.100}, which {self.name} does not have. "
-                    "Run code that has it, or declare it as retired to delete it permanently"
+                raise UnknownField(
+                    f"the snapshot has the field or part {name!r:.100}, which {self.name} does not have", name
                 )
 
         return drop
@@ -305,7 +324,8 @@ def _has(machine: StateMachine, name: str) -> bool:
 def _method(machine: StateMachine, name: str, parameters: int) -> Callable[..., Any]:
     """Return a bound method. Raises `UsageError` if the method has the wrong arity."""
     label = f"{type(machine).__qualname__}.{name}"
-    method = getattr(machine, name)
+    if (method := getattr(machine, name, None)) is None:
+        raise UsageError(f"{label} is missing, which a part needs if its owner has its own `snapshot`")
     if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
         raise UsageError(f"{label} cannot be async, because the state must not change while it runs")
     try:

@@ -25,17 +25,18 @@ from oarlock.machine.snapshots.format import (
 )
 from oarlock.machine.snapshots.incremental import FrozenState
 from oarlock.machine.snapshots.initial import machines_in, run_hooks
-from oarlock.machine.snapshots.methods import SnapshotMethods
+from oarlock.machine.snapshots.methods import SnapshotMethods, UnknownField
 from oarlock.machine.snapshots.part_details import details_of_part
 from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
 from oarlock.machine.snapshots.state_capture import Drop, frozen_header, ignore_drop
 from oarlock.machine.snapshots.streaming import StateStream, battery_at, read_outline
-from oarlock.machine.values.compatibility import checksum
+from oarlock.machine.values.compatibility import Types, checksum
 from oarlock.machine.values.details import Details, with_details
-from oarlock.machine.values.encoded import array_header
+from oarlock.machine.values.encoded import Encoded, array_header, decode_plain
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value
+from oarlock.machine.values.remedies import Remedies
 from oarlock.machine.values.rewritten_fields import rewritten_field
 from oarlock.machine.values.rounding import rounding_in
 from oarlock.machine.values.state_names import names_in
@@ -90,6 +91,7 @@ class StateReader:
         data = bytearray()
         for chunk in chunks:
             data += chunk
+        stored = None
         try:
             stored = self._stored.decode(data)
             check_header(stored, self.methods.name, self.methods.declared)
@@ -99,13 +101,47 @@ class StateReader:
                 )
                 if self._would_misread(stored, state):
                     state = self._from_attributes(data)
-        except DECODE_ERRORS as error:
-            reader = self.methods.name + ("" if self.methods.is_derived else ".restore")
-            raise IncompatibleCode(
-                f"the snapshot does not match {reader}: {error}. "
-                "Run the code that wrote it, or let the annotation accept it"
-            ) from error
+        except (UnknownField, *DECODE_ERRORS) as error:
+            raise self._refusal(error, stored) from None
         return self._decoded(stored, state)
+
+    def _refusal(self, error: Exception, stored: SnapshotContent | None) -> IncompatibleCode:
+        """Return the error for a snapshot that does not match the class. It ends with the lines to write."""
+        methods, problem = self.methods, str(error)
+        if not isinstance(error, UnknownField):
+            problem = (
+                f"the snapshot does not match {methods.name}{'.restore' * (not methods.is_derived)}: {error}"
+            )
+        if stored is not None:
+            classes = [*methods.classes(), *map(type, machines_in(methods.machine))]
+            remedies = Remedies(type(methods.machine), classes, stored.version, problem)
+            with suppress(Exception):  # The refusal stands even if the advice cannot be completed.
+                self._compare(remedies, stored.types, stored.state)
+            if isinstance(error, UnknownField):
+                remedies.remove(error.field)
+            if advice := str(remedies):
+                return IncompatibleCode(
+                    f"{problem}. Run the code that wrote it, or edit this code.\n{advice}"
+                )
+        return IncompatibleCode(f"{problem}. Run the code that wrote it, or let the annotation accept it")
+
+    def _compare(self, remedies: Remedies, written: dict[str, Types], state: msgspec.Raw) -> None:
+        """Compare the types of this state machine and its parts with those of a snapshot."""
+        path = self.methods.path
+        if not self.parts and written.get(path):
+            remedies.compare(self.methods.schema.types, written[path])
+            tree, described = self.methods.codec.tree, self.methods.schema.classes
+            if any(each.cls not in described for each in tree.records):
+                remedies.compare_hidden(tree, decode_plain(state), described)
+        prefix = f"{path}." if path else ""
+        below = [each.removeprefix(prefix) for each in written if each.startswith(prefix) and each != path]
+        if self.parts and below:
+            names = [*dict.fromkeys(each.partition(".")[0] for each in below)]
+            remedies.compare_parts(self.parts, names, type(self.methods.machine))
+        stored = Encoded(state) if self.parts else None
+        for name, part in self.parts.items():
+            if stored is not None and name in stored.names:
+                part._compare(remedies, written, stored.items[stored.names[name]])
 
     def _decoded(self, stored: SnapshotContent, state: Any) -> DecodedSnapshot:
         sessions = Sessions.from_records(stored.now, stored.sessions)
@@ -231,7 +267,7 @@ class StateReader:
         may_differ = (schema.has_fields or schema.validates) and drop is not ignore_drop
         differs = may_differ and not self._is_complete(state, encoded)
         if differs:
-            self._drop_unknown_fields(encoded, drop)
+            self._drop_unknown_fields(encoded, drop, self._retired(content))
         if content is None:
             return state
         state = with_details(state, placed(details, state, encoded))
@@ -246,21 +282,25 @@ class StateReader:
         if problem := rounding_in(encoded, partial(self.methods.encode_state, state)):
             raise IncompatibleCode(f"the snapshot does not match {self.methods.name}: {problem}")
 
-    def _drop_unknown_fields(self, encoded: bytes | msgspec.Raw, drop: Drop) -> None:
+    def _drop_unknown_fields(self, encoded: bytes | msgspec.Raw, drop: Drop, retired: list[str]) -> None:
         derived = cache(partial(self._derived_fields, encoded))
-        for name, value in self.methods.schema.unknown_fields(encoded):
+        for name, value in self.methods.schema.unknown_fields(encoded, retired):
             try:
                 drop(name, value)
             except IncompatibleCode:
                 if (name, unordered(encode_value(value))) not in derived():
                     raise
 
+    def _retired(self, content: SnapshotContent | None) -> list[str]:
+        """Return the names that were retired when a snapshot was written."""
+        declared, version = self.methods.declared, 0 if content is None else content.version
+        return [name for name in declared.retired if declared.is_retired(name, version)]
+
     def _translated(
         self, encoded: bytes | msgspec.Raw, content: SnapshotContent
     ) -> tuple[bytes | msgspec.Raw, Details | None]:
         """Return a stored state and its details as this code would have stored them. Raises `ValueError`."""
-        declared, written = self.methods.declared, content.types.get(self.methods.path, [])
-        retired = [name for name in declared.retired if declared.is_retired(name, content.version)]
+        written, retired = content.types.get(self.methods.path, []), self._retired(content)
         translation = Translation(self.methods.schema.types, written, replicated=True)
         return translation.rewrite(encoded, details_of_part(content, self.methods.path), retired)
 

@@ -17,6 +17,7 @@ from oarlock.machine.snapshots.incremental import is_incremental, own_attributes
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.shells import Path, Shell, at
 from oarlock.machine.values.details import Details, Sharing, details_of, with_details
+from oarlock.machine.values.former_names import by_former_names
 from oarlock.machine.values.graph import Comparison, attributes, has_identity, layout
 
 
@@ -96,14 +97,14 @@ class SliceCheck:
         self._decoded[name] = copy
         if shell.holes:
             self._shells[name] = shell.value
-            if is_incremental(attributes(self._methods.machine)[name]):
+            if is_incremental(_stored_attributes(self._methods.machine)[name]):
                 self._compare([shell.value], [copy])
 
     def restore(self, size: int) -> None:
         """Load the shells into a twin, and compare it with the state machine. Raises `Indivisible`."""
         methods = self._methods
         twin, _ = methods.restored_twin(lambda: self._decoded, size)
-        ours, theirs = dict(attributes(methods.machine)), attributes(twin)
+        ours, theirs = dict(_stored_attributes(methods.machine)), _stored_attributes(twin)
         if twin is None or ours.keys() != theirs.keys() or any(methods.initial.detached()):
             raise Indivisible
         for name, shell in self._shells.items():
@@ -131,6 +132,10 @@ class SliceCheck:
             if is_second and (layout(type(original)).mutable or has_identity(original, copy)):
                 return True
         return False
+
+
+def _stored_attributes(machine: Any) -> dict[str, Any]:
+    return by_former_names(type(machine), attributes(machine))
 
 
 def _details_at(details: Details | None, path: Path) -> Details | None:

@@ -219,9 +219,9 @@ class SliceDecoder:
         record, given = tree.record, dict[str, Any]()
         by_step = {each.own.key or step: each for step, each in details.inner()}
         consume = None if route is None else self._batteries.get(route)
-        for place, key in enumerate(self._keys(tree)):
-            step = 2 * place + 1 if record.style is Style.TYPED_DICT else key
-            own = by_step.pop(step, _NO_DETAILS)
+        for place, stored in enumerate(self._keys(tree)):
+            step = 2 * place + 1 if record.style is Style.TYPED_DICT else stored
+            own, key = by_step.pop(step, _NO_DETAILS), record.current_keys.get(stored, stored)
             if key not in tree.fields:
                 self._drop(key, msgspec.msgpack.decode(self._cursor.take()))
                 continue
@@ -246,7 +246,7 @@ class SliceDecoder:
             return
         for _ in range(count // 2):
             key = msgspec.msgpack.decode(self._cursor.take(), type=str)
-            if tree.record.closed and key not in tree.fields:
+            if tree.record.closed and tree.record.current_keys.get(key, key) not in tree.fields:
                 raise NeedsOnePiece
             yield key
 

@@ -31,6 +31,7 @@ from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece, Route, SliceDecoder
 from oarlock.machine.snapshots.stored_details import stored_details
 from oarlock.machine.values.encoded import header
+from oarlock.machine.values.former_names import by_former_names, current_name
 from oarlock.machine.values.graph import attributes
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.translation import Translation
@@ -136,14 +137,14 @@ class StateStream:
 
 def battery_at(machine: Any, route: Route) -> Any:
     for name in route:
-        machine = getattr(machine, name)
+        machine = getattr(machine, current_name(type(machine), name))
     return machine
 
 
 def _batteries_of(methods: SnapshotMethods) -> list[tuple[Route, Any]]:
     if methods.incremental:
         return [((), methods.machine)]
-    own = dict(attributes(methods.machine)) if methods.is_derived else {}
+    own = by_former_names(type(methods.machine), attributes(methods.machine)) if methods.is_derived else {}
     return [((name,), each) for name, each in own.items() if is_incremental(each)]
 
 

@@ -52,6 +52,7 @@ from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.encoded import array_header, map_header
 from oarlock.machine.values.exactness import Exactness, Proof
+from oarlock.machine.values.former_names import former_names
 from oarlock.machine.values.graph import (
     LEAF,
     Checksums,
@@ -62,6 +63,7 @@ from oarlock.machine.values.graph import (
     layout,
 )
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.renames import store_keys_in_place
 from oarlock.machine.values.schema import Defaults
 from oarlock.machine.values.unordered_checksum import in_order, unordered
 
@@ -153,8 +155,7 @@ class StateWriter:
         """Return `SnapshotContent.settings`."""
         if self.methods.derived is None or not isinstance(state, CapturedPart):
             return {}
-        omitted = {*state.omitted, *self.methods.derived.constants}
-        return {name: each for name, each in self.methods.derived.checksums.items() if name in omitted}
+        return self.methods.derived.omitted_checksums(state.omitted)
 
     def capture_state(self, level: int) -> Stepwise[StateCapture]:
         """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
@@ -250,7 +251,7 @@ class StateWriter:
             self._omit(initial.detached(), inspection)
         changed = {each.path.removeprefix(self.methods.path).lstrip(".") for each in found}
         local = [
-            name
+            former_names(type(twin)).get(name, name)
             for name, each in attributes(twin).items()
             if name in changed and layout(type(each)).kind is LEAF
         ]
@@ -408,7 +409,7 @@ class StateWriter:
                     )
                 sums[self._key_of(part)] = unordered(typed, self.methods.schema.optional)
                 yield
-                if part.twin is not None:
+                if part.twin is not None and self.methods.store_keys(part.twin):
                     columns = columns_of(
                         self.methods.pair.fill(part.twin), self.methods.initial_sums, VALUES_MAX
                     ) | {BYTES: crc32(state)}
@@ -419,6 +420,7 @@ class StateWriter:
                     if not inspection.detailed:
                         whole = self._add_whole(decoded, whole)
                     self._omit(self._check_items(0, items, decoded, inspection), inspection)
+                    store_keys_in_place(self.methods.codec.tree.inner[-1], decoded)
                     walk.add(decoded)
                     raw = crc32(encoded, raw)
                     yield

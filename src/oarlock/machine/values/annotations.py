@@ -6,6 +6,7 @@ import inspect
 import re
 import typing
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 
 TYPE_CHECKING_ADVICE = (
@@ -46,3 +47,13 @@ def _evaluate(annotation: Any, owner: type) -> Any:
         return typing.get_type_hints(holder, names, {}, include_extras=True)["value"]
     except Exception as error:
         return error
+
+
+@lru_cache(maxsize=4096)
+def _annotated_names(cls: Any) -> frozenset[str]:
+    hints = attribute_hints(cls).items()
+    return frozenset(name for name, hint in hints if (typing.get_origin(hint) or hint) is not typing.ClassVar)
+
+
+annotated_names: Callable[[Any], frozenset[str]] = _annotated_names
+"""Returns the attributes of its instances that a class annotates."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import operator
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import accumulate
 from types import GenericAlias
@@ -102,6 +102,7 @@ class MethodSignature:
         self.since = self._versions(since)
         schema = self.results.schema
         self.result_shape, self.converts_result = shape_bits(schema.shape), schema.converts
+        self.converts_result |= self.results.gate.codec.has_renames
         self.result_types, self.immutable_results = schema.types, self.results.immutable
         self._schema = given = Schema(GenericAlias(tuple, tuple(self.annotations)), subclasses=True)
         self.defaults, self.classes, self.validates = given.own_defaults, given.classes, given.validates
@@ -225,9 +226,11 @@ class MethodSignature:
     def _too_deep(self) -> UsageError:
         return UsageError(f"{self.qualname}: an argument is nested more than {DEPTH_MAX} levels deep")
 
-    def unknown_fields(self, raw: Sequence[msgspec.Raw]) -> Iterator[tuple[str, Any]]:
-        """Yield the name and value of each argument field that decoding would drop."""
-        return self._schema.unknown_fields(encode_value(raw))
+    def unknown_fields(
+        self, raw: Sequence[msgspec.Raw], retired: Collection[str] = ()
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the name and value of each argument field that decoding would drop, unless it is retired."""
+        return self._schema.unknown_fields(encode_value(raw), retired)
 
     def omitted_field(self, raw: Sequence[msgspec.Raw]) -> str:
         """Describe a field with a default that an object in the arguments lacks, or return ""."""

@@ -9,6 +9,7 @@ from msgspec import Raw
 
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import ENCODED_TAG, Reader, tags_in
+from oarlock.machine.values.renames import check_renames, has_renames, with_current_names, with_stored_names
 from oarlock.machine.values.tags import Tagger
 from oarlock.machine.values.type_tree import Tree, check, tree_of, with_subclasses
 from oarlock.machine.values.warnings import warn_once
@@ -25,7 +26,8 @@ class Codec:
         decode_untagged: The quickest way to decode what has no tags. For a type that Oarlock 0.3 knows, it
             ignores tags as that release does.
         has_skipped_validators: Whether `load` has returned a value that a validator rejects.
-        is_extended: Whether the type is one that msgspec, and so Oarlock 0.3, cannot decode.
+        has_renames: Whether a field is stored under another name: see `oarlock.machine.values.renames`.
+        is_extended: Whether the type is one that msgspec alone, and so Oarlock 0.3, cannot decode.
 
     Raises:
         TypeError: The values of the type cannot be decoded.
@@ -34,10 +36,14 @@ class Codec:
     def __init__(self, annotation: Any, *, pinned: bool = False) -> None:
         self.tree: Tree = tree_of(annotation)
         check(self.tree)
+        check_renames(self.tree)
         self._known = {each.cls for each in with_subclasses(self.tree)} if pinned else None
         self.decode_untagged: Callable[[bytes | Raw], Any] = self.tree.native or self._read
+        self.has_renames = has_renames(self.tree)
+        if self.has_renames and (native := self.tree.native) is not None:
+            self.decode_untagged = lambda encoded: native(with_current_names(self.tree, encoded))
         self.has_skipped_validators = False
-        self.is_extended = self.tree.native is None
+        self.is_extended = self.tree.native is None or self.has_renames
         self._has_records = bool(self.tree.records)
 
     def tagged(self, value: Any, *, tags: bool = True, untyped: bool = False) -> Any:
@@ -45,9 +51,10 @@ class Codec:
         if not self.is_extended and not (tags and (self._has_records or untyped)):
             return value
         try:
-            return Tagger(self._known, tags=tags, untyped=untyped).visit(self.tree, value)
+            form = Tagger(self._known, tags=tags, untyped=untyped).visit(self.tree, value)
         except RecursionError:  # msgspec gets further. If a tag is missing, the comparison finds that.
-            return value
+            form = value
+        return with_stored_names(self.tree, form) if self.has_renames else form
 
     def encode(self, value: Any) -> bytes:
         return encode_value(self.tagged(value))

@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.values.encoded import Encoded
+from oarlock.machine.values.encoded import ObjectKey, with_object_keys
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.rounding import rounding_of
 from oarlock.machine.values.tags import OPEN, TAG
@@ -35,6 +35,8 @@ class Local(NamedTuple):
     wrapped: Mapping[str, bytes | None] = {}
     """The fields whose default is a `pydantic.Field`, which decoding would take for the value. Each has the
     encoded default inside that, if it is a plain constant."""
+    aliases: Mapping[str, str] = {}
+    """The other name that decoding accepts for each renamed field, with the name that the field has here."""
 
 
 class Node(msgspec.Struct, omit_defaults=True, dict=True):
@@ -148,35 +150,17 @@ def mismatches(
     except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
         # Oarlock 0.3 finds no unknown fields in such a value, and a logged command must not fail anew.
         with suppress(RecursionError, *DECODE_ERRORS):
-            found = _mismatches(_with_object_keys(encoded), reader, writer) if writer else ()
+            found = _mismatches(with_object_keys(encoded), reader, writer) if writer else ()
             yield from (each for each in found if each.problem in SILENT)
         return
     yield from _mismatches(value, reader, writer or [])
-
-
-class _Key(dict[Any, Any]):
-    """An object that is the key of a dictionary."""
-
-    __hash__ = object.__hash__  # type: ignore[assignment]
-
-
-def _with_object_keys(encoded: bytes | msgspec.Raw, is_key: bool = False) -> Any:
-    """Decode a value without its type, even if it has objects as keys."""
-    if not Encoded.is_container(encoded):
-        return msgspec.msgpack.decode(encoded)
-    stored = Encoded(encoded)
-    if stored.is_array:
-        return (tuple if is_key else list)(_with_object_keys(each, is_key) for each in stored.items)
-    pairs = zip(stored.items[::2], stored.items[1::2], strict=True)
-    found = {_with_object_keys(key, True): _with_object_keys(each) for key, each in pairs}
-    return _Key(found) if is_key else found
 
 
 def _mismatches(plain: Any, reader: Types, writer: Types) -> Iterator[Mismatch]:
     left = [(plain, reader[0], writer[0] if writer else ANY)]
     while left:
         value, ours, theirs = left.pop()
-        if type(value) is _Key:
+        if type(value) is ObjectKey:
             value = dict(value)
         if (name := tag_in(value, ours, reader)) is not None:
             if (tagged := tagged_as(name, ours, reader)) is None:
@@ -197,6 +181,8 @@ def _check_value(
         if meant is not ANY:  # otherwise, a model has its own way to encode this type
             yield Mismatch(Problem.REJECTED, f"{value!r:.40} is not of the type {ours.label or ours.kind}")
     elif node.kind in ("record", "array"):
+        if (aliases := node.local.aliases) and type(value) is dict:
+            value = {key if aliases.get(key, key) in value else aliases[key]: value[key] for key in value}
         yield from _check_stored_fields(value, node, meant)
         yield from _check_missing_fields(value, node, meant)
         yield from _check_defaults(value, node, meant, reader, writer)
@@ -572,6 +558,11 @@ def _contains(value: Any, member: Any, meant: Node) -> bool:
     )
 
 
+def is_listed(retired: Collection[str], label: str, field: str) -> bool:
+    """Whether a field is among the retired names, alone or with its class, as in "Order.note"."""
+    return field in retired or f"{label}.{field}" in retired
+
+
 def field_names(meant: Node, node: Node, retired: Collection[str] = ()) -> dict[str, str]:
     """Return the reader's name for each of the writer's fields that it has.
 
@@ -579,13 +570,14 @@ def field_names(meant: Node, node: Node, retired: Collection[str] = ()) -> dict[
     changed. A retired field has not been renamed if the one in its place has a default.
     """
     common = {name: name for name in meant.names if name in node.names}
-    for name, own in (*meant.was.items(), *((old, new) for new, old in node.was.items())):
+    declared = [*meant.was.items(), *((old, new) for new, old in node.was.items())]
+    for name, own in (*declared, *node.local.aliases.items()):
         if name in meant.names and own in node.names and name not in common and own not in common.values():
             common[name] = own
     if meant.kind == node.kind == "array" and len(meant.names) == len(node.names):
         renamed = dict(zip(meant.names, node.names, strict=True))
         is_replaced = any(
-            name in retired and name not in common and own not in node.required
+            is_listed(retired, node.label, name) and name not in common and own not in node.required
             for name, own in renamed.items()
         )
         if common.items() <= renamed.items() and not is_replaced:
@@ -648,7 +640,7 @@ def _is_same_default(name: str, own: str, meant: Node, node: Node, writer: Types
 
 def _checksum_as(default: bytes, source: tuple[Node, Types], target: tuple[Node, Types]) -> int | None:
     """Return the checksum that a default has with another version's enums, or None if they lack a member."""
-    plain = _with_object_keys(default)
+    plain = with_object_keys(default)
     try:
         renumbered = _renumbered(plain, source[0], target[0], source[1], target[1])
     except Untranslatable:

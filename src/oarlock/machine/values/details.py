@@ -21,6 +21,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.values.atoms import ATOMS
+from oarlock.machine.values.former_names import by_former_names, current_name, former_names, is_positional
 from oarlock.machine.values.graph import LEAF, MAP, OBJECT, SEQUENCE, attributes, has_identity, layout
 
 _MAPS: dict[str, Any] = {"Counter": Counter, "OrderedDict": OrderedDict}
@@ -48,13 +49,15 @@ class Details(msgspec.Struct, omit_defaults=True):
     shared: int = 0
     """A number that all occurrences of one object have in common."""
     key: str = ""
-    """The name under which the value is stored, if it is a field of a `Struct` that renames its fields."""
+    """The name under which the value is stored, if it is a field that is stored under another name."""
     tagged: bytes = b""
     """Of a whole result: its encoding with tags, which replaces the one that Oarlock 0.3 reads."""
     verbatim: bool = False
     """Of a whole result: whether its fields must keep their values, whatever `__post_init__` does."""
     refusal: str = ""
     """Of a whole result: how it would change, so that the caller must not take it."""
+    place: int = 0
+    """Of a renamed field in an array: its number, from 1, for a reader that does not know its new name."""
 
 
 _NONE = Details()
@@ -158,17 +161,28 @@ def zone_of(value: datetime) -> Details | None:
 
 
 def add_keys(found: Details, value: Any) -> None:
-    """Set `Details.key` for the fields of a value."""
+    """Set `Details.key` and `Details.place` for the fields of a value."""
+    inner, keys = found.inner or {}, dict[str, str]()
     if isinstance(value, msgspec.Struct) and value.__struct_fields__ != value.__struct_encode_fields__:
-        for name, key in zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True):
-            if found.inner and name in found.inner:
-                found.inner[name].key = key
+        keys = dict(zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True))
+    if (former := former_names(type(value))) and is_positional(type(value)):
+        names = getattr(value, "_fields", None) or value.__struct_fields__
+        for name in former.keys() & inner.keys():
+            inner[name].place = names.index(name) + 1
+    else:
+        keys |= former
+    for name, key in keys.items():
+        if name in inner:
+            inner[name].key = key
 
 
 def unset_fields(value: Any) -> list[str] | None:
     """Return `Details.unset` of a value."""
     given = getattr(value, "__pydantic_fields_set__", None)
-    return None if given is None else [*filterfalse(given.__contains__, value.__dict__)] or None
+    if given is None or not (unset := [*filterfalse(given.__contains__, value.__dict__)]):
+        return None
+    former = former_names(type(value))
+    return [former.get(name, name) for name in unset] if former else unset
 
 
 def _own_attributes(found: Details, value: Any, ours: dict[str, Any], theirs: dict[str, Any]) -> list[Any]:
@@ -181,6 +195,8 @@ def _own_attributes(found: Details, value: Any, ours: dict[str, Any], theirs: di
             found.extra = (found.extra or {}) | {name: deepcopy(one)}
         elif type(one) not in ATOMS:
             pairs.append((name, one, other))
+    if found.extra:
+        found.extra = by_former_names(type(value), found.extra)
     return pairs
 
 
@@ -242,6 +258,9 @@ class _Pass(NamedTuple):
 def _apply(value: Any, details: Details, how: _Pass) -> Any:
     if details.unset and (given := getattr(value, "__pydantic_fields_set__", None)):
         given.difference_update(details.unset)
+        for name, former in former_names(type(value)).items():
+            if former in details.unset:
+                given.discard(name)
         if not (details.inner or details.extra or details.shared):
             return value
     cls = type(value)
@@ -269,9 +288,8 @@ def _apply_to_object(value: Any, details: Details, how: _Pass) -> Any:
     cls, inner = type(value), details.inner or {}
     known = attributes(value) if inner else {}
     new = {name: _apply(known[name], inner[name], how) for name in known if name in inner}
-    new |= {
-        name: each for name, each in (details.extra or {}).items() if how.trusted or _is_undeclared(cls, name)
-    }
+    extra = {current_name(cls, name): each for name, each in (details.extra or {}).items()}
+    new |= {name: each for name, each in extra.items() if how.trusted or _is_undeclared(cls, name)}
     for name, each in new.items():
         if not how.as_0_3 and _is_slot(cls, name):
             object.__setattr__(value, name, each)

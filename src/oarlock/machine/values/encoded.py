@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+import msgspec
 from msgspec import Raw
 
 from oarlock.decoders import msgpack_decoder
@@ -57,6 +60,32 @@ class Encoded:
         if isinstance(step, int):
             return step if 0 <= step < len(self.items) else None
         return self.names.get(step)
+
+
+class ObjectKey(dict[Any, Any]):
+    """An object that is the key of a dictionary."""
+
+    __hash__ = object.__hash__  # type: ignore[assignment]
+
+
+def decode_plain(encoded: bytes | Raw) -> Any:
+    """Like `with_object_keys`, but much faster for a value without such keys."""
+    try:
+        return msgspec.msgpack.decode(encoded)
+    except (TypeError, msgspec.DecodeError):
+        return with_object_keys(encoded)
+
+
+def with_object_keys(encoded: bytes | Raw, is_key: bool = False) -> Any:
+    """Decode a value without its type, even if it has objects as keys."""
+    if not Encoded.is_container(encoded):
+        return msgspec.msgpack.decode(encoded)
+    stored = Encoded(encoded)
+    if stored.is_array:
+        return (tuple if is_key else list)(with_object_keys(each, is_key) for each in stored.items)
+    pairs = zip(stored.items[::2], stored.items[1::2], strict=True)
+    found = {with_object_keys(key, True): with_object_keys(each) for key, each in pairs}
+    return ObjectKey(found) if is_key else found
 
 
 def tag_of(raw: bytes | Raw) -> str:

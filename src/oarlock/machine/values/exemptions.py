@@ -17,6 +17,7 @@ from uuid import UUID
 
 from oarlock.machine.values.atoms import FLOAT_INTEGER_MAX
 from oarlock.machine.values.records import Style
+from oarlock.machine.values.renames import has_renames
 from oarlock.machine.values.round_trip import is_plain
 from oarlock.machine.values.type_tree import Kind, Tree
 
@@ -33,7 +34,7 @@ def exemption_test(tree: Tree) -> Test | None:
     Return None if no value needs them. That is so for scalars, and for lists, tuples and sets of them:
     whatever decodes as such a type is the value itself, or a listed conversion.
     """
-    return _never if tree.native is None else _test(tree, {})
+    return _never if tree.native is None or has_renames(tree) else _test(tree, {})
 
 
 def _never(value: Any) -> bool:

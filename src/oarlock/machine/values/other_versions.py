@@ -42,9 +42,12 @@ class OtherVersions:
     def __init__(self) -> None:
         self._known: dict[tuple[str, int], Types | None] = {}
         """By command and shape. The types are None if they cannot be misread."""
+        self.parameters: dict[str, Types] = {}
+        """The parameters of each command in the first other version that was known."""
 
     def learn(self, ours: Mapping[str, Types], theirs: Mapping[str, Types]) -> None:
         """Note a version's parameters, for the entries that are yet to be applied."""
+        self.parameters = self.parameters or dict(theirs)
         for name in ours.keys() & theirs.keys():
             own, written = ours[name], theirs[name]
             for shape in checksum(written) or 1, translated_shape(written):

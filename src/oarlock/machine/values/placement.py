@@ -26,6 +26,7 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.compatibility import Untranslatable
 from oarlock.machine.values.details import Details
 from oarlock.machine.values.encoded import Encoded, Step, tag_of
+from oarlock.machine.values.former_names import current_name, former_names, is_positional
 from oarlock.machine.values.graph import OBJECT, attributes, layout
 from oarlock.machine.values.pydantic_models import encode_value, fields_of, is_model, is_serialized
 from oarlock.machine.values.tags import OPEN, TAG
@@ -104,10 +105,11 @@ def _items_of(value: Any) -> Sequence[Any]:
 
 
 def _stored_names(value: Any) -> dict[Any, str]:
-    """Return the name under which each field of a `Struct` is stored."""
-    if not isinstance(value, msgspec.Struct):
-        return {}
-    return dict(zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True))
+    """Return the name under which each field is stored, for a `Struct` or a class with renamed fields."""
+    former = {} if is_positional(type(value)) else former_names(type(value))
+    if isinstance(value, msgspec.Struct):
+        return {**dict(zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True)), **former}
+    return {name: former.get(name, name) for name in attributes(value)} if former else {}
 
 
 class _Level(NamedTuple):
@@ -176,6 +178,8 @@ def _fields(value: Any, stored: Encoded) -> dict[int, _Slot] | None:
     own = attributes(value)
     names = _stored_names(value) or {name: name for name in own}
     first = int(isinstance(value, msgspec.Struct) and value.__struct_config__.tag is not None)
+    # A value may have been stored between a rename and its declaration.
+    names |= {name: name for name in former_names(type(value)) if name in stored.names and name in names}
     positions = map(stored.names.get, names.values()) if stored.is_map else range(first, len(stored.items))
     return {
         position: _Slot(name, own[name])
@@ -193,7 +197,7 @@ def _inner(details: Details, value: Any, stored: Encoded, slots: dict[int, _Slot
         own = {}  # the writer's attributes had the stored names
     found: dict[Step, Details] = {}
     for step, each in (details.inner or {}).items():
-        name = each.key or step
+        name = _name_of(step, each, value)
         position = name if isinstance(name, int) else stored.names.get(name)
         if name in own and _is_attribute(name, each, stored, keys):
             found[name] = replace(each)
@@ -204,6 +208,17 @@ def _inner(details: Details, value: Any, stored: Encoded, slots: dict[int, _Slot
         elif position is None and isinstance(name, str) and (stored.is_array or not each.key):
             _check_gone(name, value, stored, slots)
     return found
+
+
+def _name_of(step: Step, details: Details, value: Any) -> Step:
+    """Return the name that a step stands for. The reader or the writer may have renamed an array's field."""
+    name = details.key or step
+    if isinstance(name, int) or not is_positional(type(value)) or name in attributes(value):
+        return name
+    fields = getattr(value, "_fields", None) or getattr(value, "__struct_fields__", ())
+    if 0 < details.place <= len(fields) and not details.key:
+        return str(fields[details.place - 1])
+    return current_name(type(value), name)
 
 
 def _is_attribute(name: Step, details: Details, stored: Encoded, keys: dict[Any, str]) -> bool:

@@ -20,8 +20,9 @@ from oarlock.machine.values import pydantic_models
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.pydantic_models import encode_value, from_fields
 from oarlock.machine.values.records import Style
+from oarlock.machine.values.renames import with_current_names
 from oarlock.machine.values.spelling import Spelling
-from oarlock.machine.values.tags import COLLECTIONS, LITERALS, TAG, VALUE, name_of
+from oarlock.machine.values.tags import COLLECTIONS, LITERALS, TAG, VALUE, named
 from oarlock.machine.values.type_tree import Kind, Tree, leaves_of, tree_of
 
 ENCODED_TAG = encode_value(TAG)
@@ -47,7 +48,7 @@ class Reader:
 
     def read(self, tree: Tree, encoded: bytes | Raw, path: str = "$") -> Any:
         """Return a value. Raises what msgspec or a validator would."""
-        data = bytes(encoded)
+        data = bytes(encoded if self._depth else with_current_names(tree, encoded))
         has_tags = ENCODED_TAG in data and (bool(tree.records) or (self._untyped and tree.has_untyped))
         is_simple = not (has_tags or (self._verbatim and tree.has_code))
         if self._model is not None and (tree.kind is Kind.LEAF or is_simple):
@@ -232,26 +233,9 @@ def _check_length(tree: Tree, value: Any, path: str) -> None:
                 raise ValidationError(f"the length {len(value)} is out of range - at `{path}`")
 
 
-def named(tree: Tree, name: str) -> Tree | None:
-    """Return the type that a tag names in the place of a record or a union, or None."""
-    if ("named", name) in tree.memo:
-        return tree.memo["named", name]  # type: ignore[no-any-return]
-    records = [
-        each for each in (tree.inner if tree.kind is Kind.CHOICE else [tree]) if each.kind is Kind.RECORD
-    ]
-    found = {each.cls: each for each in records if name_of(each) == name}
-    for each in [] if found else records:
-        if (cls := each.subclasses().get(name)) is not None and (own := each.for_class(cls)) is not None:
-            found.setdefault(cls, own)
-    if len(found) != 1:
-        return None
-    [tree.memo["named", name]] = found.values()
-    return next(iter(found.values()))
-
-
 def tags_in(tree: Tree, encoded: bytes | Raw, *, untyped: bool = False) -> Iterator[tuple[str, Tree | None]]:
     """Yield the name and the type of each tag. Text that only looks like a tag does not count."""
-    left = [(tree, bytes(encoded))]
+    left = [(tree, bytes(with_current_names(tree, encoded)))]
     while left:
         tree, data = left.pop()
         if ENCODED_TAG not in data or not (is_map(data) or is_array(data)):
@@ -332,7 +316,7 @@ def parts_of(tree: Tree, data: bytes, is_tagged: bool) -> Iterator[tuple[Any, Ra
             if _decode_plain(part) != own_tag[1]:
                 raise ValidationError(f"Invalid value {_decode_plain(part)!r:.100} of `{key}`")
         elif key != TAG:
-            yield key, part
+            yield tree.record.current_keys.get(key, key), part
 
 
 def tag_of(data: bytes) -> str | None:

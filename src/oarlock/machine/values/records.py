@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import NODEFAULT
 
+from oarlock.machine.values.former_names import former_names
 from oarlock.machine.values.pydantic_models import Incomplete, is_model
 from oarlock.machine.values.type_variables import class_hints
 
@@ -28,7 +29,7 @@ class Style(enum.Enum):
 class Field(NamedTuple):
     name: str
     key: str
-    """The name under which the field is stored."""
+    """The name under which msgspec or Pydantic encodes the field."""
     annotation: Any
     required: bool
     default: Any = NODEFAULT
@@ -61,6 +62,9 @@ class Record:
     Attributes:
         has_code: Whether building an instance runs the application's code, which may change or reject it.
         computed: The attributes that `__post_init__` assigns.
+        stored_keys: The stored name of each renamed field, by its key. A record that is stored by position
+            has none.
+        current_keys: The key of each renamed field, by its former name.
 
     Raises:
         TypeError, NameError: The fields' annotations cannot be used.
@@ -73,6 +77,8 @@ class Record:
         self.names = frozenset(each.name for each in self.fields)
         config: Any = getattr(self.cls, "__struct_config__", None)
         self.by_position: bool = style is Style.NAMED_TUPLE or (config is not None and config.array_like)
+        self.current_keys = _current_keys(self.cls, self.fields)
+        self.stored_keys = {} if self.by_position else {key: each for each, key in self.current_keys.items()}
         self.closed: bool = config is not None and config.forbid_unknown_fields
         self.own_tag: tuple[str, Any] | None = None
         """The field and the value with which msgspec tags a `Struct`."""
@@ -148,6 +154,12 @@ class Record:
 
 
 _HOOKS = {Style.DATACLASS: "__post_init__", Style.STRUCT: "__post_init__", Style.ATTRS: "__attrs_post_init__"}
+
+
+def _current_keys(cls: Any, fields: list[Field]) -> dict[str, str]:
+    former, keys = former_names(cls), {each.key for each in fields}
+    renamed = {former[each.name]: each.key for each in fields if each.name in former}
+    return {stored: key for stored, key in renamed.items() if stored not in keys}
 
 
 def _hook_of(cls: Any, style: Style) -> Callable[[Any], Any] | None:

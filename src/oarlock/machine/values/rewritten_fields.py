@@ -9,6 +9,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.compatibility import checksum
+from oarlock.machine.values.renames import with_current_names
 from oarlock.machine.values.spelling import Spelling
 from oarlock.machine.values.type_tree import Tree
 
@@ -20,6 +21,7 @@ def rewritten_field(tree: Tree, stored: bytes | msgspec.Raw, again: bytes) -> st
     """
     if not _differing_field(stored, again, None):  # Most states need no parsing of their texts.
         return ""
+    stored, again = with_current_names(tree, stored), bytes(with_current_names(tree, again))
     return _differing_field(stored, again, Spelling(tree))
 
 

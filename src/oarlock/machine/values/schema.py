@@ -17,8 +17,10 @@ from msgspec import inspect as types
 from msgspec.structs import replace
 
 from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.compatibility import Local, Node, Problem, Types, checksum, mismatches
+from oarlock.machine.values.compatibility import Local, Node, Problem, Types, checksum, is_listed, mismatches
+from oarlock.machine.values.former_names import former_names
 from oarlock.machine.values.pydantic_models import encode_value, is_model, is_serialized
+from oarlock.machine.values.renames import encode_default
 from oarlock.machine.values.type_info import info_of
 from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
 from oarlock.machine.values.wrapped_defaults import is_wrapped, plain_default
@@ -153,10 +155,12 @@ class Schema:
         """The classes with fields that values may contain."""
         return [getattr(each, "__origin__", each) for each in self._records]
 
-    def unknown_fields(self, encoded: bytes | msgspec.Raw) -> Iterator[tuple[str, Any]]:
-        """Yield the name and plain value of each field in encoded data that decoding would drop."""
+    def unknown_fields(
+        self, encoded: bytes | msgspec.Raw, retired: Collection[str] = ()
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the name and plain value of each field that decoding would drop, unless it is retired."""
         for each in mismatches(encoded, self.types) if self._records else ():
-            if each.problem is Problem.DROPPED:
+            if each.problem is Problem.DROPPED and not is_listed(retired, each.label, each.field):
                 yield each.field, each.value
 
     def _visit(self, info: Any, outer: Node) -> str:
@@ -193,7 +197,7 @@ class Schema:
         cls = info.cls
         node.closed = cls.model_config.get("extra") == "forbid"
         shape = self._visit_record(info, node, _model_fields(cls))
-        for name, place in zip(node.names, node.inner, strict=True):
+        for name, place in zip(cls.model_fields, node.inner, strict=True):
             if self.types[place].kind in ("any", "literal") and not is_serialized(cls, name):
                 self.types[place].hidden = self._hidden_enums(
                     [("", tree_of(cls.model_fields[name].annotation))]
@@ -208,7 +212,10 @@ class Schema:
         if (tag := getattr(info, "tag", None)) is not None:
             node.tag, node.names, node.values = tag, [info.tag_field], [[]]
             self._visit(types.StrType() if isinstance(tag, str) else types.IntType(), node)
-        shapes = []
+        cls, shapes = get_origin(info.cls) or info.cls, []
+        aliases = _aliases(cls, fields, node)
+        if aliases and node.kind == "record":
+            fields = _as_stored(info, fields, aliases)
         for field in fields:
             name, factory = field.encode_name, field.default_factory
             key = len(node.names) if node.kind == "array" else name
@@ -224,8 +231,7 @@ class Schema:
             if isinstance(info, types.DataclassType) and factory is msgspec.NODEFAULT:
                 self.optional.setdefault(name, []).append(sums[0])
                 self.converts, self.ordered = True, False
-        cls = get_origin(info.cls) or info.cls
-        node.local = _local(cls, fields, cls in self._in_models)
+        node.local = _local(cls, fields, cls in self._in_models)._replace(aliases=aliases)
         if node.kind == "array":
             node.was = _previous_names(cls, node.names)
         return f"{{{','.join(shapes)}}}"
@@ -251,7 +257,8 @@ def _node(info: Any) -> Node:
 
 def _fields_with_places(tree: Tree, place: str) -> list[tuple[str, Tree]]:
     """Return the type of each field of a record, with the name of the innermost key above its values."""
-    cls, fields = tree.cls, [(key, inner) for key, (_, inner) in tree.fields.items()]
+    cls, stored = tree.cls, tree.record.stored_keys
+    fields = [(stored.get(key, key), inner) for key, (_, inner) in tree.fields.items()]
     is_keyless = tree.is_model and (cls.__pydantic_root_model__ or is_serialized(cls, ""))
     return [(place, inner) for _, inner in fields] if is_keyless or tree.record.by_position else fields
 
@@ -263,19 +270,20 @@ def _plain_fields(model: Any) -> list[tuple[str, Tree]]:
         if is_serialized(model, "")
         else [each for each in model.model_fields if not is_serialized(model, each)]
     )
-    is_root = model.__pydantic_root_model__
-    return [("" if is_root else name, tree_of(model.model_fields[name].annotation)) for name in names]
+    places = {"root": ""} if model.__pydantic_root_model__ else former_names(model)
+    return [(places.get(name, name), tree_of(model.model_fields[name].annotation)) for name in names]
 
 
 def _local(cls: Any, fields: Collection[types.Field], is_in_model: bool) -> Local:
     transient = [name for name, each in getattr(cls, "__dataclass_fields__", {}).items() if not each.init]
     if is_model(cls):
         transient += [name for name, each in cls.model_fields.items() if each.exclude]
+    transient += [stored for name, stored in former_names(cls).items() if name in transient]
     defaults = {}
     for each in fields:
         if isinstance(each.default, tuple | frozenset | msgspec.Struct) or is_dataclass(each.default):
             with suppress(Exception):  # The default cannot be stored.
-                defaults[each.encode_name] = encode_value(each.default)
+                defaults[each.encode_name] = encode_default(each.default)
     return Local(transient, defaults, {} if is_in_model else _wrapped_defaults(cls, fields))
 
 
@@ -294,6 +302,22 @@ def _is_computed(cls: Any, field: types.Field) -> bool:
     """Whether `__post_init__` replaces the default of a field that is no parameter of the constructor."""
     tree = tree_of(cls)
     return field.default.init is False and tree.kind is Kind.RECORD and field.name in tree.record.computed
+
+
+def _aliases(cls: Any, fields: Collection[types.Field], node: Node) -> dict[str, str]:
+    """Return `Local.aliases`. An array is described by its current names, and a record by its stored ones."""
+    former, keys = former_names(cls), {each.encode_name for each in fields}
+    pairs = [(each.encode_name, former[each.name]) for each in fields if each.name in former]
+    pairs = [(key, stored) for key, stored in pairs if stored not in keys]
+    return dict(pairs) if node.kind == "record" else {stored: key for key, stored in pairs}
+
+
+def _as_stored(info: Any, fields: Iterable[types.Field], stored: dict[str, str]) -> list[types.Field]:
+    """Return the fields of a record as they were described before some were renamed."""
+    found = [replace(each, encode_name=stored.get(each.encode_name, each.encode_name)) for each in fields]
+    if isinstance(info, types.TypedDictType) and tree_of(info.cls).native is not None:
+        found.sort(key=lambda each: each.encode_name)  # msgspec sorts these.
+    return found
 
 
 def _previous_names(cls: Any, names: Collection[str]) -> dict[str, str]:
@@ -345,7 +369,7 @@ def _default_checksums(field: types.Field) -> list[int]:
         ):
             default = factory()
         is_whole = type(default) is int and isinstance(field.type, types.FloatType)
-        return [checksum(default), *([checksum(float(default))] if is_whole else [])]
+        return [crc32(encode_default(default)), *([checksum(float(default))] if is_whole else [])]
     except Exception:  # there is no default, or it cannot be stored
         return []
 

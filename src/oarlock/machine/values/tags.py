@@ -205,6 +205,23 @@ def name_of(record: Tree) -> str:
     return f"{record.cls.__name__}{OPEN if record.record.style is Style.TYPED_DICT else ''}"
 
 
+def named(tree: Tree, name: str) -> Tree | None:
+    """Return the type that a tag names in the place of a record or a union, or None."""
+    if ("named", name) in tree.memo:
+        return tree.memo["named", name]  # type: ignore[no-any-return]
+    records = [
+        each for each in (tree.inner if tree.kind is Kind.CHOICE else [tree]) if each.kind is Kind.RECORD
+    ]
+    found = {each.cls: each for each in records if name_of(each) == name}
+    for each in [] if found else records:
+        if (cls := each.subclasses().get(name)) is not None and (own := each.for_class(cls)) is not None:
+            found.setdefault(cls, own)
+    if len(found) != 1:
+        return None
+    [tree.memo["named", name]] = found.values()
+    return next(iter(found.values()))
+
+
 def alternative_for(choice: Tree, value: Any) -> Tree | None:
     """Return the alternative of a union that a container or a record belongs to, or None."""
     by_class = {each.cls: each for each in reversed(choice.inner)}
@@ -281,13 +298,14 @@ def _would_lose_fields(tree: Tree, value: Any, fields: dict[str, Any]) -> bool:
         return False
     # A private field that has its default, or that the class computes, needs no tag and no feature level.
     return not all(
-        each.name in tree.record.computed or _is_default(fields[each.key], each.default, each.factory)
+        each.name in tree.record.computed or is_default(fields[each.key], each.default, each.factory)
         for each in tree.record.fields
         if each.name.startswith("_") and each.key in fields
     )
 
 
-def _is_default(value: Any, default: Any, factory: Any) -> bool:
+def is_default(value: Any, default: Any, factory: Any) -> bool:
+    """Whether a field has its default."""
     if factory in (list, dict, set):
         return type(value) is factory and not value
     return value is default or (type(value) in ATOMS and type(value) is type(default) and value == default)

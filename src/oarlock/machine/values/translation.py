@@ -30,6 +30,7 @@ from oarlock.machine.values.compatibility import (
     hidden_enums,
     hidden_renumbering,
     invented_default,
+    is_listed,
     keeps_members,
     known_default,
     member_value,
@@ -74,7 +75,7 @@ class Translation:
     """
 
     def __init__(self, reader: Types, writer: Types, *, replicated: bool = False) -> None:
-        self._reader, self._writer, self._replicated = _distinct(reader), _distinct(writer), replicated
+        self._reader, self._writer, self._replicated = distinct(reader), distinct(writer), replicated
         self._is_same = reader == writer
         self._affected = self._affected_pairs() if writer and not self._is_same else set()
 
@@ -304,7 +305,7 @@ class Translation:
         """Add the fields that a record lacks, and for which the reader's default would be wrong."""
         names = field_names(meant, node, retired)
         for name, own in names.items():
-            if own not in fields and name not in retired:
+            if own not in fields and not is_listed(retired, node.label, name):
                 fields |= self._omitted(name, own, meant, node)
         for name in node.fresh if self._replicated else ():
             if name not in fields and name not in names.values():
@@ -341,7 +342,8 @@ class Translation:
         return items
 
 
-def _distinct(types: Types) -> Types:
+def distinct(types: Types) -> Types:
+    """Return copies of some types that are compared by identity, and so can be keys."""
     copies: Types = [_Type(**asdict(each)) for each in types]
     for copy, each in zip(copies, types, strict=True):
         copy.local = each.local
@@ -404,7 +406,7 @@ def _unknown_tail(
         return [*unknown.values()]
     defaults = dict(zip(meant.names, meant.values, strict=False))
     for name, each in unknown.items():
-        if name not in retired and checksum(Raw(each.raw)) not in defaults.get(name, ()):
+        if not is_listed(retired, node.label, name) and checksum(Raw(each.raw)) not in defaults.get(name, ()):
             raise Untranslatable(
                 f"{node.label} has no field {name!r:.100}: keep the field, or declare it as retired to "
                 "delete its values. If you have renamed it, give the class the attribute "

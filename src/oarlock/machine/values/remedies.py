@@ -1,0 +1,340 @@
+"""`Remedies`: the lines of code with which a changed class can read what its earlier version has stored.
+
+This only words a refusal, and never decides one. It compares all of both versions' types, so that the next
+start does not fail for another change. Where a field is gone and a similar one is new, it suggests a rename.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Mapping
+
+from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.values.compatibility import Node, Types, changed_default, field_names, is_listed
+from oarlock.machine.values.former_names import DECLARATION, former_names
+from oarlock.machine.values.pydantic_models import is_model
+from oarlock.machine.values.renames import records_in
+from oarlock.machine.values.schema import Schema
+from oarlock.machine.values.tags import TAG
+from oarlock.machine.values.translation import distinct
+from oarlock.machine.values.type_tree import Tree
+from oarlock.machine.versions import declared_by
+
+_RECORDS = ("record", "array")
+_FORMS = {
+    **dict.fromkeys(("record", "map"), "map"),
+    **dict.fromkeys(("array", "list", "tuple"), "array"),
+}
+"""The kinds of types that are stored as containers."""
+_PARSED = ("decimal", "uuid", "datetime", "date", "time", "timedelta")
+"""The kinds of types that can be stored as text."""
+_ANNOTATIONS = {"none": "None", "any": "Any", "decimal": "Decimal", "uuid": "UUID", "map": "dict"}
+_DEFAULTS = {
+    "int": "0",
+    "float": "0.0",
+    "bool": "False",
+    "str": '""',
+    "bytes": 'b""',
+    "decimal": "Decimal(0)",
+}
+_NAMES_MAX = 20
+"""The stored types may come from another member, so a message lists only so many lines for each class."""
+
+
+class Remedies:
+    """Collects the edits for one refusal.
+
+    Args:
+        machine: The class of the state machine.
+        classes: The classes that the new types describe.
+        version: The cluster's version of the state machine when the values were stored.
+        problem: What has failed. A change that only some values fail for counts if this text names it.
+    """
+
+    def __init__(self, machine: type, classes: Iterable[type], version: int, problem: str) -> None:
+        self._machine, self._version, self._problem = machine, version, problem
+        self._classes = {each.__name__: each for each in (*classes, machine)}
+        declared = declared_by(machine)
+        self._retired = [name for name in declared.retired if declared.is_retired(name, version)]
+        self._removed: dict[str, None] = {}
+        self._renamed: dict[str, dict[str, str]] = {}
+        """The former name of each new field, by the name of its class."""
+        self._lines: dict[str, dict[str, str]] = {}
+        """The line for each field or parameter, by the place where it belongs."""
+        self._notes: dict[str, None] = {}
+
+    def compare(self, reader: Types, writer: Types) -> None:
+        """Add the edits for the values of one type."""
+        reader, writer = distinct(reader), distinct(writer)
+        left, seen = [(writer[0], reader[0])], set[tuple[Node, Node]]()
+        while left:
+            meant, node = left.pop()
+            if (meant, node) in seen:
+                continue
+            seen.add((meant, node))
+            if meant.kind in _RECORDS and node.kind in _RECORDS and node.values:
+                names = self._compare_records(meant, node, writer, reader).items()
+                left += [(_type_of(name, meant, writer), _type_of(own, node, reader)) for name, own in names]
+            elif meant.kind == node.kind == "enum":
+                self._compare_enums(meant, node)
+            elif "union" in (meant.kind, node.kind):
+                left += _counterparts(_alternatives(meant, writer), _alternatives(node, reader))
+            else:
+                left += [
+                    (writer[one], reader[own]) for one, own in zip(meant.inner, node.inner, strict=False)
+                ]
+            subclasses = {reader[each].label: reader[each] for each in node.subclasses}
+            stored = (writer[each] for each in meant.subclasses)
+            left += [(each, subclasses[each.label]) for each in stored if each.label in subclasses]
+
+    def compare_hidden(self, tree: Tree, plain: object, described: Collection[type]) -> None:
+        """Add the edits for the records in a stored value that only Pydantic knows, going by their keys."""
+        stored: dict[Tree, dict[str, None]] = {}
+        for record, each in records_in(tree, plain):
+            if record.cls not in described and type(each) is dict:
+                stored.setdefault(record, {}).update(dict.fromkeys(key for key in each if key != TAG))
+        for record, keys in stored.items():
+            self._classes.setdefault(record.cls.__name__, record.cls)
+            writer = [Node("record", [1] * len(keys), [*keys]), Node("any")]
+            self.compare(Schema(record.annotation).types, writer)
+
+    def compare_parts(self, ours: Collection[str], theirs: Collection[str], owner: type) -> None:
+        """Add the edits for the parts of one state machine."""
+        gone = [name for name in theirs if name not in ours and name not in self._retired]
+        new = [name for name in ours if name not in theirs]
+        self._classes.setdefault(owner.__name__, owner)
+        for name, own in zip(gone, new, strict=False):
+            self._renamed.setdefault(owner.__name__, {})[self._current(owner.__name__, own)] = name
+        self._removed |= dict.fromkeys(gone[len(new) :])
+
+    def compare_commands(self, ours: Mapping[str, Types], theirs: Mapping[str, Types]) -> None:
+        """Add the edits for the logged calls of another version, given the parameters of each command."""
+        new = [name for name in ours if name not in theirs and not name.startswith(BUILT_IN)]
+        for name, writer in theirs.items():
+            if name in ours:
+                self._compare_parameters(name, ours[name], writer)
+            elif not (name.startswith(BUILT_IN) or name in self._retired):
+                for heir in [each for each in new if len(ours[each][0].names) == len(writer[0].names)][:1]:
+                    new.remove(heir)
+                    self._notes["It looks as if you have renamed a command"] = None
+                    self._add_line(f"Above {heir}", "", f'@oarlock.command(was="{name.rpartition(".")[2]}")')
+
+    def _compare_parameters(self, command: str, reader: Types, writer: Types) -> None:
+        self.compare(reader, writer)
+        place, (meant, node) = f"Among the parameters of {command}", (writer[0], reader[0])
+        for position, name in enumerate(node.names):
+            after = reader[node.inner[position]]
+            if position >= len(meant.names):
+                if name in node.required:
+                    self._add_line(place, name, f"{name}: {self._with_default(after, reader)}")
+            elif not _accepts(after, before := writer[meant.inner[position]], reader, writer):
+                self._add_line(place, name, f"{name}: {self._with_stored(before, after, writer, reader)}")
+        for name, each in list(zip(meant.names, meant.inner, strict=True))[len(node.names) :]:
+            self._notes["The log still has the arguments of a parameter that is gone"] = None
+            annotation = _annotation(writer[each], writer).removesuffix(" | None")
+            self._add_line(place, name, f"{name}: {annotation} | None = None")
+
+    def remove(self, name: str) -> None:
+        """Add a field that is gone, unless the types have explained it."""
+        known = [each.rpartition(".")[2] for each in self._removed]
+        known += [each for renamed in self._renamed.values() for each in renamed.values()]
+        if name not in known:
+            self._removed[name] = None
+
+    def _compare_records(self, meant: Node, node: Node, writer: Types, reader: Types) -> dict[str, str]:
+        """Add the edits for the fields of one class. Return the reader's name for each stored field."""
+        label, common = node.label, field_names(meant, node, self._retired)
+        gone = [name for name in meant.names if name not in common]
+        new = [name for name in node.names if name not in common.values()]
+        for name in [name for name in gone if not is_listed(self._retired, label, name)]:
+            stored = _type_of(name, meant, writer)
+            heirs = [
+                (abs(node.names.index(own) - meant.names.index(name)), own)
+                for own in new
+                if _accepts(_type_of(own, node, reader), stored, reader, writer)
+            ]
+            if heirs:
+                _, heir = min(heirs)  # Among several, the one in the nearest place is the most likely.
+                common[name] = heir
+                self._renamed.setdefault(label, {})[self._current(label, heir)] = name
+                new.remove(heir)
+            else:
+                self._removed[f"{label}.{name}"] = None
+        for name in new:
+            if name in node.required or name in node.fresh:
+                self._add_default(label, name, _type_of(name, node, reader), reader)
+        for name, own in common.items():
+            before, after = _type_of(name, meant, writer), _type_of(own, node, reader)
+            is_named = self._current(label, own) in self._problem
+            if not _accepts(after, before, reader, writer, surely=is_named):
+                self._add_field(label, own, self._with_stored(before, after, writer, reader))
+            elif (text := changed_default(name, meant, node, writer, reader)) and text in self._problem:
+                self._removed[f"{label}.{name}"] = None
+        return common
+
+    def _compare_enums(self, meant: Node, node: Node) -> None:
+        members = dict(zip(meant.names, meant.values, strict=True))
+        for name, value in members.items():
+            if name in node.names or (value in node.values and name not in self._problem):
+                continue
+            self._notes["Stored values need their enum members"] = None
+            heirs = [own for own, each in zip(node.names, node.values, strict=True) if each == value]
+            if heirs and heirs[0] not in members:
+                self._notes[f"{name} becomes an alias, which is only right if you have renamed it"] = None
+                self._add_line(_body_of(node.label), name, f"{name} = {heirs[0]}")
+            else:
+                self._add_line(
+                    _body_of(node.label), name, f"{name} = {_literal(_unused(node) if heirs else value)}"
+                )
+
+    def _add_default(self, label: str, name: str, node: Node, types: Types) -> None:
+        cls = self._classes.get(label, object)
+        if node.kind == "any" and is_model(
+            cls
+        ):  # The description omits the type of a field with constraints.
+            types = Schema(cls.model_fields[self._current(label, name)].annotation).types  # type: ignore[attr-defined]
+            node = types[0]
+        if issubclass(cls, dict):
+            self._notes["The stored dictionaries lack a new key"] = None
+            self._add_field(label, name, f"NotRequired[{_annotation(node, types)}]")
+        else:
+            self._add_field(label, name, self._with_default(node, types))
+
+    def _with_default(self, node: Node, types: Types) -> str:
+        """Return an annotation with a default."""
+        self._notes["What is new needs a constant default, which the stored values get"] = None
+        annotation = _annotation(node, types)
+        if node.kind in _DEFAULTS:
+            return f"{annotation} = {_DEFAULTS[node.kind]}"
+        if node.kind == "enum":
+            return f"{annotation} = {node.label}.{node.names[0]}"
+        return f"{annotation.removesuffix(' | None')} | None = None"
+
+    def _with_stored(self, before: Node, after: Node, writer: Types, reader: Types) -> str:
+        """Return an annotation that accepts the stored values, and the new type too if that is possible."""
+        self._notes["An annotation has to accept the stored values, until a command has converted them"] = (
+            None
+        )
+        stored = _alternatives(before, writer)
+        lacking = [each for each in stored if not _accepts(after, each, reader, writer, surely=True)]
+        # A union cannot have two alternatives that are stored alike.
+        if {*map(_form, lacking)}.isdisjoint(map(_form, _alternatives(after, reader))):
+            return " | ".join([_annotation(after, reader), *(_annotation(each, writer) for each in lacking)])
+        return _annotation(before, writer)
+
+    def _add_field(self, label: str, stored: str, annotation: str) -> None:
+        name = self._current(label, stored)
+        self._add_line(_body_of(label), name, f"{name}: {annotation}")
+
+    def _add_line(self, place: str, name: str, line: str) -> None:
+        self._lines.setdefault(place, {})[name] = line
+
+    def _current(self, label: str, stored: str) -> str:
+        """Return the name of the attribute that is stored under a name."""
+        cls = self._classes.get(label, object)
+        keys = getattr(cls, "__struct_encode_fields__", ())
+        names = dict(zip(keys, getattr(cls, "__struct_fields__", ()), strict=True))
+        return (names | {each: name for name, each in former_names(cls).items()}).get(stored, stored)
+
+    def __str__(self) -> str:
+        """Return the advice, which ends with the lines, or "" if none is known."""
+        notes, blocks = [*self._notes], []
+        places = {place: [*lines.values()][:_NAMES_MAX] for place, lines in self._lines.items()}
+        for label, renamed in self._renamed.items():
+            declared = {**former_names(self._classes.get(label, object)), **renamed}
+            places.setdefault(_body_of(label), []).append(f"{DECLARATION} = {_literal(declared)}")
+        for place, lines in places.items():
+            blocks += [f"{place}, write:", *(f"    {each}" for each in lines)]
+        if self._renamed:
+            label, renamed = next(iter(self._renamed.items()))
+            example = {f"{label}.{next(iter(renamed.values()))}": self._version}
+            notes.append(
+                "It looks as if you have renamed a field. If the new one is unrelated, delete the stored "
+                f"values instead, with retired={_literal(example)} in the class statement of "
+                f"{self._machine.__name__}"
+            )
+        if self._removed:
+            notes.append(
+                "`retired` deletes the stored values for good. If you have renamed a field, give its class "
+                f'{DECLARATION} = {{"new_name": "old_name"}} instead'
+            )
+            removed = dict.fromkeys([*self._removed][:_NAMES_MAX], self._version)
+            retired = {**declared_by(self._machine).retired, **removed}
+            blocks += [
+                f"In the class statement of {self._machine.__name__}, write:",
+                f"    retired={_literal(retired)}",
+            ]
+        return "\n".join([*(f"{each}." for each in notes), *blocks]) if blocks else ""
+
+
+def _body_of(label: str) -> str:
+    return f"In the body of {label}"
+
+
+def _literal(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False) if isinstance(value, dict | str) else repr(value)
+
+
+def _unused(enum: Node) -> object:
+    """Return a value that no member of an enum has. Members are read by name, so any value will do."""
+    highest = max(enum.values, key=lambda each: (len(str(each)), str(each)))
+    return highest + 1 if type(highest) is int else f"{highest}_"
+
+
+def _type_of(name: str, node: Node, types: Types) -> Node:
+    return types[node.inner[node.names.index(name)]]
+
+
+def _alternatives(node: Node, types: Types) -> list[Node]:
+    return [types[each] for each in node.inner] if node.kind == "union" else [node]
+
+
+def _counterparts(stored: list[Node], ours: list[Node]) -> list[tuple[Node, Node]]:
+    """Pair the alternatives of two unions, by the names of their classes if there is a choice."""
+    pairs = []
+    for each in stored:
+        alike = [own for own in ours if _form(own) == _form(each)]
+        pairs += [(each, own) for own in alike if len(alike) == 1 or own.label == each.label]
+    return pairs
+
+
+def _form(node: Node) -> str:
+    """Return how the values of a type are stored, as far as that tells the alternatives of a union apart."""
+    if node.kind in ("enum", "flag", "literal"):
+        return type(next(iter(node.values), "")).__name__
+    return "str" if node.kind in (*_PARSED, "bytes") else _FORMS.get(node.kind, node.kind)
+
+
+def _accepts(node: Node, stored: Node, reader: Types, writer: Types, *, surely: bool = False) -> bool:
+    """Whether a type can read the values of another one. The fields of a record are compared separately.
+
+    Args:
+        surely: Whether it has to read all values, and not just some, as a `UUID` does for a `str`.
+    """
+    if "union" in (node.kind, stored.kind):
+        return all(
+            any(_accepts(own, each, reader, writer, surely=surely) for own in _alternatives(node, reader))
+            for each in _alternatives(stored, writer)
+            if surely or each.kind != "none"
+        )
+    if "any" in (node.kind, stored.kind) or (node.kind in _RECORDS and stored.kind in _RECORDS):
+        return True
+    if node.kind == stored.kind:
+        pairs = zip(node.inner, stored.inner, strict=False)
+        return all(_accepts(reader[own], writer[each], reader, writer, surely=surely) for own, each in pairs)
+    if stored.kind in ("int", "float") and node.kind in ("float", "decimal"):
+        return True
+    return _form(node) == _form(stored) and (node.kind in ("str", "int") or not surely)
+
+
+def _annotation(node: Node, types: Types) -> str:
+    """Return how a type is written."""
+    if node.label:
+        return node.label
+    if node.kind == "literal":
+        return f"Literal[{', '.join(map(_literal, node.values))}]"
+    inner = [_annotation(types[each], types) for each in node.inner]
+    if node.kind == "union":
+        return " | ".join(inner)
+    name = _ANNOTATIONS.get(node.kind, node.kind)
+    return f"{name}[{', '.join(inner)}]" if inner else name
