@@ -30,6 +30,7 @@ from oarlock.machine.snapshots.state_sums import columns_of
 from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.compatibility import Types, checksum
+from oarlock.machine.values.gate import ENCODE_ERRORS, with_text_dates
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.graph import (
     caches_of,
@@ -235,11 +236,18 @@ class SnapshotMethods:
             store_keys_in_place(self.codec.tree, self.derived.snapshot(twin))
         return self.is_derived or not has_renamed_keys(self.codec.tree)
 
-    def encode_state(self, state: Any, *, tags: bool = True) -> bytes:
-        """Encode a state in a form that keeps its time zones, and from feature level 3 its classes."""
+    def encode_state(self, state: Any, *, tags: bool = True, is_exact: bool = False) -> bytes:
+        """Encode a state in a form that keeps its time zones, and from feature level 3 its classes.
+
+        Args:
+            is_exact: Whether the state is proven exact, so that no comparison has to confirm the form.
+        """
         encoded = self._encode(form := self.codec.tagged(state, tags=tags))
         if self._compare is None or not may_lose_zones(encoded):
             return encoded
+        if is_exact:
+            with suppress(*ENCODE_ERRORS):
+                return with_text_dates(form)
         return with_zones(form, encoded, self.codec.load, self._compare) or encoded
 
     @property

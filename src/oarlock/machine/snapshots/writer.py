@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -80,6 +80,15 @@ _SHARED_MAX = 20_000
 _OMISSIONS_MAX = 5
 
 
+class _Batch(NamedTuple):
+    """Successive items of a battery, with their encoding and their decoded copies."""
+
+    items: list[Any]
+    encoded: bytes
+    decoded: list[Any]
+    proof: Proof | None
+
+
 class StateWriter:
     """Captures one state machine, and its parts.
 
@@ -96,7 +105,10 @@ class StateWriter:
         self._parts = {name: StateWriter(part) for name, part in reader.parts.items()}
         self._label = f"{methods.name}.snapshot" + (f" of the part {methods.path}" if methods.path else "")
         self._needs_details = False
-        self._exact_items = Exactness(methods.codec.tree.inner[-1]) if methods.incremental else None
+        self._exactness = Exactness(
+            methods.codec.tree.inner[-1] if methods.incremental else methods.codec.tree
+        )
+        """The pass for the state, or for a batch of a battery's items."""
         self.slicing = Slicing()
 
     def exceeds(self, values: int) -> bool:
@@ -273,7 +285,10 @@ class StateWriter:
 
         def decode() -> Any:
             decoded = self._reader.decode_state(encoded, inspection.drop or ignore_drop)
-            if detailed and (details := self._details_of(state, decoded)):
+            if not detailed:
+                return decoded
+            proof = self._prove(state, inspection)
+            if details := proof.details if proof else self._details_of(state, decoded):
                 inspection.details[self.methods.path] = [msgspec.Raw(encode_value(details))]
                 return with_details(decoded, details, as_0_3=not inspection.tags)
             return decoded
@@ -342,20 +357,23 @@ class StateWriter:
             return
         yield frozen_header(state, state.size)
         first = 0
-        for items, encoded, decoded in self._slices(state, inspection.tags):
-            if found := self._check_items(first, items, decoded, inspection):
-                self._refuse(verification.distortion(items, decoded, found))
+        for batch in self._batches(state, inspection):
+            if found := self._check_items(first, batch, inspection):
+                self._refuse(verification.distortion(batch.items, batch.decoded, found))
                 self._omit(found, inspection)
-            first += len(items)
-            yield encoded
+            first += len(batch.items)
+            yield batch.encoded
 
-    def _check_items(
-        self, first: int, items: list[Any], decoded: list[Any], inspection: Inspection
-    ) -> list[Difference]:
+    def _check_items(self, first: int, batch: _Batch, inspection: Inspection) -> list[Difference]:
         """Give decoded items their details, and return how they still differ."""
+        items, _, decoded, proof = batch
         comparison = inspection.items
         comparison.forget(_SHARED_MAX)
-        if (proof := self._prove_items(items, inspection)) and comparison.add_exact(proof.objects[1:]):
+        if (
+            proof
+            and not self.methods.codec.has_skipped_validators
+            and comparison.add_exact(proof.objects[1:])
+        ):
             if proof.details is not None and proof.details.inner:
                 self._needs_details = True
                 self._add_details(first, map(proof.details.inner.get, range(len(items))), decoded, inspection)
@@ -371,11 +389,11 @@ class StateWriter:
         self._add_details(first, map(self._details_of, items, decoded), decoded, inspection)
         return comparison.differences(items, decoded, self.methods.path)
 
-    def _prove_items(self, items: list[Any], inspection: Inspection) -> Proof | None:
-        """Return the proof that this capture stores a batch of a battery's items exactly, or None."""
-        if self._exact_items is None or self.methods.codec.has_skipped_validators:
+    def _prove(self, value: Any, inspection: Inspection) -> Proof | None:
+        """Return the proof that this capture stores a state, or a battery's items, exactly, or None."""
+        if self.methods.codec.has_skipped_validators:
             return None
-        proof = self._exact_items.prove(items)
+        proof = self._exactness.prove(value)
         if proof is None or (proof.has_offsets and not self.methods.has_dates):
             return None
         # Before feature level 3, members ignore the details of an inherited slot.
@@ -416,13 +434,13 @@ class StateWriter:
             else:
                 walk, whole = Checksums(VALUES_MAX), checksum(state.head)
                 walk.add([raw := whole])
-                for items, encoded, decoded in self._slices(state, inspection.tags):
+                for batch in self._batches(state, inspection):
                     if not inspection.detailed:
-                        whole = self._add_whole(decoded, whole)
-                    self._omit(self._check_items(0, items, decoded, inspection), inspection)
-                    store_keys_in_place(self.methods.codec.tree.inner[-1], decoded)
-                    walk.add(decoded)
-                    raw = crc32(encoded, raw)
+                        whole = self._add_whole(batch.decoded, whole)
+                    self._omit(self._check_items(0, batch, inspection), inspection)
+                    store_keys_in_place(self.methods.codec.tree.inner[-1], batch.decoded)
+                    walk.add(batch.decoded)
+                    raw = crc32(batch.encoded, raw)
                     yield
                 if not inspection.detailed:
                     sums[self.methods.key] = whole
@@ -448,13 +466,14 @@ class StateWriter:
         sums = in_order(encode_value(decoded), self.methods.schema.optional)
         return crc32(b"".join(each.to_bytes(4) for each in sums), total)
 
-    def _slices(self, state: FrozenState, tags: bool) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
-        """Yield a captured collection's items in batches, each with its encoding and a decoded copy."""
+    def _batches(self, state: FrozenState, inspection: Inspection) -> Iterator[_Batch]:
+        """Yield a captured collection's items in batches."""
+        tags = inspection.tags
         left, count = iter(state.items), 1
         while items := list(islice(left, count)):
-            header = frozen_header(state, len(items))
+            header, proof = frozen_header(state, len(items)), self._prove(items, inspection)
             try:
-                whole = self.methods.encode_state((*state.head, items), tags=tags)
+                whole = self.methods.encode_state((*state.head, items), tags=tags, is_exact=proof is not None)
             except Exception as error:
                 raise self._failed(error) from error
             try:
@@ -463,7 +482,7 @@ class StateWriter:
                 )[-1]
             except Exception as error:
                 raise self._unreadable(f"{type(error).__name__}: {error}") from error
-            yield items, whole[len(header) :], decoded
+            yield _Batch(items, whole[len(header) :], decoded, proof)
             count = min(4 * count, _SLICE_ITEMS_MAX, count * _SLICE_BYTES // len(whole) + 1)
 
     def _defaults(self) -> Defaults:
