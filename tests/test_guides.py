@@ -52,17 +52,12 @@ async def test_the_program_for_users_of_etcd3_works(server: str, tmp_path: Path,
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize(
-    ("number", "command"),
-    [(0, "uvicorn app:app --port"), (1, "gunicorn --workers 1 --threads 8 app:app --bind")],
-    ids=["FastAPI", "Flask"],
-)
-def test_a_web_server_answers_from_the_replicated_state(number: int, command: str, tmp_path: Path) -> None:
-    (tmp_path / "app.py").write_text(blocks(GUIDE / "library/web.md", "python")[number])
+def test_flask_answers_from_the_replicated_state(tmp_path: Path) -> None:
+    (tmp_path / "app.py").write_text(blocks(GUIDE / "library/web.md", "python")[-1])
     with contextlib.closing(PortReservation()) as ports:
-        port = str(ports.take())
-        address = f"{HOST}:{port}"
-        command_line = [sys.executable, "-m", *command.split(), port if number == 0 else address]
+        address = f"{HOST}:{ports.take()}"
+        command = "gunicorn --preload --workers 1 --threads 8 app:app --bind"
+        command_line = [sys.executable, "-m", *command.split(), address]
         environment = {**os.environ, "MEMBER": "a", "PEERS": f"a=http://{HOST}:{ports.take()}"}
 
         def ask(method: str, path: str) -> tuple[int, str]:

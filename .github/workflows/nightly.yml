@@ -35,8 +35,8 @@ jobs:
             command: python -m tests.model
           - name: upgrades, restores and web servers
             command: >-
-              ROUNDS=10 pytest tests/integration/test_upgrade.py tests/integration/test_round_trip.py
-              tests/examples/test_web_counters.py
+              ROUNDS=10 WORKERS=2 pytest tests/integration/test_upgrade.py tests/integration/test_round_trip.py
+              tests/examples/test_orders.py
           - name: time limits
             command: make timings
           - name: coverage
