@@ -15,6 +15,7 @@ from oarlock.library.consistency.chance_in_commands import chance_warnings
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.code_rules import Obstacle, obstacle_of
 from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.consistency.refusals import refusal_of
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
@@ -103,7 +104,7 @@ class Safeguards:
         with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.
             await self._replay()
         if isinstance(runtime.halted, IncompatibleCode):
-            raise runtime.halted
+            raise refusal_of(runtime.halted, self._machine.adapter)
         tasks = [self._rollout.run, self._check.run, self._repair.serve]
         if self._data_dir is not None:
             tasks += [
