@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 from tests.library import test_replica, test_shared
@@ -22,7 +23,7 @@ from oarlock.batteries import Dict
 from oarlock.library.applied_commands import AppliedCommands
 from oarlock.library.member import feed
 from oarlock.library.remote.messages import Listen
-from oarlock.machine import recent_commands
+from oarlock.machine import Command, MachineAdapter, encode_call, recent_commands
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team, port, machine = test_replica.team, test_replica.port, test_shared.machine
@@ -62,6 +63,21 @@ class Shop(oarlock.StateMachine):
     @oarlock.query
     def read(self) -> tuple[list[Order], list[list[str]]]:
         return self.orders, self.notes
+
+
+@dataclass
+class OlderOrder:
+    """An `Order` before it had items."""
+
+    due: datetime
+
+
+class OlderShop(oarlock.StateMachine):
+    """The `Shop` of a worker that a deployment has not replaced yet."""
+
+    @oarlock.command
+    def place(self, order: OlderOrder, notes: list[str] = []) -> OlderOrder:  # noqa: B006
+        return order
 
 
 @pytest.fixture
@@ -199,6 +215,15 @@ async def test_a_listener_resumes_on_another_member_even_if_that_is_behind(team:
         assert await resumed == await take(events)
 
 
+def test_a_snapshot_ends_the_recorded_commands() -> None:
+    adapter = MachineAdapter(Ledger())
+    recent = adapter.record_commands()
+    adapter.apply([Command(1, 1, encode_call(Counter.add, (1,), {}))], 1)
+    assert (recent.start, recent.last) == (0, 1)
+    adapter.install(adapter.prepare(adapter.capture().chunks()), 9)
+    assert (recent.start, recent.last, recent.why) == (9, 9, "this member has loaded a snapshot")
+
+
 @pytest.mark.slow
 async def test_a_snapshot_from_the_leader_is_a_gap(team: Team) -> None:
     team.machine = Ledger
@@ -259,6 +284,26 @@ async def test_a_worker_of_a_shared_member_follows_it_across_a_crash(machine: Ma
         assert isinstance((await take(events))[0], Gap)
         await other.submit(test_shared.Shop.repeat, "last")
         assert (await take(events))[0].result == "last"
+
+
+@pytest.mark.slow
+async def test_a_worker_with_an_older_class_misreads_nothing(
+    machine: Machine, caplog: pytest.LogCaptureFixture
+) -> None:
+    older = type("Shop", (OlderShop,), {"__module__": __name__})()
+    options: dict[str, Any] = {"name": "a", "data_dir": machine.directory, "initial_cluster": machine.peers}
+    async with oarlock.Replica(Shop(), shared=True, request_timeout=PATIENCE, **options) as new:
+        with patch.dict(globals(), Shop=type(older)):
+            old = oarlock.Replica(older, shared=True, request_timeout=PATIENCE, **options)
+        async with old:
+            events = old.commands()
+            await old.wait_for_leader()
+            await set_stock(new, 1)
+            await new.submit(Shop.place, Order(NOON, ["oar"]))
+            unknown_command, unknown_field = await take(events, 2)
+    assert "no command 'stock.set'" in unknown_command.reason
+    assert "unknown field 'items'" in unknown_field.reason
+    assert "a result of place has the field 'items'" in caplog.text
 
 
 @pytest.mark.parametrize("shared", [False, pytest.param(True, marks=pytest.mark.slow)])
