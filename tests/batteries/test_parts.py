@@ -238,3 +238,18 @@ def test_a_part_without_annotations_is_told_what_it_lacks() -> None:
         UsageError, match="annotate the attributes of StateMachine, or give it both `snapshot`"
     ):
         Parts().empty = oarlock.StateMachine()
+
+
+def test_a_part_can_be_retired_with_the_name_of_its_owner() -> None:
+    class Before(Parts):
+        def __init__(self) -> None:
+            self.stock, self.prices = Dict[str, int](), Dict[str, int]()
+
+    class After(Parts, retired={"After.stock": 1}):
+        def __init__(self) -> None:
+            self.prices = Dict[str, int]()
+
+    before, after = Before(), After()
+    before.stock["oar"], before.prices["oar"] = 1, 2
+    copied(started(before), started(after))
+    assert after.prices.copy() == {"oar": 2}

@@ -31,7 +31,7 @@ from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
 from oarlock.machine.snapshots.state_capture import Drop, frozen_header, ignore_drop
 from oarlock.machine.snapshots.streaming import StateStream, battery_at, read_outline
-from oarlock.machine.values.compatibility import Types, checksum
+from oarlock.machine.values.compatibility import Types, checksum, is_listed
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import Encoded, array_header, decode_plain
 from oarlock.machine.values.placement import placed
@@ -248,8 +248,10 @@ class StateReader:
         if not self.parts:
             return self._decode_own_state(encoded, drop, content)
         stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
+        owner, retired = type(self.methods.machine).__name__, self._retired(content)
         for name in [name for name in stored if name not in self.parts]:
-            drop(name, stored[name])
+            if not is_listed(retired, owner, name):
+                drop(name, stored[name])
         return {
             name: part.decode_state(stored[name], drop, content) if name in stored else part.blank().state
             for name, part in self.parts.items()
