@@ -99,7 +99,7 @@ async def test_the_inventory_runs_and_refuses_to_take_too_much(reader: Reader, c
 
 
 async def test_reads_watches_and_changes_show_the_stock(reader: Reader, capsys: Any) -> None:
-    program, react = examples("guide/library/read-and-watch")
+    program, react, follow = examples("guide/library/read-and-watch")
     await reader.run(program.replace("asyncio.run(main())", "await main()"))
     assert capsys.readouterr().out == "2\n2\n2\nleft: 2\nleft: 1\nleft: 0\n"
     inventory, shown = reader.names["Inventory"], []
@@ -109,6 +109,12 @@ async def test_reads_watches_and_changes_show_the_stock(reader: Reader, capsys: 
         await replica.submit(inventory.take, "oar", 1)
         await until(lambda: shown[-1:] == [4])
         reacting.cancel()
+        reloaded: list[int] = []
+        following = asyncio.create_task(reader.run(follow, show=reloaded.append, last_index=0))
+        await until(lambda: reloaded == [4])  # Nobody had listened, so there is a gap.
+        await replica.submit(inventory.take, "oar", 1)
+        await until(lambda: "oar 3\n" in capsys.readouterr().out)
+        following.cancel()
 
 
 async def test_the_leader_runs_its_function_and_is_announced(reader: Reader, capsys: Any) -> None:
