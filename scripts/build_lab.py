@@ -61,7 +61,9 @@ def download(name: str, sha256: str, *command: str) -> Path:
 def sources() -> dict[str, bytes]:
     """Return the files of Oarlock that the browser needs: the modules imported so far, and the page."""
     root = Path(oarlock.__file__).parent.parent
-    paths = [Path(m.__file__ or "") for name, m in sys.modules.items() if name.split(".")[0] == "oarlock"]
+    modules = [module for name, module in sys.modules.items() if name.split(".")[0] == "oarlock"]
+    # The former modules of `oarlock._moved` have no files.
+    paths = [Path(module.__file__) for module in modules if hasattr(module, "__file__")]
     paths += root.glob("oarlock/lab/page/*")
     paths += root.glob("oarlock/web/page/*")
     return {path.relative_to(root).as_posix(): path.read_bytes() for path in sorted(paths)}
