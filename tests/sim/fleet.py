@@ -247,6 +247,8 @@ class Fleet:
         if self.has_disks:
             self._pass(0.5)
             self._restart([self.random.choice(self.containers)], move=self.random.random() < 0.5)
+        # Until its voters have stored their IDs, a crash of a majority is the loss of that majority.
+        self._until(lambda: "" if any(not each.problem() for each in self.containers) else "none is healthy")
 
     def _crash(self):
         self._restart(self._some(), move=False)
