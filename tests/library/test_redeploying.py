@@ -117,6 +117,20 @@ async def test_the_voters_leave_together_beside_learners(fleet):
     await fleet.until_voters("def")
 
 
+async def test_a_member_joins_through_a_name_whose_first_address_is_its_own(fleet, monkeypatch):
+    await fleet.start("a")
+    own, look_up = fleet.url("a").replace("127.0.0.1", "127.0.0.2"), socket.getaddrinfo
+
+    def both(host, port, *arguments, **options):
+        if host != "shop.test" or socket.AI_NUMERICHOST in arguments[3:]:
+            return look_up(host, port, *arguments, **options)
+        return look_up("127.0.0.2", port, *arguments) + look_up("127.0.0.1", port, *arguments)
+
+    monkeypatch.setattr(socket, "getaddrinfo", both)
+    await fleet.start("b", join=own.replace("127.0.0.2", "shop.test"), peer_url=own)
+    await fleet.until_voters("ab")
+
+
 async def test_a_member_whose_port_is_in_use_is_not_added(fleet):
     await fleet.start("a")
     with pytest.raises(oarlock.UsageError, match="port is in use"):

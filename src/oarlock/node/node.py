@@ -444,9 +444,13 @@ class Node:
         is_returning = own or (lost and (history is not None or not by_name))
 
         async def ask() -> JoinResponse:
-            urls, unknown = await resolve(addresses, environment) if by_name else (addresses, {})
             return await ask_to_join(
-                *([*urls, *unknown], settings.peer_urls, settings.name, environment.ssl_client),
+                *(
+                    await self._looked_up(addresses),
+                    settings.peer_urls,
+                    settings.name,
+                    environment.ssl_client,
+                ),
                 successor=own or (new_id if lost or settings.auto_replace else 0),
                 lost=lost,
                 ask=environment.ask,
@@ -471,6 +475,17 @@ class Node:
             raise UsageError(f"cannot join the cluster: {TOO_OLD}")
         self._new_id = 0
         return join_response
+
+    async def _looked_up(self, addresses: tuple[str, ...]) -> list[str]:
+        """Return the URLs to ask for an ID. A name alone might always lead to this member's own `Lobby`."""
+        if not (self._settings.add_self and self._environment.surveys):
+            return list(addresses)
+        urls, unknown = await resolve(addresses, self._environment)
+        if self._settings.bootstrap_expect:
+            return [*urls, *unknown]
+        # The names come first, because a certificate may not list the addresses.
+        has_several = len(urls) + len(unknown) > len(addresses)
+        return list(dict.fromkeys((*addresses, *urls))) if has_several else list(addresses)
 
     def _draw_id(self) -> NodeId:
         draw = self._environment.new_id or partial(self._environment.random.getrandbits, 64)
