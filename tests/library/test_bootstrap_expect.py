@@ -202,6 +202,8 @@ async def test_a_learner_takes_the_vote_of_a_member_that_is_down_which_returns_l
     assert "d" in fleet.voters("d")
     await until(lambda: names(fleet["a"]) == "abde")
     assert fleet.voters("a") == "abd"
+    with pytest.raises(oarlock.UsageError, match="If it was evicted"):
+        await fleet["a"].remove("c")
     await fleet["a"].submit(Counter.add, 7)
     await fleet.start("c")
     assert (await fleet["c"].query(Counter.read), fleet.id_of("c")) == (7, before)

@@ -9,7 +9,7 @@ from oarlock.node.healing import eviction, obstacle_to_return
 from oarlock.raft import Configuration, Member
 from oarlock.raft.membership import REMOVED_MAX, planned
 from oarlock.raft.types import Eviction
-from oarlock.wire.handshake import Join, Presence
+from oarlock.wire.handshake import History, Join, Presence
 
 MEMBERS = tuple(Member(number, f"n{number}") for number in (1, 2, 3, 4))
 CLUSTER = Configuration(voters=(1, 2, 3), learners=(4,), members=MEMBERS)
@@ -36,6 +36,7 @@ def test_a_member_stays_out_if_it_was_removed_or_that_may_be_forgotten():
     assert obstacle_to_return(cluster, Presence(Member(101, "x"), last_removed=100)) == "it was removed"
     assert "forgotten" in obstacle_to_return(cluster, Presence(Member(9, "x"), last_removed=99))
     assert obstacle_to_return(cluster, Presence(Member(9, "x"), last_removed=100)) == ""
+    assert obstacle_to_return(cluster, Presence(Member(9, "x"), History(1))) == ""  # It has no entries yet.
 
 
 def test_a_member_with_damaged_data_is_added_again_only_if_it_was_not_removed():

@@ -133,10 +133,10 @@ class Container(Application):
             bootstrap=None,
             join=(url_of("shop"),),
             config=CONFIG,
-            own=MemberAttributes(),
+            own=MemberAttributes(client_urls=(f"http://{self.name}:80",)),
             policy=SnapshotPolicy(entries=30, trailing_entries=10),
             add_self=True,
-            max_voters=VOTERS,
+            max_voters=fleet.max_voters,
             bootstrap_expect=VOTERS,
             callers=Callers.AUTHENTICATED,
         )
@@ -177,6 +177,7 @@ class Fleet:
             self.world, LinkQuality(latency=0.002, jitter=0.005), self.world.stream("network")
         )
         self.has_disks = self.random.random() < 0.8
+        self.max_voters = self.world.stream("voters").choice([VOTERS, VOTERS, VOTERS + 2])
         self.numbers = itertools.count(1)
         self.containers = []
         self.ledger, self._cluster_id = {}, 0
@@ -193,8 +194,8 @@ class Fleet:
             self._found()
             for _ in range(steps):
                 self.random.choice(self._faults())()
-                self._pass(self.random.choice([0.05, 0.5, 3.0, 10.0]))
-            self._settle()
+                self.wait(self.random.choice([0.05, 0.5, 3.0, 10.0]))
+            self.settle()
             self._check_ledger()
         finally:
             self.world.end()
@@ -242,21 +243,21 @@ class Fleet:
     def _found(self):
         spread = self.random.choice([0.0, 0.3, 5.0])
         for _ in range(self.random.randint(VOTERS, 6)):
-            self._add()
-            self._pass(spread)
+            self.add()
+            self.wait(spread)
         if self.has_disks:
-            self._pass(0.5)
-            self._restart([self.random.choice(self.containers)], move=self.random.random() < 0.5)
+            self.wait(0.5)
+            self.restart([self.random.choice(self.containers)], move=self.random.random() < 0.5)
         # Until its voters have stored their IDs, a crash of a majority is the loss of that majority.
-        self._until(lambda: "" if any(not each.problem() for each in self.containers) else "none is healthy")
+        self.until(lambda: "" if any(not each.problem() for each in self.containers) else "none is healthy")
 
     def _crash(self):
-        self._restart(self._some(), move=False)
+        self.restart(self._some(), move=False)
 
     def _move(self):
-        self._restart(self._some(), move=True)
+        self.restart(self._some(), move=True)
 
-    def _restart(self, containers, move):
+    def restart(self, containers, move):
         self.note(f"{'move' if move else 'crash'} {' '.join(each.name for each in containers)}")
         for container in containers:
             container.kill()
@@ -284,39 +285,44 @@ class Fleet:
 
     def _replace(self):
         self._until_healthy()
-        self._delete(self.random.choice(self.containers))
-        self._add()
+        old, next_one = self.random.sample(self.containers, 2)
+        self.delete(old)
+        self.add()
+        if self.random.random() < 0.5:  # A deployment waits only for the member that it has just started.
+            self.until(self.containers[-1].problem)
+            self.delete(next_one)
+            self.add()
 
     def _wipe(self):
         self._until_healthy()
-        self._delete(old := self.random.choice(self.containers))
-        self._add(old.name)
+        self.delete(old := self.random.choice(self.containers))
+        self.add(old.name)
 
     def _roll(self):
         old = self.random.choice(self.containers)
-        self._add()
-        self._settle()
+        self.add()
+        self.settle()
         runtime = old.runtime
 
         async def configuration():
             return runtime.committed_configuration
 
         self._operate(old, lambda: leave(runtime.status, configuration, runtime.change_membership, 30.0))
-        self._delete(old)
+        self.delete(old)
 
     def _remove(self):
-        self._add()
-        self._settle()
+        self.add()
+        self.settle()
         old, operator = self.random.sample(self.containers, 2)
         member_id = old.runtime.node_id
         old.kill()
         self._operate(operator, lambda: operator.runtime.change_membership(Change(remove=(member_id,)), 30.0))
         if self.has_disks:
-            self._restart([old], move=self.random.random() < 0.5)
-            self._pass(60.0)
+            self.restart([old], move=self.random.random() < 0.5)
+            self.wait(60.0)
             if old.runtime and old.runtime.node_id in operator.runtime.configuration.ids:
                 raise Failure(f"{old.name} was removed, and has returned")
-        self._delete(old)
+        self.delete(old)
 
     def _operate(self, container, change):
         """Make a change that may cost a voter, and wait for its outcome."""
@@ -331,18 +337,18 @@ class Fleet:
 
         self._voters_min = VOTERS - 1
         container.spawn(operate)
-        self._until(lambda: "" if done else "a change has not ended")
+        self.until(lambda: "" if done else "a change has not ended")
 
     def _some(self):
         count = self.random.choice([1, 1, 2, len(self.containers)])
         return self.random.sample(self.containers, count)
 
-    def _add(self, name=None):
+    def add(self, name=None):
         self.containers.append(container := Container(self, name or f"m{next(self.numbers)}"))
         self._place([container])
         container.start()
 
-    def _delete(self, container):
+    def delete(self, container):
         self.note(f"delete {container.name}")
         container.kill()
         container.is_wanted = False
@@ -360,41 +366,41 @@ class Fleet:
 
     # ---- Waiting and checking
 
-    def _pass(self, seconds):
+    def wait(self, seconds):
         self.world.run(lambda: False, self.world.now + self.random.uniform(0.5, 1.0) * seconds)
         if failure := self._failure or next(self.world.unretrieved(), ""):
             raise Failure(failure)
 
-    def _until(self, problem):
+    def until(self, problem):
         deadline = self.world.now + PATIENCE
         while why := problem():
             if self.world.now > deadline:
                 raise Failure(f"after {PATIENCE} s, {why}")
-            self._pass(0.5)
+            self.wait(0.5)
 
     def _health_problem(self):
         return "; ".join(f"{each.name}: {why}" for each in self.containers if (why := each.problem()))
 
     def _until_healthy(self):
-        self._until(self._health_problem)
+        self.until(self._health_problem)
 
-    def _settle(self):
+    def settle(self):
         """Wait until exactly the containers form the cluster, at their addresses, with enough voters."""
-        wanted = {each.name: (url_of(each.host.name),) for each in self.containers}
+        wanted = {each.name: (url_of(each.host.name), f"http://{each.name}:80") for each in self.containers}
 
         def membership_problem():
             for container in self.containers:
                 configuration = container.runtime.committed_configuration
-                found = {each.name: each.peer_urls for each in configuration.members}
-                if found != wanted or len(configuration.voters) != VOTERS:
+                found = {each.name: each.peer_urls + each.client_urls for each in configuration.members}
+                if found != wanted or len(configuration.voters) != min(len(wanted), self.max_voters):
                     return f"{container.name} has {configuration}"
             return ""
 
-        self._until(lambda: self._health_problem() or membership_problem())
+        self.until(lambda: self._health_problem() or membership_problem())
         self._voters_min = VOTERS
 
     def _check_ledger(self):
-        self._until(lambda: "" if self.ledger else "no write was acknowledged")
+        self.until(lambda: "" if self.ledger else "no write was acknowledged")
         ledger = dict(self.ledger)
 
         def missing():
@@ -403,7 +409,7 @@ class Fleet:
                     return f"{container.name} lacks an acknowledged write"
             return ""
 
-        self._until(missing)
+        self.until(missing)
 
 
 def main():

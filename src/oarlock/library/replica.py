@@ -196,6 +196,7 @@ class Replica(ClusterHandle[M]):
         if tie_breaker and priority:
             raise UsageError("a tie-breaker cannot have a priority, because it does not keep the leadership")
         self._is_tie_breaker = tie_breaker
+        self._heals = bootstrap_expect is not None
         self._adapter = _adapter_for(NoState() if machine is None else machine, shared)
         machine = cast(M, self._adapter.backend.machine)
         self._name = name
@@ -455,6 +456,15 @@ class Replica(ClusterHandle[M]):
         leader_id = await self._access.transfer_leadership(target, self._timeout)
         member = (await self._access.configuration()).member(leader_id)
         return f"{leader_id:x}" if member is None else member.name
+
+    async def _id_of(self, who: str | int) -> int:
+        try:
+            return await super()._id_of(who)
+        except UsageError as error:
+            if not self._heals:
+                raise
+            advice = "If it was evicted, it is added again when it starts, and can be removed then"
+            raise UsageError(f"{error}. {advice}") from None
 
 
 def _core_config(

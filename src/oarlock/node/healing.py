@@ -25,6 +25,7 @@ from oarlock.raft.types import Change, Eviction
 from oarlock.runtime import Runtime
 from oarlock.runtime.addresses import displaced_by
 from oarlock.runtime.replacement import is_lost_voter, predecessors
+from oarlock.runtime.startup import Step
 from oarlock.wire.handshake import Presence
 
 _log = logging.getLogger("oarlock.node")
@@ -49,7 +50,8 @@ def obstacle_to_return(configuration: Configuration, caller: Presence) -> str:
     removed = configuration.removed
     if caller.member.id in removed:
         return "it was removed"
-    if len(removed) >= REMOVED_MAX and caller.last_removed not in removed:
+    has_entries = caller.history is None or bool(caller.history.landmarks)  # Otherwise, it is as good as new.
+    if has_entries and len(removed) >= REMOVED_MAX and caller.last_removed not in removed:
         return "it has been away for so long that its removal may be forgotten"
     if any(member.name == caller.member.name for member in configuration.members):
         return "another member has its name"
@@ -60,13 +62,15 @@ class Healer:
     """Heals the cluster whenever this member leads.
 
     Args:
-        voters: how many voters the cluster should have.
+        voters: how many voters the cluster has at least.
+        max_voters: how many it has if there are enough members.
     """
 
-    def __init__(self, runtime: Runtime, locator: Locator, voters: int) -> None:
+    def __init__(self, runtime: Runtime, locator: Locator, voters: int, max_voters: int) -> None:
         self._runtime = runtime
         self._locator = locator
         self._voters = voters
+        self._max_voters = max(voters, max_voters)
         self._silence: dict[NodeId, tuple[float | None, int]] = {}
         """Each peer's latest sign of life, and the ticks since. A pause of this member adds only one tick."""
         self._callers: dict[NodeId, Presence] = {}
@@ -80,7 +84,9 @@ class Healer:
         Until then, a deployment that stops another member could cost the cluster its majority.
         """
         runtime, voters = self._runtime, self._runtime.committed_configuration.voters
-        if not self._was_whole and runtime.node_id in runtime.committed_configuration.ids:
+        # The configuration on its disk may be from before its eviction.
+        is_current = runtime.startup[Step.CATCH_UP]()
+        if not self._was_whole and is_current and runtime.node_id in runtime.committed_configuration.ids:
             # Until it is evicted, the voter that this member replaces still counts towards the majority.
             has_seat = runtime.node_id in voters and len(voters) <= self._voters
             others = (voter for voter in voters if voter != runtime.node_id)
@@ -120,7 +126,7 @@ class Healer:
         runtime = self._runtime
         configuration, index = runtime.configuration, runtime.configuration_index
         alive = [voter for voter in configuration.voters if voter not in gone]
-        if len(alive) >= min(self._voters, len(configuration.voters)):
+        if len(alive) >= min(self._max_voters, len(configuration.voters)):
             return
         # A replacement takes the seat of its own predecessor.
         spare = [

@@ -236,7 +236,7 @@ class MemberInstance:
         if settings.add_self and settings.join:
             self.parts.callback(runtime.spawn(locator.run()).cancel)
         if settings.bootstrap_expect:
-            healer = Healer(runtime, locator, max(settings.max_voters, settings.bootstrap_expect))
+            healer = Healer(runtime, locator, settings.bootstrap_expect, settings.max_voters)
             self.parts.callback(runtime.spawn(healer.run()).cancel)
             has_role = runtime.startup[Step.PROMOTION]
             runtime.startup[Step.PROMOTION] = lambda: (

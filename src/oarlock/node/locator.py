@@ -179,12 +179,23 @@ class Locator:
         history, removed = self._history.current(), self._runtime.committed_configuration.removed
         return replace(
             self._own,
+            member=self._own_entry(),
             history=replace(history, landmarks=history.landmarks[-1:]),
             process=self._transport.handshaker.process,
             has_leader=self._has_leader(),
             claims_id=self._claims_id(),
             may_vote=self._own.may_vote and self._runtime.halted is None,
             last_removed=removed[-1] if removed else 0,
+        )
+
+    def _own_entry(self) -> Member:
+        """Return the entry that the leader adds if this member was evicted."""
+        wanted, member = self._settings.own, self._own.member
+        known = self._runtime.configuration.member(member.id) or member
+        return replace(
+            member,
+            client_urls=known.client_urls if wanted.client_urls is None else wanted.client_urls,
+            priority=known.priority if wanted.priority is None else wanted.priority,
         )
 
     def _connected(self) -> tuple[Member, ...]:
