@@ -17,6 +17,7 @@ from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
+import pydantic
 import pytest
 
 import oarlock
@@ -184,12 +185,31 @@ async def test_members_and_clients_accept_certificates_and_a_token(reader: Reade
 
 
 async def test_the_bank_keeps_its_old_behavior_until_the_switch(reader: Reader) -> None:
-    await reader.run(examples("guide/library/deploy")[0])
+    await reader.run(examples("guide/library/deploy")[1])
     bank = reader.names["Bank"]()
     with at_version(1):
         bank.pay_in("ann", 70)
     with at_version(2), pytest.raises(ValueError, match="too much"):
         bank.pay_in("ann", 70)
+
+
+async def test_the_shop_with_a_renamed_and_a_removed_field_reads_its_orders(reader: Reader) -> None:
+    class Order(pydantic.BaseModel):
+        customer: str
+        note: str
+
+    class Shop(oarlock.StateMachine):
+        __annotations__ = {"orders": dict[int, Order]}
+
+        @oarlock.command
+        def place(self) -> None:
+            self.orders = {1: Order(customer="ann", note="ring twice")}
+
+    async with reader.member(Shop()) as replica:
+        await replica.submit(Shop.place)
+    await reader.run(examples("guide/library/deploy")[0], oarlock=oarlock, pydantic=pydantic)
+    async with reader.member(shop := reader.names["Shop"]()):
+        assert shop.orders[1].model_dump() == {"buyer": "ann"}
 
 
 async def test_the_shop_for_a_large_state_restarts_from_its_snapshot(reader: Reader) -> None:
@@ -215,7 +235,7 @@ async def test_the_bank_skips_the_entry_that_has_stopped_it(
         with pytest.raises(oarlock.Stopped):
             await replica.submit(Growing.grow)
     marker = re.findall(r'skip=\["(.*?)"\]', caplog.text)[0]
-    _, skip = examples("guide/library/deploy")
+    *_, skip = examples("guide/library/deploy")
     # The example omits the body of the class, so it inherits one.
     skip = skip.replace("1234:0a1b2c3d", marker).replace("oarlock.StateMachine", "Growing")
     await reader.run(skip, Growing=Growing)
