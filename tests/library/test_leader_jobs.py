@@ -257,13 +257,14 @@ async def test_a_leave_that_lacks_a_quorum_does_not_interrupt_the_job(team):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["transfer_leadership", "leave"])
+@pytest.mark.parametrize("way", ["transfer_leadership", "leave", "close"])
 async def test_a_handover_waits_for_the_coroutine_that_has_requested_it(team, caplog, way):
     await team.start("a", "b", "c")
     leader, jobs = await team.leader(), Jobs()
 
     async def resign():
-        async with leader.leadership() as leading:
+        await hand_over(team, leader.name)  # A busy machine may have caused an election.
+        async with asyncio.timeout(PATIENCE), leader.leadership() as leading:
             jobs.begin(leading)
             try:
                 await getattr(leader, way)()
