@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from oarlock.errors import ChangeRefused, NotLeader, RequestError
 from oarlock.host.concurrency.cleanups import shielded
+from oarlock.host.concurrency.threads import is_blocking
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.transfer import preferred_leader
 from oarlock.runtime.conditions import ConditionWaiters
@@ -29,8 +30,6 @@ _RETRY_SECONDS_MAX = 3600.0
 
 current_job: ContextVar[object] = ContextVar("oarlock.current_job", default=None)
 """The job to which the running code belongs."""
-is_blocking: ContextVar[bool] = ContextVar("oarlock.is_blocking", default=False)
-"""Whether that job waits for the running code in a thread, where it cannot be cancelled."""
 
 
 class LeaderJobs:

@@ -21,11 +21,12 @@ from typing import Any, TypeVar
 
 from oarlock.errors import LeadershipLost
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking
+from oarlock.host.concurrency.threads import is_blocking
 from oarlock.library.recipes.leadership import PAUSE_SECONDS
 from oarlock.library.recipes.leadership import ReplicaLeadership as AsyncReplicaLeadership
 from oarlock.library.recipes.running import is_interruption
 from oarlock.library.replica import Replica as AsyncReplica
-from oarlock.runtime.leader_jobs import current_job, is_blocking
+from oarlock.runtime.leader_jobs import current_job
 from oarlock.sync.background import wait
 from oarlock.sync.held import Held, OnLost
 

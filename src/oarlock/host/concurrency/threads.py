@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError
 from contextlib import suppress
+from contextvars import ContextVar
 from importlib import import_module
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
@@ -25,6 +26,8 @@ Messenger = Callable[[Callable[[], object]], object]
 _WAIT_SECONDS_MAX = 0.2 if sys.platform == "win32" else 3600.0
 """On Windows, Ctrl-C does not interrupt the wait for a lock."""
 
+is_blocking: ContextVar[bool] = ContextVar("oarlock.is_blocking", default=False)
+"""Whether the running code belongs to a blocking job, whose thread waits for it and cannot be cancelled."""
 unlisted_threads: set[int] = set()
 """The native IDs of the threads that `start_thread` runs under gevent, which `threading` does not list."""
 

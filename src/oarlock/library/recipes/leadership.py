@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from oarlock.errors import Busy, LeadershipLost, RequestTimeout, Stopped, UsageError
 from oarlock.host.clock import suspended
-from oarlock.host.concurrency.threads import CrossThreadCall
+from oarlock.host.concurrency.threads import CrossThreadCall, is_blocking
 from oarlock.library.access import MemberAccess
 from oarlock.library.recipes.running import is_interruption, run_job
 from oarlock.raft import Role
-from oarlock.runtime.leader_jobs import current_job, is_blocking
+from oarlock.runtime.leader_jobs import current_job
 
 if TYPE_CHECKING:
     from oarlock.runtime import Runtime

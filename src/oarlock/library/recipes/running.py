@@ -21,8 +21,7 @@ from oarlock.errors import (
     RequestTimeout,
 )
 from oarlock.host.concurrency.callbacks import call_async, is_async, require_runnable
-from oarlock.host.concurrency.threads import start_thread
-from oarlock.runtime.leader_jobs import is_blocking
+from oarlock.host.concurrency.threads import is_blocking, start_thread
 
 _log = logging.getLogger("oarlock.library")
 
