@@ -111,33 +111,11 @@ def change_table() -> str:
 
 ELECTION = ("timeout 1", *("deliver 1 2", "deliver 2 1") * 3)
 READ = ("elect 1", "*", "read 2 7", "deliver")
-SNAPSHOT = (
-    *("elect 1", "isolate 3", "propose 1 a b c", "run 1", "propose 1 d", "run 0.1", "heal"),
-    *(
-        "*",
-        "run 0.4",
-        "snapshot 2",
-        "return_permit 2",
-        "run 0.2",
-        "fetching 3 60",
-        "propose 1 e",
-        "run 0.2",
-        "fetched 3",
-        "deliver",
-    ),
-)
 
 
-def snapshot_sequence() -> str:
-    """Return the messages that lead to a snapshot, without the usual ones between the other two members."""
-    usual = re.compile(r" +([12]->>[12]: AppendEntries|Note over 2: knows)")
-    lines = sequence(SNAPSHOT, (1, 2, 3), log_entries_kept=0).splitlines()
-    return "\n".join(line for line in lines if not usual.match(line)) + "\n"
-
-
-def sequence(orders: Sequence[str], members: Sequence[int], **settings: int) -> str:
+def sequence(orders: Sequence[str], members: Sequence[int]) -> str:
     """Return the messages between `members` during these commands, beginning after the command ``*``."""
-    stage = Stage(3, **settings)
+    stage = Stage(3)
     events: list[str] = []
     for order in orders:
         if order == "*":
@@ -186,7 +164,6 @@ DRAWINGS: dict[str, Callable[[], str]] = {
     "change-table": change_table,
     "election": lambda: sequence(ELECTION, (1, 2)),
     "read": lambda: sequence(READ, (1, 2, 3)),
-    "snapshot": snapshot_sequence,
     "catalogue": catalogue,
     "differs": lambda: departures(is_done=True),
     "left-out": lambda: departures(is_done=False),
