@@ -1,4 +1,4 @@
-"""A renumbered enum on real processes: in a rolling deployment, in the log, and for a client."""
+"""A renumbered enum and a renamed field on real processes: in a deployment, in the log, and for a client."""
 
 import enum
 from contextlib import closing
@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
+import pydantic
 import pytest
 
 import oarlock
@@ -116,6 +117,34 @@ def test_a_client_with_another_class_calls_and_reads_by_name(tmp_path: Path) -> 
             cluster.submit("a", Dict.set, 2, Turned(LIMA, OSLO, New.State.CANCELLED))
             with pytest.raises(oarlock.UsageError, match="no member CANCELLED, which would be read as DONE"):
                 client.query(Dict.get, 2)
+
+
+class Order(pydantic.BaseModel):
+    placed: datetime
+
+
+class RenamedOrder(pydantic.BaseModel):
+    __oarlock_was__ = {"created": "placed"}
+    created: datetime
+
+
+def test_a_field_is_renamed_in_a_rolling_deployment_and_back(tmp_path: Path) -> None:
+    old, new = Order(placed=OSLO), RenamedOrder(created=OSLO)
+    with Deployment(tmp_path, kill=True) as cluster, closing(PortReservation()) as ports:
+        cluster.start("bc", Dict[int, Order])
+        cluster.options["serve"] = url = f"http://{HOST}:{ports.take()}"
+        cluster.start("a", Dict[int, RenamedOrder])
+        del cluster.options["serve"]
+        cluster.submit("a", Dict.set, 1, new)
+        cluster.submit("b", Dict.set, 2, old)
+        with connect(Dict[int, Order], url, request_timeout=PATIENCE) as client:
+            assert repr(client.submit(Dict.setdefault, 3, old)) == repr(old)
+        cluster.deploy("b", Dict[int, RenamedOrder])
+        cluster.deploy("a", Dict[int, Order], kill=False)
+        assert repr(cluster.ask_all(Dict.copy)) == repr(
+            [dict.fromkeys((1, 2, 3), each) for each in (old, new, old)]
+        )
+        assert not any(word in cluster.log(name) for name in "abc" for word in ("differ", "not verified"))
 
 
 def noting_halts(file: Path) -> Dict[int, Old.State]:

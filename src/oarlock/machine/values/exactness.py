@@ -35,6 +35,7 @@ from oarlock.machine.values.details import Details, add_keys, unset_fields, zone
 from oarlock.machine.values.graph import OBJECT, attributes, caches_of, layout
 from oarlock.machine.values.model_types import dump_exact, load_exact, model_type
 from oarlock.machine.values.records import Style
+from oarlock.machine.values.renames import has_renames
 from oarlock.machine.values.tags import TAG
 from oarlock.machine.values.type_tree import Kind, Tree
 
@@ -100,7 +101,8 @@ class Exactness:
     @cached_property
     def _compiled(self) -> _Compiler:
         try:
-            return _Compiler(self._tree)
+            # The encoders of exact values do not know the stored name of a renamed field.
+            return _Compiler(Tree(None, Kind.LEAF) if has_renames(self._tree) else self._tree)
         except Exception:  # Looking into a class can run its code, which must not decide what a call does.
             return _Compiler(Tree(None, Kind.LEAF))
 

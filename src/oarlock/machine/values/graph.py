@@ -30,6 +30,7 @@ import msgspec
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, is_incremental, own_attributes
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.columns import ROWS_MIN, as_columns
+from oarlock.machine.values.former_names import by_former_names
 from oarlock.machine.values.pydantic_models import is_model
 from oarlock.machine.versions import declared_by
 
@@ -478,7 +479,8 @@ def _sort_key(value: Any, depth: int = 4) -> str:
     kind = layout(type(value)).kind
     if kind is LEAF or not depth:
         return repr(token(value)) if kind is LEAF else ""
-    inner = [each for _, each in sorted(attributes(value).items())] if kind is OBJECT else value
+    fields = by_former_names(type(value), attributes(value)) if kind is OBJECT else {}
+    inner = [each for _, each in sorted(fields.items())] if kind is OBJECT else value
     keys = [_sort_key(each, depth - 1) for each in inner]
     return ",".join(sorted(keys) if kind is SET else keys)
 
@@ -575,12 +577,12 @@ class Checksums:
 
 
 def _columns_of_records(records: list[Any]) -> dict[str, list[Any]]:
-    """Return the values of each attribute that any of some records has."""
+    """Return the values of each attribute that any of some records has, by its stored name."""
     if len(set(map(type, records))) == 1 and (fields := fields_by_name(type(records[0]), records)):
-        return fields
+        return by_former_names(type(records[0]), fields)
     columns = defaultdict(list)
     for record in records:
-        for name, each in attributes(record).items():
+        for name, each in by_former_names(type(record), attributes(record)).items():
             columns[name].append(each)
     return columns
 

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
+from oarlock.machine.fingerprints import WithRenames
 from oarlock.machine.values.atoms import atoms_in
 from oarlock.machine.values.bounded_encoding import encode_within
 from oarlock.machine.values.codec import was_interrupted
@@ -148,14 +149,17 @@ class Results:
 
     def comparable(self, result: Any) -> Any:
         """Normalize a result for checksumming: a restored member may have 0.0 where others have 0."""
-        optional = self.schema.optional
         try:
-            received = self._codec.decode_untagged(self.encode(result))
-            return unordered(self.encode(received), optional) if optional else received
+            if self.schema.converts:
+                received = self._codec.decode_untagged(self.encode(result))
+                if self.schema.optional:
+                    return unordered(self.encode(received), self.schema.optional)
+                result = received
         except MemoryError:
             raise
-        except Exception:  # the caller's own decoding reports it
-            return result
+        except Exception:
+            pass  # The caller's own decoding reports it.
+        return WithRenames(result, self._codec.tree) if self._codec.has_renames else result
 
     def encode(self, result: Any) -> bytes:
         """Return the plain encoding of a result. Raises `UsageError` if the result is not serializable."""
