@@ -93,14 +93,14 @@ def _collection(tree: Tree, limits: Constraints, rng: random.Random, depth: int)
 
 def _choose_class(tree: Tree, rng: random.Random, depth: int) -> Tree:
     """Pick a record's class or a subclass. A fresh process may only import those of the same module."""
-    if "drawn classes" not in tree.memo:
+    if "drawn_classes" not in tree.memo:
         subclasses = [] if tree.record.style is Style.TYPED_DICT else subclass_trees(tree)
-        tree.memo["drawn classes"] = [
+        tree.memo["drawn_classes"] = [
             each
             for each in subclasses
             if each.cls.__module__ == tree.cls.__module__ and each.cls.__qualname__.isidentifier()
         ]
-    others: list[Tree] = tree.memo["drawn classes"]
+    others: list[Tree] = tree.memo["drawn_classes"]
     return rng.choice([tree, *others]) if others and depth <= _DEPTH_MAX else tree
 
 
